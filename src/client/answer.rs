@@ -29,11 +29,13 @@ pub(crate) fn found(output: Result<Output, Error>) -> Result<Answer, Error> {
 
 /// Decodes the output of a transaction.
 pub(crate) fn written(output: Result<Output, Error>) -> Result<Written, Error> {
-    match output? {
-        Output::Reply { zxid, result, .. } => result?.map(|outcome| Written { zxid, outcome }),
-        _ => None,
+    let Output::Reply { zxid, result, .. } = output? else {
+        return Err(Error::unexpected_response(true));
+    };
+    match result? {
+        Some(outcome) => Ok(Written { zxid, outcome }),
+        None => Err(Error::unexpected_response(true)),
     }
-    .ok_or_else(|| Error::unexpected_response(true))
 }
 
 /// Decodes the output of a command that has no outcome.

@@ -34,6 +34,8 @@ pub(crate) enum Call {
         request: Request,
         reply: Reply,
     },
+    /// A transaction of a session. `seen` counts the refusals that the caller had read when it made
+    /// the call.
     SessionTxn {
         session: Arc<SessionCell>,
         seen: Seen,
@@ -61,7 +63,9 @@ pub(crate) enum Call {
         watch: Watch,
         promise: Promise<Watcher>,
     },
+    /// Requests a progress notification for a watch.
     Progress(WatchId),
+    /// Allows a watch to deliver this many more events.
     Credit(WatchId, u32),
     Unwatch(WatchId),
     /// Releases the snapshot of a scan that ends before its last page.
@@ -91,6 +95,7 @@ pub(crate) enum Call {
         session: Arc<SessionCell>,
         ttl: Duration,
     },
+    /// Starts a contender for a lock or an election.
     Contend {
         /// Keeps the session open until the contender leaves the queue.
         session: Session,
@@ -104,6 +109,7 @@ pub(crate) enum Call {
         id: u64,
         promise: Promise<()>,
     },
+    /// Starts reporting the leaders of the election at `path` to `cell`.
     Observe {
         id: u64,
         who: Identities,
@@ -111,6 +117,7 @@ pub(crate) enum Call {
         cell: Arc<Stream<Leadership>>,
     },
     Unobserve(u64),
+    /// Reports that the last handle of a followed path was dropped.
     Unfollow(u64),
     /// Completes when the sessions of a remote client have no request in flight.
     #[cfg(feature = "tcp")]
@@ -121,6 +128,7 @@ pub(crate) enum Call {
         gateway: Arc<GatewayCell>,
         requests: Vec<(u64, GatewayRequest)>,
     },
+    /// Reports that a gateway was dropped.
     GatewayGone(u64),
     /// Events on the connections of remote clients.
     Remote {
@@ -148,13 +156,14 @@ impl Call {
         }
     }
 
-    /// Returns whether the call is dropped if it waits for a blocked host for the request timeout.
+    /// Returns whether the call fails once it has waited for the request timeout in the queue of a
+    /// blocked host.
     pub(crate) fn times_out(&self) -> bool {
-        let waits = matches!(
+        let has_no_timeout = matches!(
             self,
             Self::Contend { .. } | Self::Observe { .. } | Self::Gateway { .. } | Self::Progress(_)
         );
-        self.is_bounded() && !waits
+        self.is_bounded() && !has_no_timeout
     }
 
     /// Takes the promise of a call that releases something. The call still has its effect.

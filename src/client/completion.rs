@@ -48,6 +48,7 @@ pub struct Completion<T> {
     source: Source<T>,
     /// Set in a simulation, where blocking would deadlock.
     simulated: bool,
+    /// The task that produces the result, if dropping the completion is to cancel it.
     _task: Option<Task>,
 }
 
@@ -84,7 +85,7 @@ impl<T> Completion<T> {
         Self { simulated, ..self }
     }
 
-    /// Ties a task to this completion.
+    /// Makes dropping this completion cancel `task`.
     pub(super) fn cancelling(self, task: Task) -> Self {
         Self { _task: Some(task), ..self }
     }
@@ -191,8 +192,11 @@ impl<T> Promise<T> {
         self.submitted = true;
     }
 
+    /// Completes the request with `result`, and wakes the task or thread that waits for it.
     pub(crate) fn fill(mut self, result: Result<T, Error>) {
-        self.put(result, None).into_iter().for_each(wake);
+        if let Some(waker) = self.put(result, None) {
+            wake(waker);
+        }
     }
 
     /// Fills the promise, and adds its waker to `wakers` to be woken in a batch.
@@ -203,13 +207,17 @@ impl<T> Promise<T> {
     /// Fails a request that gets no response.
     pub(crate) fn fail(mut self, failure: Failure<'_>) {
         let (error, unread) = failure.into_error(self.submitted);
-        self.put(Err(error), unread).into_iter().for_each(wake);
+        if let Some(waker) = self.put(Err(error), unread) {
+            wake(waker);
+        }
     }
 
+    /// Returns whether this promise was created with a completion and has not been filled yet.
     pub(crate) fn has_completion(&self) -> bool {
         self.slot.is_some()
     }
 
+    /// Stores the result, and returns the waker that the caller must wake, if there is one.
     fn put(&mut self, result: Result<T, Error>, unread: Option<UnreadRefusal>) -> Option<Waker> {
         self.slot.take()?.fill(result, unread)
     }
@@ -223,8 +231,11 @@ impl<T> Default for Promise<T> {
 
 impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
-        if self.has_completion() {
-            self.put(Err(Error::stopped(self.submitted)), None).into_iter().for_each(wake);
+        if !self.has_completion() {
+            return;
+        }
+        if let Some(waker) = self.put(Err(Error::stopped(self.submitted)), None) {
+            wake(waker);
         }
     }
 }
@@ -238,13 +249,16 @@ impl<T> fmt::Debug for Promise<T> {
 /// The reason why a request gets no response.
 #[derive(Debug)]
 pub(crate) enum Failure<'a> {
-    /// It had no effect. If it is a session's write, the application must see that.
+    /// The request had no effect. For a session's write, the second field withholds later writes
+    /// until the application has read the error.
     Refused(Error, Option<UnreadRefusal>),
     TimedOut,
     Gone(&'a NodeGone),
 }
 
 impl Failure<'_> {
+    /// Converts the failure to the error that the caller sees. If the request was `submitted`, a
+    /// timeout or a stopped node leaves its outcome unknown.
     pub(crate) fn into_error(self, submitted: bool) -> (Error, Option<UnreadRefusal>) {
         match self {
             Self::Refused(error, unread) => (error, unread),
@@ -261,8 +275,10 @@ impl From<Error> for Failure<'_> {
     }
 }
 
-/// The one allocation of a request. The completion does not know its `decode`, and the promise
-/// does not know `T`.
+/// The state that a completion and its promise share, which is the only allocation of a request.
+///
+/// Each side erases the type that it does not need: the completion erases the decoder `D`, and the
+/// promise erases the decoded type `T`.
 struct Slot<T, D: ?Sized = dyn Send + Sync> {
     state: Mutex<SlotState<T>>,
     decode: D,
@@ -274,6 +290,7 @@ enum SlotState<T> {
     Taken,
 }
 
+/// A slot as its promise sees it: a recipient of an undecoded result of type `R`.
 trait Fill<R>: Send + Sync {
     /// Stores the result, and returns the waker of the task that waits for it.
     fn fill(&self, result: Result<R, Error>, unread: Option<UnreadRefusal>) -> Option<Waker>;

@@ -25,6 +25,7 @@ pub struct Deletion {
 struct Steps {
     /// The most znodes in one step.
     nodes: u32,
+    /// The most znodes in the whole deletion.
     total: u64,
 }
 
@@ -75,6 +76,8 @@ impl Deletion {
         }
     }
 
+    /// Tries to delete `range` in one transaction, which is submitted before this returns.
+    /// Continues in `steps` if that transaction is too large or leaves znodes behind.
     fn in_steps<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
         range: ChildRange,
         steps: Steps,
@@ -94,6 +97,7 @@ impl Deletion {
         }
     }
 
+    /// Deletes `range` step by step, until it is empty or `steps.total` znodes have been deleted.
     async fn finish_range(
         &mut self,
         range: ChildRange,

@@ -44,7 +44,8 @@ use crate::{
 #[derive(Clone)]
 pub struct Lease {
     cell: Arc<LeaseCell>,
-    /// The queue of the service that has granted it, which takes the place of the session's.
+    /// The write queue of the service that granted the lease, if any. Writes then go through that
+    /// queue, and not directly to the session.
     queue: Option<Arc<dyn WriteQueue>>,
 }
 
@@ -177,7 +178,7 @@ impl Lease {
         self.submit(Op::Revoke { lease: self.cell.id })
     }
 
-    /// Makes a read after the earlier writes.
+    /// Runs `read` on the session, after the earlier writes in the service's queue have resolved.
     fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Session) -> Completion<T> + Send + 'static,

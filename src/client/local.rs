@@ -11,14 +11,16 @@ use crate::{
     request::{Caller, ClientLoads, SubmitError},
 };
 
-/// A call that the member answers at once. A remote client forwards the first four kinds.
+/// A call that the member answers at once, without the log. A remote client forwards every kind but
+/// `OnNode` to its member.
 pub(crate) enum LocalCall {
     Status(Promise<Status>),
     Image(Promise<Image>),
     TransferLeader(NodeId, Promise<()>),
     Loads(Promise<ClientLoads>),
+    /// Runs a function on the node, which is possible only in a member's process.
     OnNode {
-        /// The error for a remote client.
+        /// The error with which a remote client refuses the call.
         elsewhere: SubmitError,
         run: NodeFn,
     },

@@ -27,6 +27,8 @@ use crate::{
     time::as_micros,
 };
 
+/// The bounded queue of calls. It outlives a host, so handles keep working when their member
+/// replaces its node.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     state: Mutex<MailboxState>,
@@ -103,7 +105,9 @@ impl Mailbox {
     pub(crate) fn begin_turn(&self, now: Duration) {
         if self.now_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
             // The clock may have any origin, so earlier calls count from the first turn.
-            self.state.lock().calls.iter_mut().for_each(|(requested_at, _)| *requested_at = now);
+            for (requested_at, _) in &mut self.state.lock().calls {
+                *requested_at = now;
+            }
         }
     }
 
@@ -113,33 +117,47 @@ impl Mailbox {
     /// seen the rejection (docs/design/sessions.md, "Sequence numbers").
     pub(crate) fn call(&self, call: Call) {
         let mut state = self.state.lock();
+        if let Some(failure) = self.rejection(&mut state, &call) {
+            drop(state);
+            call.fail(failure);
+            return;
+        }
+
+        let is_status = matches!(call, Call::Local(LocalCall::Status(_)));
+        // Both flags must be raised, so this is `|` and not `||`.
+        let must_wake =
+            self.signal.raise(Work::Calls) | (is_status && self.signal.raise(Work::Status));
+        let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
+        state.calls.push_back((now, call));
+        drop(state);
+
+        if must_wake {
+            self.signal.wake();
+        }
+    }
+
+    /// Returns the reason why `call` must not be queued, if there is one. If a session's write
+    /// finds the mailbox full, this also closes the session's gate.
+    fn rejection(&self, state: &mut MailboxState, call: &Call) -> Option<Failure<'static>> {
+        if let Some(why) = self.closed.get() {
+            return Some(Error::Closed { why: why.clone(), submitted: false }.into());
+        }
+
         let gate = call.session_write().map(|(session, _)| &session.mailbox_gate);
-        let (error, unread) = if let Some(why) = self.closed.get() {
-            (Error::Closed { why: why.clone(), submitted: false }, None)
-        } else if gate.is_some_and(|gate| !gate.admits(gate.seen())) {
-            (Error::Withheld, None)
-        } else if state.calls.len() >= self.calls_max && call.is_bounded() {
-            let max = self.calls_max;
+        if gate.is_some_and(|gate| !gate.admits(gate.seen())) {
+            return Some(Error::Withheld.into());
+        }
+
+        if state.calls.len() >= self.calls_max && call.is_bounded() {
             #[cfg(feature = "metrics")]
             {
                 state.overflows += 1;
             }
-            // Recorded under the lock, so that the next call sees it.
-            (Error::Full { max }, gate.map(RefusalGate::refuse))
-        } else {
-            let is_status = matches!(call, Call::Local(LocalCall::Status(_)));
-            let must_wake =
-                self.signal.raise(Work::Calls) | (is_status && self.signal.raise(Work::Status));
-            let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
-            state.calls.push_back((now, call));
-            drop(state);
-            if must_wake {
-                self.signal.wake();
-            }
-            return;
-        };
-        drop(state);
-        call.fail(Failure::Refused(error, unread));
+            // The refusal is recorded under the lock, so that the next call sees it.
+            let unread = gate.map(RefusalGate::refuse);
+            return Some(Failure::Refused(Error::Full { max: self.calls_max }, unread));
+        }
+        None
     }
 
     /// Returns and resets the number of calls that were rejected because the mailbox was full.
@@ -187,23 +205,30 @@ impl Mailbox {
         mem::swap(&mut state.calls, empty);
     }
 
-    /// Fails the calls that arrived before `late` with `why`, because the host takes none. `taken`
-    /// has the older calls that it has already taken.
-    pub(crate) fn give_up(&self, taken: &mut Calls, late: Duration, why: &Error) -> GivenUp {
-        let mut picked = Picked::default();
-        picked.pick(taken, late, why);
+    /// Enforces the request timeout while the host is blocked and executes no calls.
+    ///
+    /// The calls that arrived before `cutoff` fail with `why`. `taken` holds the older calls that
+    /// the host has taken from the mailbox but has not executed. Status requests are returned, for
+    /// the host to answer.
+    pub(crate) fn give_up(&self, taken: &mut Calls, cutoff: Duration, why: &Error) -> GivenUp {
+        let mut removed = RemovedCalls::default();
+        removed.remove_from(taken, cutoff, why);
         let mut state = self.state.lock();
-        picked.pick(&mut state.calls, late, why);
+        removed.remove_from(&mut state.calls, cutoff, why);
         self.signal.clear(Work::Status);
         if state.calls.is_empty() {
             self.signal.clear(Work::Calls);
         }
         // Filling a promise calls a waker, which may make another call.
         drop(state);
-        let failed = picked.refused.len() + picked.releases.len();
-        picked.refused.into_iter().for_each(|(call, failure)| call.fail(failure));
-        picked.releases.into_iter().for_each(|promise| promise.fill(Err(Error::timed_out())));
-        GivenUp { status: picked.status, failed }
+        let failed = removed.refused.len() + removed.releases.len();
+        for (call, failure) in removed.refused {
+            call.fail(failure);
+        }
+        for promise in removed.releases {
+            promise.fill(Err(Error::timed_out()));
+        }
+        GivenUp { status: removed.status, failed }
     }
 
     /// Returns whether a queued call releases something.
@@ -224,7 +249,9 @@ impl Mailbox {
         self.signal.clear(Work::Status);
         let calls = mem::take(&mut state.calls);
         drop(state);
-        calls.into_iter().for_each(|(_, call)| call.fail(Failure::Gone(gone)));
+        for (_, call) in calls {
+            call.fail(Failure::Gone(gone));
+        }
     }
 }
 
@@ -233,20 +260,19 @@ const NO_TURN: u64 = u64::MAX;
 
 /// The calls that a blocked host has removed from its queues.
 #[derive(Default)]
-struct Picked {
+struct RemovedCalls {
     status: Vec<Promise<Status>>,
     refused: Vec<(Call, Failure<'static>)>,
     /// The promises of releases that have timed out, and stay queued.
     releases: Vec<Promise<()>>,
 }
 
-impl Picked {
-    fn pick(&mut self, calls: &mut Calls, late: Duration, why: &Error) {
-        let is_withheld = |call: &Call| {
-            call.session_write().is_some_and(|(session, seen)| session.withholds(seen))
-        };
+impl RemovedCalls {
+    /// Removes from `calls` the status requests, the withheld writes, and the calls that arrived
+    /// before `cutoff` and can time out. The other calls keep their order.
+    fn remove_from(&mut self, calls: &mut Calls, cutoff: Duration, why: &Error) {
         let is_due = |(requested_at, call): &(Duration, Call)| {
-            *requested_at < late
+            *requested_at < cutoff
                 || matches!(call, Call::Local(LocalCall::Status(_)))
                 || is_withheld(call)
         };
@@ -259,12 +285,14 @@ impl Picked {
                 call if is_withheld(&call) => {
                     self.refused.push((call, Error::Withheld.into()));
                 }
-                call if requested_at >= late => calls.push_back((requested_at, call)),
+                call if requested_at >= cutoff => calls.push_back((requested_at, call)),
                 call if call.times_out() => {
                     let unread =
                         call.session_write().map(|(session, _)| session.host_gate.refuse());
                     self.refused.push((call, Failure::Refused(why.clone(), unread)));
                 }
+                // The call stays queued, so a release still takes effect later. Only the
+                // caller that waits for the release is told of the timeout.
                 mut call => {
                     self.releases
                         .extend(call.take_release_promise().filter(Promise::has_completion));
@@ -273,4 +301,9 @@ impl Picked {
             }
         }
     }
+}
+
+/// Returns whether `call` is a session's write that would overtake a refused one.
+fn is_withheld(call: &Call) -> bool {
+    call.session_write().is_some_and(|(session, seen)| session.withholds(seen))
 }

@@ -142,7 +142,10 @@ impl Drop for HandleCount {
     fn drop(&mut self) {
         #[cfg(feature = "tcp")]
         exit::install();
-        if self.0.handles.as_ref().is_some_and(|count| count.fetch_sub(1, Ordering::AcqRel) == 1) {
+        let Some(handles) = &self.0.handles else { return };
+        if handles.fetch_sub(1, Ordering::AcqRel) == 1 {
+            // This was the last handle. The client's thread notices that in its next turn, and
+            // stops.
             self.0.signal.request_turn();
         }
     }
@@ -150,7 +153,7 @@ impl Drop for HandleCount {
 
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>, who: Identities) -> Self {
-        let _count = shared.handles.is_some().then(|| HandleCount::new(&shared));
+        let _count = if shared.is_remote() { Some(HandleCount::new(&shared)) } else { None };
         Self { shared, who, _count }
     }
 
@@ -318,10 +321,12 @@ impl Client {
 
     /// Promotes a learner to voter as soon as it has caught up, which must be within `timeout`.
     ///
-    /// It also waits for an election or another change of the membership. Dropping the result stops
-    /// the waiting, but not a promotion that has been submitted. After the timeout, it fails with
-    /// the last refusal of [`promote`](Self::promote). It awaits the attempt in progress, which
-    /// takes the request timeout if there is no leader.
+    /// The call also waits for an election or another change of the membership to finish. Dropping
+    /// the result stops the waiting, but not a promotion that has been submitted.
+    ///
+    /// After the timeout, the call fails with the last refusal of [`promote`](Self::promote). An
+    /// attempt that is in progress then is still awaited, which takes the request timeout if there
+    /// is no leader.
     pub fn promote_when_ready(&self, id: NodeId, timeout: Duration) -> Completion<()> {
         let client = self.clone();
         self.await_write(async move {
@@ -526,6 +531,7 @@ impl Client {
         self.request(identity, |promise| Call::Local(call(promise)))
     }
 
+    /// Submits a change of the cluster, such as one of its membership or limits.
     fn change(&self, request: Request) -> Completion<()> {
         self.request(done, |reply| Call::Submit { request, reply })
     }

@@ -1,4 +1,7 @@
-//! The one record of a contender, which the host writes, and of which guards and terms are views.
+//! The shared record of a contender's position in the queue of a lock or an election.
+//!
+//! The host writes the record. Guards and terms read it, so they all agree on whether the lock is
+//! held.
 
 use std::{
     fmt, mem,
@@ -34,9 +37,11 @@ pub(crate) struct Ownership {
     znode: OnceLock<OwnZnode>,
     /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
     is_given_up: AtomicBool,
-    /// The record that is lost together with this one, if several znodes make up one claim.
+    /// If several znodes make up one claim, the record of the znode that fences the whole claim.
+    /// Losing this znode marks that record as incomplete.
     fence: OnceLock<Weak<Self>>,
-    /// Whether another znode of the claim is gone. If so, this one does not count as held either.
+    /// Whether another znode of the same claim was lost. If so, this znode does not count as held
+    /// either.
     is_incomplete: AtomicBool,
     changed: Notify,
 }
@@ -51,7 +56,8 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    /// A holder never waits again, and a lost position is never regained.
+    /// Returns whether the host may report `next` after this position. A holder never waits again,
+    /// and a lost position is never regained.
     fn may_become(self, next: Self) -> bool {
         match self {
             Self::Waiting(_) => true,
@@ -76,6 +82,7 @@ impl Ownership {
         }
     }
 
+    /// Records the position that the host has observed, and wakes the observers if it has changed.
     pub(crate) fn publish(&self, standing: Standing) {
         let before = mem::replace(&mut *self.standing.lock(), standing);
         debug_assert!(
@@ -84,19 +91,21 @@ impl Ownership {
         );
         // The host publishes after each response, and most change nothing.
         if before != standing {
-            self.pass_on_loss();
+            self.propagate_loss();
             self.changed.notify_all();
         }
     }
 
-    /// Makes the loss of this znode end the claim that `fence` stands for.
+    /// Makes this znode part of the claim that `fence` represents, so that losing it ends that
+    /// claim.
     pub(crate) fn bind_to(&self, fence: &Arc<Self>) {
         assert!(self.fence.set(Arc::downgrade(fence)).is_ok(), "a znode belongs to one claim");
         // The znode may have been lost while the holder waited for the others.
-        self.pass_on_loss();
+        self.propagate_loss();
     }
 
-    fn pass_on_loss(&self) {
+    /// Marks the claim that this znode is part of as incomplete, if this znode was lost.
+    fn propagate_loss(&self) {
         let is_lost = *self.standing.lock() == Standing::Lost;
         // A release gives up the other znodes before the fence, and is no loss.
         if !is_lost || self.is_given_up.load(Ordering::Acquire) {
@@ -116,11 +125,12 @@ impl Ownership {
 
     /// Records that the handle has left the queue. Returns `false` if it already had.
     pub(super) fn give_up(&self) -> bool {
-        let is_first = !self.is_given_up.swap(true, Ordering::AcqRel);
+        let was_given_up = self.is_given_up.swap(true, Ordering::AcqRel);
         self.changed.notify_all();
-        is_first
+        !was_given_up
     }
 
+    /// Submits a transaction that is applied only while the znode of this holder exists.
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
         let (txn, has_fence_op) = txn.fenced(self.fence());
         self.client.txn_of(&self.session, txn, move |output| {
@@ -140,6 +150,8 @@ impl Ownership {
         }
     }
 
+    /// Returns the state of the session's lease if this contender holds the lock, and `Lost`
+    /// otherwise.
     pub(crate) fn lease_state(&self) -> LeaseState {
         // The host publishes the loss of a claim before it publishes a later renewal. Reading them
         // in the opposite order keeps another thread from combining the old standing with the new

@@ -39,8 +39,9 @@ use crate::{
 #[must_use = "dropping it leaves the queue"]
 pub struct Acquire<T> {
     granted: Completion<()>,
-    /// `None` once the result has been taken.
+    /// The position in the queue, or `None` once the result has been taken.
     place: Option<Held>,
+    /// Wraps the position in its public guard once the lock is granted.
     guard: fn(Held) -> T,
 }
 
@@ -113,7 +114,10 @@ impl<T> Acquire<T> {
 
     /// Leaves the queue, as a drop does. The result completes when the znode has been deleted.
     pub(crate) fn leave(mut self) -> Completion<()> {
-        self.place.take().map_or_else(|| Completion::ready(Ok(())), Held::give_up)
+        match self.place.take() {
+            Some(place) => place.give_up(),
+            None => Completion::ready(Ok(())),
+        }
     }
 
     /// Hands the position to the guard, or leaves the queue after an error.

@@ -52,6 +52,7 @@ impl Client {
         completion.cancelling(task)
     }
 
+    /// Spawns `work` on the host, and returns the completion for its result together with its task.
     fn start<T: Send + 'static>(
         &self,
         effect: Effect,
@@ -111,8 +112,10 @@ impl Client {
         self.shared.services.begin_shutdown();
         let services = std::mem::take(&mut *self.shared.services.open.lock());
         let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
-        let shut_down = |service| Shutdown::shut_down(Arc::clone(service), Error::stopped(false));
-        let mut closing: Vec<_> = services.iter().map(shut_down).collect();
+        let mut closing = Vec::with_capacity(services.len());
+        for service in &services {
+            closing.push(Shutdown::shut_down(Arc::clone(service), Error::stopped(false)));
+        }
         // The results do not matter: a session that could not be closed expires.
         let timeout = closing.iter().map(|service| service.jobs_timeout).max();
         self.block_on_timeout(timeout, async {
@@ -120,6 +123,8 @@ impl Client {
                 let _ = (&mut service.jobs).await;
             }
         });
+
+        // Wait for the sessions to close, but only as long as their write queues keep shrinking.
         let mut closed = pin!(async {
             for service in closing {
                 let _ = service.session.await;

@@ -72,10 +72,13 @@ impl Scan {
         mut list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
-        let left = Some(list.scan_limit).filter(|limit| *limit < u32::MAX);
-        if let Some(left) = left.filter(|left| (*left as usize) < list.limit_in_force()) {
-            list.limit = left.max(1);
+        let has_limit = list.scan_limit < u32::MAX;
+        let left = has_limit.then_some(list.scan_limit);
+        // A page need not be larger than the whole scan.
+        if has_limit && (list.scan_limit as usize) < list.limit_in_force() {
+            list.limit = list.scan_limit.max(1);
         }
+
         let op = ReadOp::Scan { list: Box::new(list.clone()), snapshot: None };
         let read = Read { caller: caller.clone(), op, consistency };
         let handle = client.clone();
@@ -154,6 +157,7 @@ impl Scan {
         Some(Ok(child))
     }
 
+    /// Ends the scan if it has yielded as many znodes as its limit allows.
     fn end_at_limit(&mut self) {
         if self.left == Some(0) {
             self.page = None;
@@ -172,8 +176,8 @@ impl Scan {
 }
 
 impl PageSource {
-    /// Returns the successor of a page that has just arrived. If the reader is waiting, this
-    /// requests it at once, so that the request does not wait for the reader's thread.
+    /// Determines the page that follows `page`, which has just arrived. If the reader is waiting,
+    /// this requests that page at once, so that the request does not wait for the reader's thread.
     fn follow(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
         self.is_open.store(page.head.resume.is_some(), Ordering::Relaxed);
         match page.head.resume.take() {
@@ -207,6 +211,7 @@ impl PageSource {
         NextPage::Requested(Box::new(page))
     }
 
+    /// Tells the member to drop the snapshot, if the member still keeps it for this scan.
     fn release(&self) {
         if self.is_open.swap(false, Ordering::Relaxed) {
             self.client.call(Call::EndScan(self.snapshot.1));
@@ -240,6 +245,7 @@ impl fmt::Debug for Scan {
     }
 }
 
+/// Decodes the output of a scan into a page and the position of its snapshot.
 fn scanned(output: Result<Output, Error>) -> Result<(ScanPage, (Lineage, Zxid)), Error> {
     match found(output)?.outcome {
         ReadOutcome::Scanned { page, snapshot } => Ok((page, snapshot)),

@@ -230,7 +230,10 @@ impl Session {
     /// [`Error::Closed`], and no new session can be opened.
     #[doc(alias = "expired")]
     pub fn over(&self) -> Option<Detach> {
-        self.handle.cell.over().or_else(|| self.client().is_stopped().then_some(Detach::NodeEnded))
+        match self.handle.cell.over() {
+            None if self.client().is_stopped() => Some(Detach::NodeEnded),
+            cause => cause,
+        }
     }
 
     /// Returns the client that opened or attached the session. Its requests have the same
@@ -253,6 +256,7 @@ impl Session {
         Caller::Session(self.id())
     }
 
+    /// Sends a call like `Client::request`, but fails at once if the session has ended.
     fn request<R, T: Send + 'static>(
         &self,
         decode: impl Decode<R, T>,
@@ -276,6 +280,8 @@ impl fmt::Debug for Session {
     }
 }
 
+/// The value that all clones of a `Session` share. Dropping it closes the session, unless the
+/// session has already been closed or left, or has ended.
 struct SessionHandle {
     cell: Arc<SessionCell>,
     client: Client,

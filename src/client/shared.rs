@@ -137,7 +137,9 @@ impl Shared {
         let gone = NodeGone::Closed(why.to_owned());
         self.mailbox.detach_host(&gone);
         let followed = mem::take(&mut *self.followed.lock());
-        followed.into_values().for_each(|cell| cell.end(gone.error(false)));
+        for cell in followed.into_values() {
+            cell.end(gone.error(false));
+        }
         self.writes.stop(&gone);
         self.timers.stop();
         // Lets the tasks that were just woken report the reason.
@@ -152,10 +154,12 @@ impl Shared {
 #[derive(Default)]
 pub(crate) struct Published {
     view: Mutex<Option<View>>,
+    /// Whether a handle has asked for the view since the host last checked.
     wanted: AtomicBool,
 }
 
 impl Published {
+    /// Returns the published view, if there is one, and records that views are in use.
     pub(super) fn view(&self) -> Option<View> {
         if !self.wanted.load(Ordering::Relaxed) {
             self.wanted.store(true, Ordering::Relaxed);

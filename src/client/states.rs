@@ -48,6 +48,8 @@ pub(crate) trait Observable: Send + Sync {
 pub struct States {
     client: Client,
     source: Box<dyn Observable>,
+    /// The variant that was yielded last. A renewal changes only the deadline, so it is not
+    /// yielded.
     reported: Option<Discriminant<LeaseState>>,
     subscription: Subscription,
 }
@@ -86,7 +88,10 @@ impl States {
         self.subscription.set_waker(cx.waker());
         self.subscription.add(&self.client.shared.timers.on_stop);
         self.source.subscribe(&self.client, &mut self.subscription);
-        self.changed_state().map_or(Poll::Pending, |state| Poll::Ready(Some(state)))
+        match self.changed_state() {
+            Some(state) => Poll::Ready(Some(state)),
+            None => Poll::Pending,
+        }
     }
 
     /// Waits until the state is [`LeaseState::Lost`], which is final.
@@ -100,8 +105,8 @@ impl States {
         while self.next_async().await.is_some() {}
     }
 
-    /// Polls `work` only right after the clock has confirmed the lease. Returns `None` once it does
-    /// not.
+    /// Polls `work`, but only right after the clock has confirmed that the lease is held. Returns
+    /// `Ready(None)` as soon as the lease is suspended or lost.
     pub(crate) fn poll_while_held<T>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,

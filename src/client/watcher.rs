@@ -46,9 +46,10 @@ pub struct Watcher {
     view: View,
     cell: Arc<Stream<Delivery>>,
     mailbox: Arc<Mailbox>,
+    /// The capacity of the buffer in events, which is the watch's total credit.
     buffer: u32,
     /// The number of events consumed since credit was last returned.
-    taken: u32,
+    consumed: u32,
 }
 
 impl Watcher {
@@ -59,7 +60,7 @@ impl Watcher {
         mailbox: Arc<Mailbox>,
         buffer: u32,
     ) -> Self {
-        Self { id, view, cell, mailbox, buffer, taken: 0 }
+        Self { id, view, cell, mailbox, buffer, consumed: 0 }
     }
 
     /// Blocks for at most `timeout` until the next change. Returns `None` on timeout, and after the
@@ -70,7 +71,7 @@ impl Watcher {
     /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<Changes, Error>> {
         let next = self.cell.take_within(Some(timeout), self.mailbox.signal().is_simulated());
-        self.took(next)
+        self.consume(next)
     }
 
     /// Waits for the next change, without a timeout. Returns `None` after the watch has ended.
@@ -81,7 +82,7 @@ impl Watcher {
     /// Polls for the next change. Returns `Ready(None)` after the watch has ended.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Changes, Error>>> {
         match self.cell.poll_take(cx) {
-            Poll::Ready(next) => Poll::Ready(self.took(next)),
+            Poll::Ready(next) => Poll::Ready(self.consume(next)),
             Poll::Pending => Poll::Pending,
         }
     }
@@ -113,15 +114,16 @@ impl Watcher {
         self
     }
 
-    /// Returns credit to the node in batches of half the buffer.
-    fn took(&mut self, next: Option<Result<Delivery, Error>>) -> Option<Result<Changes, Error>> {
+    /// Converts an item that the reader has taken from the buffer, and counts its events as
+    /// consumed. Credit is returned to the node in batches of half the buffer.
+    fn consume(&mut self, next: Option<Result<Delivery, Error>>) -> Option<Result<Changes, Error>> {
         let next = next.map(|next| next.map(Delivery::into_changes));
         if let Some(Ok(changes)) = &next {
             let events = u32::try_from(changes.events.len().max(1)).unwrap_or(u32::MAX);
-            self.taken = self.taken.saturating_add(events);
-            if self.taken >= self.buffer.div_ceil(2) {
-                self.mailbox.call(Call::Credit(self.id, self.taken));
-                self.taken = 0;
+            self.consumed = self.consumed.saturating_add(events);
+            if self.consumed >= self.buffer.div_ceil(2) {
+                self.mailbox.call(Call::Credit(self.id, self.consumed));
+                self.consumed = 0;
             }
         }
         next
@@ -134,7 +136,7 @@ impl Iterator for Watcher {
     /// Blocks until the next change. Returns `None` after the watch has ended.
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.cell.take_within(None, self.mailbox.signal().is_simulated());
-        self.took(next)
+        self.consume(next)
     }
 }
 

@@ -86,7 +86,10 @@ impl Executor {
     pub(crate) fn stop(&self) {
         // All are queued before any is dropped, so that none is dropped inside another's drop.
         let unfinished = mem::take(&mut self.state.lock().unfinished);
-        unfinished.into_values().for_each(Waker::wake);
+        for waker in unfinished.into_values() {
+            waker.wake();
+        }
+
         let mut state = self.state.lock();
         state.is_stopped = true;
         let woken = mem::take(&mut state.woken);

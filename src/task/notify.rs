@@ -25,7 +25,8 @@ pub(crate) struct Notify(Arc<Waiters>);
 #[derive(Debug, Default)]
 struct Waiters {
     map: Mutex<WakerMap>,
-    /// The last key that has been notified. A waiter reads it to find that it is still subscribed.
+    /// The greatest key that has been notified. Keys only grow, so a listener with a greater key
+    /// knows that it is still subscribed, without taking the lock.
     notified_key: AtomicU64,
 }
 
@@ -74,7 +75,9 @@ impl Wake for Waiters {
         self.notified_key.store(map.last_key, Ordering::SeqCst);
         let wakers = mem::take(&mut map.wakers);
         drop(map);
-        wakers.into_values().for_each(wake);
+        for waker in wakers.into_values() {
+            wake(waker);
+        }
     }
 }
 
@@ -125,12 +128,14 @@ impl Listener {
         self.key > self.waiters.notified_key.load(Ordering::SeqCst)
     }
 
-    /// Returns `false` if the listener has been notified.
+    /// Replaces the stored waker. Returns `false` if the listener has already been notified.
     fn replace_waker(&self, waker: &Waker) -> bool {
         let mut waker = waker.clone();
         let mut map = self.waiters.map.lock();
         // The old waker is dropped after the lock.
-        map.wakers.get_mut(&self.key).map(|stored| mem::swap(stored, &mut waker)).is_some()
+        let Some(stored) = map.wakers.get_mut(&self.key) else { return false };
+        mem::swap(stored, &mut waker);
+        true
     }
 }
 

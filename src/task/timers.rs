@@ -110,7 +110,9 @@ impl Timers {
         }
         drop(state);
         let fired = !due.is_empty();
-        due.into_iter().for_each(wake);
+        for waker in due {
+            wake(waker);
+        }
         fired
     }
 
@@ -123,7 +125,9 @@ impl Timers {
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
         let pending = mem::take(&mut self.state.lock().pending);
-        pending.into_values().for_each(wake);
+        for waker in pending.into_values() {
+            wake(waker);
+        }
         self.on_stop.notify_all();
     }
 
@@ -138,6 +142,7 @@ impl Timers {
 }
 
 impl TimerState {
+    /// Returns whether the clock has detected a further pause of the machine since the last check.
     fn detect_pause(&mut self, clock: &Clock, now: Duration) -> bool {
         if now < self.next_pause_check {
             return false;
@@ -195,5 +200,6 @@ impl fmt::Debug for Timer {
 
 /// The longest that a host sleeps between turns. It need not be woken for a later deadline.
 pub(crate) const HOST_SLEEP_MAX: Duration = Duration::from_secs(2);
-/// Detecting a pause reads several clocks, which is too slow for every turn.
+/// The interval between checks for a pause. A check reads several clocks, which is too slow for
+/// every turn.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 
 use crate::{id::Zxid, op::EventKind, path::Path, task::Notify};
 
+/// The changes after a snapshot, kept until every follower has read them.
+///
 /// Followers are identified by the ids of their cells. The *position* of a follower is the version
 /// of the feed that it has read, or at which it has joined.
 #[derive(Debug)]
@@ -29,6 +31,7 @@ pub(crate) struct Feed {
 /// The new data at a path. `None` removes the path from a follower's copy.
 pub(crate) type NewData = (Path, Option<Bytes>);
 
+/// The changes that the host has recorded since a follower last read the feed.
 #[derive(Debug, Default)]
 struct Inbox {
     /// The number of recorded transactions.
@@ -42,6 +45,7 @@ struct Inbox {
     waiting: BTreeMap<u64, Notify>,
 }
 
+/// The changes that one follower has taken from the inbox, and that others have yet to read.
 #[derive(Debug, Default)]
 struct Journal {
     /// Invariant: some follower needs each of them.
@@ -51,12 +55,14 @@ struct Journal {
     by_position: BTreeSet<(u64, u64)>,
 }
 
+/// The newest change of one path.
 #[derive(Debug)]
 struct Change {
     data: Option<Bytes>,
     is_deletion: bool,
     version: u64,
-    /// Followers at earlier positions do not have the znode. It is 0 if all may have it.
+    /// The version at which the znode was created, or 0 if any follower may have it. Followers at
+    /// earlier positions have never seen the znode, so they do not need its deletion.
     created: u64,
 }
 

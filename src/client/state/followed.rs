@@ -33,13 +33,15 @@ use crate::{
     task::Notify,
 };
 
+/// The state of one followed path, which the host writes and its handles read.
 #[derive(Debug)]
 pub(crate) struct FollowedCell {
     pub(crate) id: u64,
     pub(crate) path: Path,
     pub(crate) scope: Scope,
     pub(crate) freshness: Freshness,
-    /// Notified when the version changes that [`version`](Self::version) has last returned.
+    /// Notified when the version advances past the one that [`version`](Self::version) last
+    /// returned.
     pub(crate) changed: Notify,
     who: Identities,
     dropped: AtomicBool,

@@ -9,7 +9,9 @@ use std::sync::{
 /// Withholds the writes that were made before the application had seen the latest refusal.
 #[derive(Debug, Default)]
 pub(crate) struct RefusalGate {
+    /// The number of writes that have been refused.
     refused: AtomicU64,
+    /// The number of the latest refusal that the application has read or dropped.
     seen: Arc<AtomicU64>,
 }
 
@@ -26,16 +28,18 @@ pub(crate) struct UnreadRefusal {
 }
 
 impl RefusalGate {
-    /// Closes the gate.
+    /// Records a refusal. Later writes are withheld until the returned value is dropped.
     pub(crate) fn refuse(&self) -> UnreadRefusal {
         let number = self.refused.fetch_add(1, Ordering::AcqRel) + 1;
         UnreadRefusal { seen: Arc::clone(&self.seen), number }
     }
 
+    /// Returns the number of refusals that the application has seen so far.
     pub(crate) fn seen(&self) -> Seen {
         Seen(self.seen.load(Ordering::Acquire))
     }
 
+    /// Returns whether a write may proceed, which requires that its caller had seen every refusal.
     pub(crate) fn admits(&self, Seen(seen): Seen) -> bool {
         let refused = self.refused.load(Ordering::Acquire);
         debug_assert!(seen <= refused, "a handle has seen a refusal that did not happen");

@@ -1,4 +1,4 @@
-//! The latest refusal that the host has handled by trying again, and so has reported to no caller.
+//! The latest refusal after which the host retried a request, without reporting it to the caller.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 
 use crate::client::Error;
 
-/// The likely cause for a warning about a call that makes no progress. No decision depends on it.
+/// The latest retried refusal, with its time. Warnings about a call that makes no progress name it
+/// as the likely cause. No decision depends on it.
 #[derive(Debug, Default)]
 pub(crate) struct RetriedRefusal(Mutex<Option<(Duration, Error)>>);
 

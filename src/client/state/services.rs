@@ -32,12 +32,13 @@ pub(crate) struct Closing {
     pub(crate) session: Completion<()>,
 }
 
+/// The open services of a host.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     pub(in crate::client) open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
     /// Held while the services are closed, so that a concurrent stop waits for that.
     pub(in crate::client) closing: Mutex<()>,
-    /// The number of shutdowns in progress. That of the host itself never ends.
+    /// The number of shutdowns in progress. A shutdown of the host itself is never subtracted.
     shutdowns: AtomicUsize,
     pub(crate) schedules: Mutex<ScheduleCounts>,
 }
@@ -45,6 +46,7 @@ pub(crate) struct Services {
 /// The schedules of all services of a host.
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleCounts {
+    /// The number of calls that are running a schedule.
     pub(crate) calls: usize,
     /// The calls that lead their schedules, and are not about to hand them over.
     pub(crate) leaders: usize,

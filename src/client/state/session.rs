@@ -45,10 +45,11 @@ pub(crate) struct SessionCell {
     pub(crate) secret: Secret,
     ttl_us: AtomicU64,
     pub(crate) epoch: AtomicU64,
-    /// Closed by a write that the host refuses. It withholds the queued writes behind that one.
+    /// The gate that closes when the host refuses a write. It withholds the writes that are queued
+    /// behind the refused one.
     pub(crate) host_gate: RefusalGate,
-    /// Closed by a write that a full mailbox refuses. The queued writes are earlier, so this is
-    /// checked on arrival.
+    /// The gate that closes when a full mailbox refuses a write. The writes in the mailbox precede
+    /// the refused one and may proceed, so this gate is checked only when a write arrives.
     pub(crate) mailbox_gate: RefusalGate,
     pub(crate) expiry: Expiry,
     /// The encoded reason why the session ended, or 0.
@@ -106,6 +107,7 @@ impl SessionCell {
         was_open
     }
 
+    /// Records why the session has ended, unless a cause is already known, and wakes its observers.
     pub(crate) fn end(&self, cause: Detach) {
         let code = match cause {
             Detach::Closed => 1,

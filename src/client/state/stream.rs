@@ -94,6 +94,7 @@ impl<T> Stream<T> {
         self.change(|state| state.open = false);
     }
 
+    /// Modifies the state, and wakes the reader after the lock has been released.
     fn change(&self, change: impl FnOnce(&mut StreamState<T>)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -104,6 +105,8 @@ impl<T> Stream<T> {
         }
     }
 
+    /// Blocks for at most `timeout` until there is an item. Returns `None` on timeout, and after
+    /// the end of the stream.
     pub(in crate::client) fn take_within(
         &self,
         timeout: Option<Duration>,

@@ -39,6 +39,7 @@ pub(crate) trait WriteQueue: Send + Sync {
 
 /// The destination of a queue's writes in one turn.
 pub(crate) enum Outlet<'a> {
+    /// The host takes writes, through this function.
     Open(Submit<'a>),
     /// The host takes no input, for this reason.
     Blocked(&'a Error),
@@ -70,11 +71,12 @@ pub(crate) struct WriteQueues {
 
 #[derive(Default)]
 struct QueuesState {
-    /// By the id of the service, each with whether it is in `woken`.
+    /// The queues by the id of their service. The flag tells whether the queue is in `woken`.
     busy: BTreeMap<u64, (Arc<dyn WriteQueue>, bool)>,
     /// The queues that must be advanced, in the order in which they were woken. Some may have been
     /// removed since.
     woken: Vec<u64>,
+    /// The reason why the host has stopped for good, once it has.
     gone: Option<NodeGone>,
 }
 
@@ -121,13 +123,18 @@ impl WriteQueues {
     pub(crate) fn accept(&self) -> Vec<Arc<dyn WriteQueue>> {
         let mut state = self.state.lock();
         let QueuesState { busy, woken, .. } = &mut *state;
-        let take = |id| {
-            let (queue, is_woken) = busy.get_mut(&id)?;
-            mem::take(is_woken).then(|| Arc::clone(queue))
-        };
-        let queues: Vec<_> = woken.drain(..).filter_map(take).collect();
+        let mut queues = Vec::new();
+        for id in woken.drain(..) {
+            let Some((queue, is_woken)) = busy.get_mut(&id) else { continue };
+            if mem::take(is_woken) {
+                queues.push(Arc::clone(queue));
+            }
+        }
         drop(state);
-        queues.iter().for_each(|queue| queue.accept());
+
+        for queue in &queues {
+            queue.accept();
+        }
         queues
     }
 
@@ -142,8 +149,15 @@ impl WriteQueues {
         woken.dedup();
         let queues: Vec<_> = woken.iter().map(|id| Arc::clone(&busy[id].0)).collect();
         drop(state);
-        queues.iter().for_each(|queue| queue.accept());
-        queues.into_iter().map(|queue| queue.advance(Outlet::Blocked(why))).sum()
+
+        for queue in &queues {
+            queue.accept();
+        }
+        let mut failed = 0;
+        for queue in queues {
+            failed += queue.advance(Outlet::Blocked(why));
+        }
+        failed
     }
 
     /// Fails all writes, and accepts no more.
@@ -153,7 +167,9 @@ impl WriteQueues {
         state.woken.clear();
         let busy = mem::take(&mut state.busy);
         drop(state);
-        busy.into_values().for_each(|(queue, _)| queue.end(gone));
+        for (queue, _) in busy.into_values() {
+            queue.end(gone);
+        }
     }
 
     #[cfg(test)]
