@@ -151,9 +151,9 @@ impl EventLoop {
         self.serve();
         loop {
             let left = timeout.saturating_sub(start.elapsed());
-            let had_news = self.wait(left, &has_work);
+            let had_work = self.wait(left, &has_work);
             self.serve();
-            if had_news || start.elapsed() >= timeout || has_work() {
+            if had_work || start.elapsed() >= timeout || has_work() {
                 return;
             }
         }
@@ -187,21 +187,26 @@ impl EventLoop {
     fn wait(&mut self, timeout: Duration, has_work: impl Fn() -> bool) -> bool {
         // Set the flag first: later work wakes the loop, and the checks below see earlier work.
         self.shared.asleep.store(true, Ordering::SeqCst);
-        let had_news = has_work();
+        let had_work = has_work();
         let is_due = |slot: &ServiceEntry| slot.is_due || slot.service_waker.is_woken();
-        let is_busy = had_news || self.entries.values().any(is_due) || self.shared.has_pending();
+        let is_busy = had_work || self.entries.values().any(is_due) || self.shared.has_pending();
         let timeout = if is_busy { Duration::ZERO } else { timeout.min(self.next_turn()) };
-        // Treat an interrupted poll as one without events.
+
         let waited = self.poll.poll(&mut self.events, Some(timeout));
         self.shared.asleep.store(false, Ordering::SeqCst);
-        for event in self.events.iter().filter(|_| waited.is_ok()) {
+        if waited.is_err() {
+            // Treat an interrupted poll as one without events.
+            return had_work;
+        }
+
+        for event in &self.events {
             let Token(token) = event.token();
             if let Some(slot) = self.entries.get_mut(&(token % SERVICES_MAX)) {
                 slot.service.notice(token / SERVICES_MAX, event);
                 slot.is_due = true;
             }
         }
-        had_news
+        had_work
     }
 
     /// Returns the time until the earliest scheduled turn.

@@ -21,7 +21,7 @@ pub(super) type Lookup = BlockingTask<io::Result<Vec<SocketAddr>>>;
 /// The attempts of one dial. The first that connects wins.
 #[derive(Debug)]
 pub(super) struct Connecting {
-    /// The number of the dial, from which those of its sockets are derived.
+    /// Identifies the dial to the event loop. The numbers of its sockets are derived from it.
     dial: usize,
     lookup: Option<Lookup>,
     untried: VecDeque<SocketAddr>,
@@ -39,6 +39,7 @@ struct Attempt {
     address: Option<SocketAddr>,
     /// `None` once the attempt has failed.
     stream: Option<Stream>,
+    /// The time at which the attempt times out.
     until: Duration,
 }
 
@@ -93,9 +94,9 @@ impl Connecting {
     /// Handles a readiness event for one of the sockets.
     pub(super) fn notice(&mut self, number: SocketNumber, event: &Event) {
         let attempt = self.attempts.get_mut(number.attempt);
-        attempt.and_then(|attempt| attempt.stream.as_mut()).into_iter().for_each(|stream| {
+        if let Some(stream) = attempt.and_then(|attempt| attempt.stream.as_mut()) {
             stream.notice(event);
-        });
+        }
     }
 
     /// Moves the sockets to another event loop.
@@ -190,12 +191,13 @@ impl Connecting {
         now: Duration,
     ) {
         let number = SocketNumber::first_of(self.dial) + self.attempts.len();
-        let connect = || {
-            let mut stream = Stream::connect(address)?;
-            stream.register(registration, number)?;
-            io::Result::Ok(stream)
+        let stream = match connect(address, number, registration) {
+            Ok(stream) => Some(stream),
+            Err(error) => {
+                self.fault = error.into();
+                None
+            }
         };
-        let stream = connect().map_err(|error| self.fault = error.into()).ok();
         self.next_at = if stream.is_some() { now.saturating_add(STAGGER) } else { now };
         self.attempts.push(Attempt { address: Some(address), stream, until });
     }
@@ -210,6 +212,13 @@ impl SocketNumber {
     pub(super) fn first_of(dial: usize) -> usize {
         dial * ADDRESSES_MAX
     }
+}
+
+/// Starts connecting to `address`, and registers the socket under `number`.
+fn connect(address: SocketAddr, number: usize, registration: &Registration) -> io::Result<Stream> {
+    let mut stream = Stream::connect(address)?;
+    stream.register(registration, number)?;
+    Ok(stream)
 }
 
 /// Starts resolving `host:port` on another thread.

@@ -22,77 +22,93 @@ pub(crate) struct OutboundHandshake {
     hello: [u8; HELLO_BYTES],
     /// The challenge and the proof, once the challenge is answered.
     transcript: Option<Transcript>,
-    answer: Vec<u8>,
+    /// The bytes of the peer's current message that have arrived so far.
+    received: Vec<u8>,
 }
 
 impl OutboundHandshake {
-    /// Sends the hello on an established connection.
+    /// Sends the hello on an established connection. TLS is started first if there are
+    /// certificates, unless `omits_tls` is set.
     pub(crate) fn new(
         mut stream: Stream,
         hello: &Hello,
         options: &TcpOptions,
-        in_clear: bool,
+        omits_tls: bool,
         now: Duration,
     ) -> Result<Self, DialFault> {
         stream.set_nodelay();
         #[cfg(feature = "tls-no-provider")]
-        if let Some(certificates) = options.certificates.as_ref().filter(|_| !in_clear) {
-            stream.secure(certificates.connect()?);
+        if !omits_tls {
+            if let Some(certificates) = &options.certificates {
+                stream.secure(certificates.connect()?);
+            }
         }
         #[cfg(not(feature = "tls-no-provider"))]
-        let _ = in_clear;
+        let _ = omits_tls;
         let hello = hello.encode();
         // The send buffer of a new socket has room for it.
         stream.write_all(&hello).map_err(|error| DialFault::before_response(error, options))?;
-        // The application may still be dialing.
-        let dialing = options.streams.as_ref().map_or(Duration::ZERO, |_| options.connect_timeout);
+
+        // With the application's streams, only the local socket is connected so far, and the
+        // application may still be dialing the peer.
+        let dialing =
+            if options.streams.is_some() { options.connect_timeout } else { Duration::ZERO };
         let until = now.saturating_add(options.handshake_timeout + dialing);
-        Ok(Self { stream, until, hello, transcript: None, answer: Vec::new() })
+        Ok(Self { stream, until, hello, transcript: None, received: Vec::new() })
     }
 
-    /// Answers the peer's challenge, and waits for its welcome.
+    /// Advances the handshake: answers the peer's challenge, if it sends one, and reads its
+    /// welcome. Returns `None` until the welcome has arrived in full.
+    ///
+    /// If the peer refuses the hello because it has another id, that id is stored in `answerer`.
     pub(crate) fn welcome(
         &mut self,
         options: &TcpOptions,
         answerer: &mut Option<NodeId>,
     ) -> Result<Option<Welcome>, DialFault> {
-        let Self { stream, answer, .. } = self;
-        match fill(stream, answer, CHALLENGE_MAGIC.len()) {
+        let Self { stream, received, .. } = self;
+        match fill(stream, received, CHALLENGE_MAGIC.len()) {
             Ok(false) => return Ok(None),
             Ok(true) => {}
-            Err(error) if answer.is_empty() => {
+            Err(error) if received.is_empty() => {
                 return Err(DialFault::before_response(error, options));
             }
             Err(error) => return Err(error.into()),
         }
-        if self.transcript.is_none() && answer.starts_with(CHALLENGE_MAGIC) {
+
+        // A peer that requires a secret sends a challenge before its welcome.
+        if self.transcript.is_none() && received.starts_with(CHALLENGE_MAGIC) {
             let secret = options.secret.as_ref().ok_or(DialFault::NoSecret)?;
-            if !fill(stream, answer, CHALLENGE_BYTES)? {
+            if !fill(stream, received, CHALLENGE_BYTES)? {
                 return Ok(None);
             }
-            if let Some(&challenge) = answer.first_chunk() {
+            if let Some(&challenge) = received.first_chunk() {
                 let hello = self.hello;
                 let proof = secret.prove(&self.hello, &challenge)?;
                 stream.write_all(&proof)?;
                 self.transcript = Some(Transcript { hello, challenge, proof });
             }
-            answer.clear();
+            received.clear();
         }
-        if !fill(stream, answer, WELCOME_BYTES)? {
+
+        if !fill(stream, received, WELCOME_BYTES)? {
             return Ok(None);
         }
-        let welcome = answer.first_chunk().ok_or(TcpRefusal::Garbage).and_then(Welcome::decode);
+        let welcome = received.first_chunk().ok_or(TcpRefusal::Garbage).and_then(Welcome::decode);
         let welcome = welcome.map_err(DialFault::Answer)?;
         if welcome.verdict == Err(TcpRefusal::OtherReceiver) {
             *answerer = Some(welcome.from);
         }
         welcome.verdict.map_err(DialFault::Refused)?;
+
+        // Authentication is mutual: the HMAC after the welcome proves that the peer has the secret
+        // too.
         match (&options.secret, &self.transcript) {
             (Some(secret), Some(transcript)) => {
-                if !fill(stream, answer, WELCOME_BYTES + SUM_BYTES)? {
+                if !fill(stream, received, WELCOME_BYTES + SUM_BYTES)? {
                     return Ok(None);
                 }
-                let (welcome, sum) = answer.split_at(WELCOME_BYTES);
+                let (welcome, sum) = received.split_at(WELCOME_BYTES);
                 if !secret.is_sealed(transcript, welcome, sum) {
                     return Err(DialFault::Unproven);
                 }

@@ -20,7 +20,7 @@ use crate::{id::NodeId, net::Stream};
 #[expect(clippy::type_complexity, reason = "two functions, each with its line above")]
 /// The callbacks for discovery. They run on the event loop's thread, so they must not block.
 pub(crate) struct DiscoveryHandler {
-    /// The id to which the requests that it understands are addressed.
+    /// The receiver id that marks a hello as a discovery request for this handler.
     pub(crate) receiver: NodeId,
     /// Returns the response to a request from the given IP address.
     pub(crate) answer: Box<dyn Fn(IpAddr, &[u8]) -> Vec<u8> + Send + Sync>,
@@ -33,13 +33,15 @@ pub(crate) struct DiscoveryHandler {
 pub(crate) struct ProbeOutcome {
     /// All socket addresses of the name. Empty if the lookup has failed, or the application dials.
     pub(crate) sockets: Vec<SocketAddr>,
-    /// The one that was asked, if there are any. The name may have lost it since.
+    /// The socket address that was probed, or `None` if the name has none. The name may no longer
+    /// resolve to it.
     pub(crate) socket: Option<SocketAddr>,
     pub(crate) result: Result<Answer, ProbeError>,
 }
 
 impl ProbeOutcome {
-    /// Returns each value of `socket` for which the name gets a result.
+    /// Returns the values that `socket` takes in the outcomes for this name: each of its socket
+    /// addresses, or a single `None` if it has none.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = Option<SocketAddr>> {
         self.sockets.iter().copied().map(Some).chain(self.sockets.is_empty().then_some(None))
     }
@@ -137,7 +139,7 @@ pub(crate) const ANY_NODE: NodeId = match NodeId::new((1 << 62) - 1) {
     Some(id) => id,
     None => panic!("the greatest node id is valid"),
 };
-/// The same for the requests between hosts that are not part of a `Member`.
+/// The receiver id of discovery requests between hosts that are not part of a `Member`.
 pub(super) const ANY_HOST: NodeId = NodeId::new((1 << 62) - 2).expect("it is a valid id");
 /// The maximum size of a discovery request or response.
 pub(crate) const PROBE_BYTES_MAX: usize = 64 << 10;

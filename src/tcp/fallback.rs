@@ -15,11 +15,11 @@ use super::{connecting::Connecting, dialing::DialFault, hello::TcpRefusal};
 pub(super) struct Fallback {
     /// The address of the last successful handshake.
     verified: Option<SocketAddr>,
-    /// The same, until the current attempt has tried it.
+    /// A copy of `verified`, which is cleared once the current attempt has tried that address.
     untried: Option<SocketAddr>,
     /// The address that has connected last.
     connected: Option<SocketAddr>,
-    /// The other addresses of that dial.
+    /// The addresses that could still have connected when `connected` did.
     others: Vec<SocketAddr>,
     /// The error of the configured address.
     first_fault: Option<DialFault>,
@@ -33,7 +33,9 @@ impl Fallback {
 
     /// Records the addresses that a dial has tried so far.
     pub(super) fn dialed(&mut self, connecting: &Connecting) {
-        self.untried.take_if(|untried| connecting.tried().any(|tried| tried == *untried));
+        if connecting.tried().any(|tried| Some(tried) == self.untried) {
+            self.untried = None;
+        }
     }
 
     /// Records that a dial has connected to `address`.

@@ -39,7 +39,8 @@ pub(super) struct Handshakes {
     accepts_at: Duration,
     /// The budget when a connection last arrived.
     budget: DescriptorBudget,
-    /// The handshakes, other than those of members, whose descriptors are from the reserve.
+    /// The handshakes, other than those of members, that use a descriptor from the reserve for the
+    /// store and the members.
     reserved: BTreeSet<usize>,
     /// By socket number, which is also the order of age and of deadlines.
     pending: BTreeMap<usize, Pending>,
@@ -78,7 +79,8 @@ enum Stage {
     Tls,
     /// A client has sent its hello, and has yet to prove a secret.
     Client,
-    /// The same for a member, including one that sends a discovery request.
+    /// A member has sent its hello, possibly for a discovery request, and has yet to prove a
+    /// secret.
     Member,
 }
 
@@ -156,7 +158,7 @@ impl Handshakes {
         }
         self.refused.close_due(now);
         let steps_min = if local.options.has_certificates() { 1 } else { STEPS_MIN };
-        let is_over = |steps: usize, limit: Duration| {
+        let is_out_of_time = |steps: usize, limit: Duration| {
             steps >= steps_min && local.clock.now().saturating_sub(now) >= limit
         };
         for steps in 1.. {
@@ -166,16 +168,18 @@ impl Handshakes {
                 None if now >= self.next_accept(&local.options) => self.accept(local, now),
                 None => break,
             }
-            if is_over(steps, TURN_MAX) {
+            if is_out_of_time(steps, TURN_MAX) {
                 break;
             }
         }
         // The handshakes of a burst time out together, so closing them has a time limit too.
         for steps in 1.. {
-            let late = self.next_deadline(&local.options).filter(|&(_, deadline)| now >= deadline);
-            let Some((oldest, _)) = late else { break };
+            let Some((oldest, deadline)) = self.next_deadline(&local.options) else { break };
+            if now < deadline {
+                break;
+            }
             self.close(oldest, TcpRefusal::Late.into(), local, now);
-            if is_over(steps, 2 * TURN_MAX) {
+            if is_out_of_time(steps, 2 * TURN_MAX) {
                 break;
             }
         }
@@ -359,7 +363,7 @@ impl Handshakes {
         local: &LocalContext,
         now: Duration,
     ) -> Result<(), Rejection> {
-        if hello.serves {
+        if hello.is_member {
             if self.stage(Stage::Member).len() >= MEMBER_HANDSHAKES_MAX {
                 self.evict_oldest(Stage::Member, local, now);
             }
@@ -401,7 +405,7 @@ impl Handshakes {
 impl Pending {
     fn stage(&self) -> Stage {
         match self.hello {
-            Some(hello) if hello.serves => Stage::Member,
+            Some(hello) if hello.is_member => Stage::Member,
             Some(_) => Stage::Client,
             #[cfg(feature = "tls-no-provider")]
             None if self.stream.is_sealed() => Stage::Tls,

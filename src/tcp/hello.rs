@@ -3,9 +3,9 @@
 //! Both messages have a fixed size. This module performs no I/O.
 //!
 //! ```text
-//! hello    0 4 magic "QRTH"  4 2 version  6 2 flags (1: the dialing side takes frames, too;
+//! hello    0 4 magic "QRTH"  4 2 version  6 2 flags (1: the initiator also accepts frames,
 //!                                                 2: it can prove that it knows the secret,
-//!                                                 4: it is a client, and no member)
+//!                                                 4: it is a remote client, not a member)
 //!          8 16 cluster     24 8 from     32 8 to
 //!         40 4 CRC32C of bytes 0..40
 //! welcome  0 4 magic "QRTW"  4 2 version  6 2 code (0: accept)    8 8 responder id
@@ -26,11 +26,11 @@ pub(crate) struct Hello {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     /// Whether the initiator accepts frames on this connection. Release 0.1 does not.
-    pub(crate) hears: bool,
-    /// Whether the initiator can answer a challenge. See `secret`.
-    pub(crate) proves: bool,
+    pub(crate) accepts_frames: bool,
+    /// Whether the initiator has a secret, and so can answer a challenge. See the module `secret`.
+    pub(crate) has_secret: bool,
     /// Whether the initiator is a member rather than a remote client.
-    pub(crate) serves: bool,
+    pub(crate) is_member: bool,
 }
 
 impl Hello {
@@ -39,25 +39,44 @@ impl Hello {
         let mut out = &mut bytes[..];
         out.put_slice(HELLO_MAGIC);
         out.put_u16_le(STREAM_VERSION);
-        let flags = [self.hears, self.proves, !self.serves];
-        out.put_u16_le(flags.iter().rev().fold(0, |sum, flag| sum << 1 | u16::from(*flag)));
+        out.put_u16_le(self.flags());
         out.put_slice(self.cluster.as_bytes());
         out.put_u64_le(self.from.as_u64());
         out.put_u64_le(self.to.as_u64());
-        framed(&mut bytes);
+        write_checksum(&mut bytes);
         bytes
     }
 
     pub(super) fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Self, TcpRefusal> {
-        let mut rest = unframed(bytes, HELLO_MAGIC)?;
+        let mut rest = verified_body(bytes, HELLO_MAGIC)?;
         let flags = rest.get_u16_le();
-        let [hears, proves, asks] = [1, 2, 4].map(|flag| flags & flag != 0);
         let mut cluster = [0; 16];
         rest.copy_to_slice(&mut cluster);
         let from = NodeId::new(rest.get_u64_le()).ok_or(TcpRefusal::Garbage)?;
         let to = NodeId::new(rest.get_u64_le()).ok_or(TcpRefusal::Garbage)?;
         let cluster = ClusterId::from_bytes(cluster);
-        Ok(Self { cluster, from, to, hears, proves, serves: !asks })
+        Ok(Self {
+            cluster,
+            from,
+            to,
+            accepts_frames: flags & FLAG_ACCEPTS_FRAMES != 0,
+            has_secret: flags & FLAG_HAS_SECRET != 0,
+            is_member: flags & FLAG_CLIENT == 0,
+        })
+    }
+
+    fn flags(&self) -> u16 {
+        let mut flags = 0;
+        if self.accepts_frames {
+            flags |= FLAG_ACCEPTS_FRAMES;
+        }
+        if self.has_secret {
+            flags |= FLAG_HAS_SECRET;
+        }
+        if !self.is_member {
+            flags |= FLAG_CLIENT;
+        }
+        flags
     }
 
     /// Checks that member `id` of `cluster` accepts this hello. Discovery requests are accepted
@@ -68,7 +87,8 @@ impl Hello {
         id: NodeId,
         discovery: Option<NodeId>,
     ) -> Result<(), TcpRefusal> {
-        if !self.serves {
+        // The hello of a remote client names neither a cluster nor a member.
+        if !self.is_member {
             return Ok(());
         }
         if self.cluster != cluster {
@@ -102,12 +122,12 @@ impl Welcome {
         out.put_u16_le(STREAM_VERSION);
         out.put_u16_le(self.verdict.err().map_or(0, TcpRefusal::code));
         out.put_u64_le(self.from.as_u64());
-        framed(&mut bytes);
+        write_checksum(&mut bytes);
         bytes
     }
 
     pub(super) fn decode(bytes: &[u8; WELCOME_BYTES]) -> Result<Self, TcpRefusal> {
-        let mut rest = unframed(bytes, WELCOME_MAGIC)?;
+        let mut rest = verified_body(bytes, WELCOME_MAGIC)?;
         let verdict = match rest.get_u16_le() {
             0 => Ok(()),
             code => Err(TcpRefusal::from_code(code)),
@@ -235,13 +255,13 @@ impl fmt::Display for Hello {
 }
 
 /// Writes the checksum of everything before it into the last four bytes.
-pub(super) fn framed(bytes: &mut [u8]) {
+pub(super) fn write_checksum(bytes: &mut [u8]) {
     let (head, tail) = bytes.split_at_mut(bytes.len() - 4);
     tail.copy_from_slice(&crc32c::crc32c(head).to_le_bytes());
 }
 
 /// Verifies the magic, version and checksum, and returns the bytes after the version.
-pub(super) fn unframed<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a [u8], TcpRefusal> {
+pub(super) fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a [u8], TcpRefusal> {
     let (head, tail) = bytes.split_at(bytes.len() - 4);
     if head[..4] != magic[..] {
         return Err(TcpRefusal::Garbage);
@@ -259,6 +279,9 @@ pub(super) const HELLO_BYTES: usize = 44;
 pub(super) const WELCOME_BYTES: usize = 20;
 /// The version of the stream protocol: hello, welcome, prefixes, probes.
 const STREAM_VERSION: u16 = 1;
+const FLAG_ACCEPTS_FRAMES: u16 = 1;
+const FLAG_HAS_SECRET: u16 = 2;
+const FLAG_CLIENT: u16 = 4;
 const HELLO_MAGIC: &[u8; 4] = b"QRTH";
 const WELCOME_MAGIC: &[u8; 4] = b"QRTW";
 
@@ -276,17 +299,17 @@ mod tests {
             cluster: ClusterId::named("a"),
             from: node(1),
             to: node(2),
-            hears: true,
-            proves: true,
-            serves: true,
+            accepts_frames: true,
+            has_secret: true,
+            is_member: true,
         }
     }
 
     #[test]
     fn round_trips() {
         assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
-        let asks = Hello { serves: false, hears: false, ..hello() };
-        assert_eq!(Hello::decode(&asks.encode()), Ok(asks));
+        let of_client = Hello { is_member: false, accepts_frames: false, ..hello() };
+        assert_eq!(Hello::decode(&of_client.encode()), Ok(of_client));
         for verdict in [Ok(()), Err(TcpRefusal::OtherCluster), Err(TcpRefusal::Full)] {
             let welcome = Welcome { from: node(9), verdict };
             assert_eq!(Welcome::decode(&welcome.encode()), Ok(welcome));

@@ -67,8 +67,8 @@ struct PeerConnection {
     last_received: Duration,
     /// The time at which the inbox was last given a frame, or told of a partial one.
     last_reported: Duration,
-    /// The time at which the peer was last sent a sign of life.
-    last_signed: Duration,
+    /// The time at which the peer was last sent a probe response.
+    last_probe_response: Duration,
     /// Whether a newer connection has the same member id.
     is_superseded: bool,
     /// The frames to return on this connection. `None` if the peer accepts none.
@@ -77,7 +77,8 @@ struct PeerConnection {
     out: Vec<u8>,
 }
 
-/// The frames that wait for the next sign of life, oldest first.
+/// The frames to return to a peer on its own connection, oldest first. They are sent with the next
+/// response to a liveness probe.
 #[derive(Debug, Default)]
 struct Answers {
     frames: VecDeque<Bytes>,
@@ -105,7 +106,7 @@ pub(super) struct Contact {
 
 /// The result of a turn.
 pub(super) struct Turn {
-    /// There is more to read.
+    /// Whether work is left, so that another turn is due at once.
     pub(super) more: bool,
     /// The time at which a turn is due even without an event.
     pub(super) next: Duration,
@@ -171,12 +172,13 @@ impl Inbound {
     /// This carries refusals, and the acknowledgements with which a member catches up with a leader
     /// whose address it has yet to learn. It is too slow for a member to lead over it.
     pub(super) fn answer(&mut self, to: NodeId, frame: Bytes) {
+        if frame.len() > ANSWER_BYTES_MAX {
+            return;
+        }
         let oldest = self.members.get(&to).and_then(|numbers| numbers.first());
         let connection = oldest.and_then(|number| self.connections.get_mut(number));
         if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
-            let answers =
-                peer_connection.answers.as_mut().filter(|_| frame.len() <= ANSWER_BYTES_MAX);
-            if let Some(answers) = answers {
+            if let Some(answers) = &mut peer_connection.answers {
                 answers.push(frame);
             }
         }
@@ -197,7 +199,8 @@ impl Inbound {
         }
     }
 
-    /// Accepts, reads and answers a bounded amount. `clients` is the number of connected clients.
+    /// Accepts connections, and reads from and writes to each, with a bounded amount of work.
+    /// `clients` is the number of connected remote clients.
     pub(super) fn turn(&mut self, local: &LocalContext, clients: usize, now: Duration) -> Turn {
         for connection in self.handshakes.turn(local, now) {
             self.establish(connection, clients, local, now);
@@ -212,7 +215,7 @@ impl Inbound {
                     turn.next = turn.next.min(deadline);
                     turn.more |= connection.stream.is_readable();
                 }
-                Err(end) => self.leave(number, &end, local),
+                Err(end) => self.remove_connection(number, &end, local),
             }
         }
         turn
@@ -235,9 +238,9 @@ impl Inbound {
         let Authenticated { number, stream, address, hello, welcome } = new;
         let options = &local.options;
         let from = hello.from;
-        let is_request = Some(hello.to) == local.discovery_receiver();
-        let has_room = if hello.serves {
-            is_request
+        let is_discovery = Some(hello.to) == local.discovery_receiver();
+        let has_room = if hello.is_member {
+            is_discovery
                 || self.members.len() < options.connections_max
                 || self.members.contains_key(&from)
         } else {
@@ -248,11 +251,11 @@ impl Inbound {
             let rejection = Rejection::of(&hello, TcpRefusal::Full);
             return self.handshakes.refuse(stream, address, rejection, local, now);
         }
-        if !hello.serves {
+        if !hello.is_member {
             return self.clients.push(AcceptedClient { number, stream, address, welcome });
         }
-        let phase = if is_request {
-            self.make_room_for_request();
+        let phase = if is_discovery {
+            self.make_room_for_discovery();
             let until = now.saturating_add(options.handshake_timeout);
             Phase::Discovery(Box::new(InboundProbe::new(address.ip(), welcome, until)))
         } else {
@@ -265,9 +268,9 @@ impl Inbound {
                 reader: FrameReader::new(options.frame_bytes_max),
                 last_received: now,
                 last_reported: now,
-                last_signed: now,
+                last_probe_response: now,
                 is_superseded: false,
-                answers: hello.hears.then(Answers::default),
+                answers: hello.accepts_frames.then(Answers::default),
                 out: welcome,
             }))
         };
@@ -288,9 +291,9 @@ impl Inbound {
     }
 
     /// Closes the oldest discovery connection if the limit is reached.
-    fn make_room_for_request(&mut self) {
+    fn make_room_for_discovery(&mut self) {
         let of_members: usize = self.members.values().map(Vec::len).sum();
-        if self.connections.len() - of_members < REQUESTS_MAX {
+        if self.connections.len() - of_members < DISCOVERY_CONNECTIONS_MAX {
             return;
         }
         let oldest = self
@@ -302,7 +305,9 @@ impl Inbound {
         }
     }
 
-    fn leave(&mut self, number: usize, end: &End, local: &LocalContext) {
+    /// Removes a connection that has ended. If the peer has no other connection, the inbox is told
+    /// of the disconnection.
+    fn remove_connection(&mut self, number: usize, end: &End, local: &LocalContext) {
         match end {
             End::Fault(_) => self.status.damaged += 1,
             End::Silent => self.status.silent += 1,
@@ -389,15 +394,15 @@ impl PeerConnection {
             let mut frames = Vec::new();
             let ended = loop {
                 match self.reader.next() {
-                    Ok(Some(frame)) if frame.is_empty() => self.sign(now),
+                    Ok(Some(frame)) if frame.is_empty() => self.queue_probe_response(now),
                     Ok(Some(frame)) => frames.push(frame),
                     Ok(None) => break Ok(()),
                     Err(fault) => break Err(End::Fault(fault)),
                 }
             };
             // On a saturated link, the peer's probes wait behind its frames.
-            if now.saturating_sub(self.last_signed) >= local.options.probe_interval {
-                self.sign(now);
+            if now.saturating_sub(self.last_probe_response) >= local.options.probe_interval {
+                self.queue_probe_response(now);
             }
             let count = frames.len();
             status.received_frames += count as u64;
@@ -417,15 +422,17 @@ impl PeerConnection {
         Ok(())
     }
 
-    /// Sends a sign of life, and appends the frames queued for the peer.
-    fn sign(&mut self, now: Duration) {
-        self.last_signed = now;
+    /// Queues a probe response, which shows that this member is alive, followed by the frames to
+    /// return to the peer.
+    fn queue_probe_response(&mut self, now: Duration) {
+        self.last_probe_response = now;
         if self.out.len() > OUT_BYTES_MAX {
             // The peer is not reading its responses.
             return;
         }
-        self.out.push(SIGN);
-        for frame in self.answers.iter_mut().flat_map(|answers| std::mem::take(answers).frames) {
+        self.out.push(PROBE_RESPONSE);
+        let Some(answers) = &mut self.answers else { return };
+        for frame in std::mem::take(answers).frames {
             self.out.push(ANSWER);
             self.out.put_u32_le(u32::try_from(frame.len()).unwrap_or(0));
             self.out.put_slice(&frame);
@@ -458,9 +465,9 @@ enum End {
 }
 
 /// The limit of open discovery connections.
-const REQUESTS_MAX: usize = 2 * crate::config::MEMBERS_MAX;
-/// The answer to a probe.
-const SIGN: u8 = 1;
+const DISCOVERY_CONNECTIONS_MAX: usize = 2 * crate::config::MEMBERS_MAX;
+/// The byte that answers a liveness probe.
+const PROBE_RESPONSE: u8 = 1;
 /// The tag of a returned frame. The length (4 bytes) and the frame follow it.
 pub(super) const ANSWER: u8 = 2;
 pub(super) const ANSWER_BYTES_MAX: usize = 4 << 10;
@@ -472,6 +479,6 @@ const ANSWERS_BYTES_MAX: usize = 48 << 10;
 const OUT_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of blocks read from one member in a turn.
 const READS_PER_TURN: usize = 16;
-/// The interval at which a frame that is still arriving is reported in place of the heartbeats
-/// behind it. It is that of the default heartbeats.
+/// The interval at which the inbox is told that a frame is still arriving. These reports stand in
+/// for the heartbeats that wait behind the frame, so this equals the default heartbeat interval.
 const PARTIAL_FRAME_INTERVAL: Duration = Duration::from_millis(100);

@@ -37,9 +37,11 @@ struct State {
 #[derive(Debug)]
 struct Member {
     address: String,
-    /// The socket addresses that have answered or were silent, until that is true of all of them.
+    /// The socket addresses of the member's name that have answered or were silent. It becomes
+    /// `None` once that is true of all of them, and the member is then no longer pending.
     finished: Option<BTreeSet<Option<SocketAddr>>>,
-    /// Whether a release without these requests has refused the last one. It logs each refusal.
+    /// Whether the last request was refused by a release that does not support these requests. Such
+    /// a member logs each refusal, so it is asked less often.
     is_earlier_release: bool,
     asked_at: Duration,
 }
@@ -60,8 +62,10 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
             state.members.retain(|id, _| members.contains(id));
         }
         for &id in members {
-            let address = network.address_of(id).filter(|address| state.ask(id, address, now));
-            address.into_iter().for_each(|address| network.probe(address, presence.clone()));
+            let Some(address) = network.address_of(id) else { continue };
+            if state.ask(id, &address, now) {
+                network.probe(address, presence.clone());
+            }
         }
         let pending = state.members.iter().filter(|(_, member)| member.finished.is_some());
         Findings {
@@ -95,8 +99,8 @@ impl State {
             is_earlier_release: false,
             asked_at: now,
         });
-        let is_resting = member.is_earlier_release && now < member.asked_at + EARLIER_RELEASE_PAUSE;
-        if is_resting && member.address == address {
+        let is_paused = member.is_earlier_release && now < member.asked_at + EARLIER_RELEASE_PAUSE;
+        if is_paused && member.address == address {
             return false;
         }
         address.clone_into(&mut member.address);
@@ -104,6 +108,7 @@ impl State {
         true
     }
 
+    /// Records the outcome of a request to `address`, for each member that has this address.
     fn finish(&mut self, address: &str, outcome: &ProbeOutcome) {
         let mut asked = Vec::new();
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
@@ -111,11 +116,11 @@ impl State {
             // An empty presence does not count as running: its host may be opened much later.
             if outcome.result.as_ref().is_err_and(|error| error.is_running) {
                 member.finished.get_or_insert_default().remove(&outcome.socket);
-            } else {
-                member.finished.take_if(|finished| {
-                    finished.insert(outcome.socket);
-                    outcome.addresses().all(|socket| finished.contains(&socket))
-                });
+            } else if let Some(finished) = &mut member.finished {
+                finished.insert(outcome.socket);
+                if outcome.addresses().all(|socket| finished.contains(&socket)) {
+                    member.finished = None;
+                }
             }
             let is_refused = outcome.result.as_ref().is_err_and(|error| error.member.is_some());
             member.is_earlier_release = is_refused && outcome.sockets.len() <= 1;
@@ -135,7 +140,7 @@ impl State {
     }
 }
 
-/// Ten times the size of a presence.
+/// The size above which a presence is ignored. It is ten times the size of a valid one.
 const PRESENCE_BYTES_MAX: usize = 1 << 10;
 /// The interval between requests to a member that refuses them, and warns of each.
 const EARLIER_RELEASE_PAUSE: Duration = Duration::from_secs(60);

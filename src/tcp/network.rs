@@ -11,7 +11,6 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -63,12 +62,15 @@ impl LocalContext {
     }
 }
 
+/// The connections of one member. The transport, its handles and the event loop share this behind a
+/// mutex.
 #[derive(Debug)]
 pub(super) struct Network {
     local: LocalContext,
     local_addr: SocketAddr,
     peers: BTreeMap<NodeId, Peer>,
-    /// The addresses of the peers that are sent nothing. None of them is in `peers`.
+    /// The addresses of the parked peers, which are neither dialed nor sent any frames. None of
+    /// them is in `peers`.
     parked: BTreeMap<NodeId, String>,
     /// The address under which the peers know this member, if it has been given.
     pub(super) own_address: Option<String>,
@@ -239,11 +241,11 @@ impl Network {
 
     /// Writes as many queued frames as the sockets accept.
     pub(super) fn flush(&mut self) {
-        let mut all_stand = true;
+        let mut all_succeeded = true;
         for peer in self.peers.values_mut() {
-            all_stand &= peer.flush(&self.local);
+            all_succeeded &= peer.flush(&self.local);
         }
-        if !all_stand {
+        if !all_succeeded {
             // The event loop has to schedule the reconnection.
             self.local.registration.service_waker().wake();
         }
@@ -273,6 +275,8 @@ impl Network {
         self.local.registration.service_waker().wake();
     }
 
+    /// Serves the incoming connections, the remote clients, the dialed peers and the discovery
+    /// requests, in that order.
     fn turn(&mut self) -> NextTurn {
         let Some(inbound) = &mut self.inbound else {
             return NextTurn::Over;
@@ -287,22 +291,24 @@ impl Network {
                 peer.contacted(contact.has_moved, &self.local, now);
             }
         }
+
         let addresses = || {
             let dialed = self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone()));
             dialed.chain(self.parked.clone()).collect()
         };
-        let (more, look_at) = self.clients.turn(&self.local, addresses, now);
-        let peers = self.peers.values_mut().map(|peer| peer.turn(&self.local, now));
-        let next = peers.fold(turn.next.min(look_at), Duration::min);
-        let next = next.min(self.probes.turn(&self.local, now));
+        let (more, clients_next) = self.clients.turn(&self.local, addresses, now);
+
+        let mut next = turn.next.min(clients_next);
+        for peer in self.peers.values_mut() {
+            next = next.min(peer.turn(&self.local, now));
+        }
+        next = next.min(self.probes.turn(&self.local, now));
         #[cfg(feature = "tls-no-provider")]
-        let next = self.renewal.iter_mut().fold(next, |next, renewal| {
-            next.min(renewal.tick(
-                now,
-                self.local.wall_clock.now(),
-                self.local.registration.service_waker(),
-            ))
-        });
+        if let Some(renewal) = &mut self.renewal {
+            let service_waker = self.local.registration.service_waker();
+            next = next.min(renewal.tick(now, self.local.wall_clock.now(), service_waker));
+        }
+
         if turn.more || more { NextTurn::Again } else { NextTurn::Within(next.saturating_sub(now)) }
     }
 
@@ -310,11 +316,15 @@ impl Network {
         if self.clients.notice(number, event) {
             return;
         }
-        let dialed = self.peers.values_mut().chain(self.probes.requests());
+        let mut dialed = self.peers.values_mut().chain(self.probes.requests());
         let socket = SocketNumber::new(number);
-        match { dialed }.find(|peer| peer.number() == socket.dial) {
+        match dialed.find(|peer| peer.number() == socket.dial) {
             Some(peer) => peer.notice(socket, event),
-            None => self.inbound.iter_mut().for_each(|inbound| inbound.notice(number, event)),
+            None => {
+                if let Some(inbound) = &mut self.inbound {
+                    inbound.notice(number, event);
+                }
+            }
         }
     }
 

@@ -172,7 +172,7 @@ impl TcpOptions {
 
     /// Returns the secrets with which the sender of `hello` may authenticate.
     pub(super) fn secrets_for(&self, hello: &Hello) -> impl Iterator<Item = &ClusterSecret> {
-        let of_clients = if hello.serves { &[] } else { &self.client_secrets[..] };
+        let of_clients = if hello.is_member { &[] } else { &self.client_secrets[..] };
         of_clients.iter().chain(self.member_secrets())
     }
 

@@ -31,18 +31,19 @@ use crate::{id::NodeId, net::Stream};
 /// A peer that this member dials.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// The number of its dials, from which those of their sockets are derived.
+    /// Identifies this peer to the event loop. The numbers of its sockets are derived from it.
     number: usize,
     queue: VecDeque<Bytes>,
     state: State,
     fallback: Fallback,
-    /// The start time of the current attempt. `attempt` counts the failures before it.
-    began: Duration,
+    /// The start time of the current attempt.
+    attempt_started_at: Duration,
+    /// The number of failures before the current attempt, which determines the backoff.
     attempt: u32,
-    /// The time since which there has been no connection, and whether that was logged.
-    away: Option<(Duration, bool)>,
+    /// Set from a failure until the next successful handshake.
+    outage: Option<Outage>,
     /// Whether this attempt omits TLS, because the peer may have no certificates yet.
-    in_clear: bool,
+    omits_tls: bool,
     /// Whether the peer has made contact during this attempt.
     was_contacted: bool,
     /// The `queued_*` fields include the batch that is being written.
@@ -54,6 +55,14 @@ pub(super) struct Peer {
     /// The discovery request for which the connection is made, if any, and its response.
     request: Option<Bytes>,
     answer: Option<Bytes>,
+}
+
+/// A period without a connection to the peer.
+#[derive(Debug)]
+struct Outage {
+    since: Duration,
+    /// Whether the warning about the unreachable peer has been logged.
+    is_logged: bool,
 }
 
 #[derive(Debug)]
@@ -84,11 +93,13 @@ struct Connection {
     /// The bytes received from the peer: probe responses and small frames.
     returned: BytesMut,
     established_at: Duration,
-    /// The time of the last liveness probe. `sign` is the time of the last received byte.
-    probed: Duration,
-    sign: Duration,
-    /// Whether the peer has changed its address or connected to this member since `sign`. It may
-    /// have restarted without closing this connection, so it must answer a probe promptly.
+    /// The time at which the last liveness probe was queued.
+    last_probed: Duration,
+    /// The time at which the last byte was received.
+    last_received: Duration,
+    /// Whether the peer has changed its address or connected to this member since `last_received`.
+    /// The peer may have restarted without closing this connection, so it must answer a probe
+    /// promptly.
     is_suspect: bool,
 }
 
@@ -99,10 +110,10 @@ impl Peer {
             queue: VecDeque::new(),
             state: State::Due,
             fallback: Fallback::default(),
-            began: Duration::ZERO,
+            attempt_started_at: Duration::ZERO,
             attempt: 0,
-            away: None,
-            in_clear: false,
+            outage: None,
+            omits_tls: false,
             was_contacted: false,
             status: PeerStatus::new(peer, address),
             answerer: None,
@@ -142,28 +153,30 @@ impl Peer {
         }
         // With `accept_unproven`, try both with and without TLS.
         let tries = 1 + u64::from(local.options.accept_unproven);
-        let gives_up = self.status.failures >= tries;
+        let has_failed = self.status.failures >= tries;
         // The lookup and the handshake may have taken long, and have their own limits.
         let is_late = matches!(&self.state, State::Connected(connection)
             if now.saturating_sub(connection.established_at) >= DISCOVERY_TIMEOUT);
-        (gives_up || is_late).then(|| {
-            let why =
-                self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
-            Err(ProbeError { why, member: self.answerer, is_running: self.lacks_credentials })
-        })
+        if !has_failed && !is_late {
+            return None;
+        }
+
+        let why =
+            self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
+        Some(Err(ProbeError { why, member: self.answerer, is_running: self.lacks_credentials }))
     }
 
     /// Queues a frame if there is room.
     pub(super) fn offer(&mut self, frame: Bytes, options: &TcpOptions) {
         let bytes = frame.len();
         let status = &mut self.status;
-        let room = status.queued_frames < options.queue_count_max
+        let has_room = status.queued_frames < options.queue_count_max
             && status.queued_bytes + bytes <= options.queue_bytes_max;
         if bytes > options.frame_bytes_max || bytes == 0 {
             status.dropped_oversize += 1;
         } else if matches!(self.state, State::Pausing { .. }) {
             status.dropped_unreachable += 1;
-        } else if !room && status.queued_frames > 0 {
+        } else if !has_room && status.queued_frames > 0 {
             status.dropped_full += 1;
         } else {
             status.queued_frames += 1;
@@ -235,10 +248,9 @@ impl Peer {
             return connecting.move_to(&local.registration, registration);
         }
         let number = SocketNumber::first_of(self.number);
-        self.state.stream().map_or(Ok(()), |stream| {
-            stream.deregister(&local.registration);
-            stream.register(registration, number)
-        })
+        let Some(stream) = self.state.stream() else { return Ok(()) };
+        stream.deregister(&local.registration);
+        stream.register(registration, number)
     }
 
     /// Writes as many queued frames as the socket accepts. Returns `false` if the write failed.
@@ -279,7 +291,7 @@ impl Peer {
         match &mut self.state {
             State::Pausing { until } if now < *until => return Ok(Next::At(*until)),
             State::Due | State::Pausing { .. } => {
-                self.began = now;
+                self.attempt_started_at = now;
                 self.was_contacted = false;
                 self.fallback.begin();
                 let connecting = Connecting::to(
@@ -297,7 +309,8 @@ impl Peer {
                     // The attempt is probably waiting for an address that the peer has left, but
                     // a distant peer must have had time to respond.
                     Progress::Waiting(timeout) if self.was_contacted && connecting.is_open() => {
-                        let stale_at = self.began + STALE_ATTEMPT + connecting.stagger();
+                        let stale_at =
+                            self.attempt_started_at + STALE_ATTEMPT + connecting.stagger();
                         if now < stale_at {
                             return Ok(Next::At(timeout.min(stale_at)));
                         }
@@ -312,7 +325,7 @@ impl Peer {
             }
             State::OutboundHandshake(handshake) => {
                 match handshake.welcome(options, &mut self.answerer)? {
-                    Some(welcome) => self.welcomed(&welcome, local, now)?,
+                    Some(welcome) => self.finish_handshake(&welcome, local, now)?,
                     None if now < handshake.until => return Ok(Next::At(handshake.until)),
                     None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
                 }
@@ -337,21 +350,24 @@ impl Peer {
         local: &LocalContext,
         now: Duration,
     ) -> Result<(), DialFault> {
-        let proves = local.options.secret.is_some();
+        let has_secret = local.options.secret.is_some();
         let hello = Hello {
             cluster: local.cluster,
             from: local.id,
             to: self.status.peer,
-            hears: true,
-            proves,
-            serves: true,
+            accepts_frames: true,
+            has_secret,
+            is_member: true,
         };
-        let handshake = OutboundHandshake::new(stream, &hello, &local.options, self.in_clear, now)?;
+        let handshake =
+            OutboundHandshake::new(stream, &hello, &local.options, self.omits_tls, now)?;
         self.state = State::OutboundHandshake(Box::new(handshake));
         Ok(())
     }
 
-    fn welcomed(
+    /// Completes the handshake, unless the welcome is from another member than the one that was
+    /// dialed.
+    fn finish_handshake(
         &mut self,
         welcome: &Welcome,
         local: &LocalContext,
@@ -367,7 +383,7 @@ impl Peer {
         status.connected = true;
         status.answered_by = None;
         status.connections += 1;
-        self.away = None;
+        self.outage = None;
         let socket = self.fallback.succeeded();
         if self.request.is_none() {
             info!(local.options.logger, "connected"; "peer" => status.peer.as_u64(),
@@ -378,12 +394,16 @@ impl Peer {
             batch: FrameBatch::default(),
             returned: BytesMut::new(),
             established_at: now,
-            probed: now,
-            sign: now,
+            last_probed: now,
+            last_received: now,
             is_suspect: false,
         }));
-        // A failed attempt drops the queue, and a request can take two.
-        self.request.clone().into_iter().for_each(|request| self.offer(request, &local.options));
+
+        // A discovery request is queued only now, because it may take two attempts, and a failed
+        // attempt drops the queue.
+        if let Some(request) = self.request.clone() {
+            self.offer(request, &local.options);
+        }
         Ok(())
     }
 
@@ -392,34 +412,39 @@ impl Peer {
         let options = &local.options;
         let status = &mut self.status;
         // A peer that has no certificates yet closes a connection that starts with TLS.
-        self.in_clear = options.accept_unproven && !status.connected && !self.in_clear;
+        self.omits_tls = options.accept_unproven && !status.connected && !self.omits_tls;
         status.connected = false;
         status.failures += 1;
         status.last_failure = Some(fault.to_string());
         self.lacks_credentials |= fault.is_authentication();
         let is_other = matches!(fault, DialFault::Refused(TcpRefusal::OtherReceiver));
-        status.answered_by = self.answerer.filter(|_| is_other);
+        status.answered_by = if is_other { self.answerer } else { None };
+
         status.dropped_unreachable += status.queued_frames as u64;
         status.queued_frames = 0;
         status.queued_bytes = 0;
         self.queue = VecDeque::new();
         // A long-lived connection resets the backoff, regardless of which side closed it.
-        if now.saturating_sub(self.began) > options.backoff_max + options.connect_timeout {
+        if now.saturating_sub(self.attempt_started_at)
+            > options.backoff_max + options.connect_timeout
+        {
             self.attempt = 0;
         }
         let pause = backoff(options, local.id, status.peer, self.attempt);
         debug!(options.logger, "not connected"; "peer" => status.peer.as_u64(),
             "address" => &status.address, "why" => %fault, "attempt" => self.attempt,
             "pause_ms" => pause.as_millis() as u64);
-        let (since, told) = self.away.get_or_insert((now, false));
-        if !*told
+
+        let outage = self.outage.get_or_insert(Outage { since: now, is_logged: false });
+        if !outage.is_logged
             && self.request.is_none()
-            && now.saturating_sub(*since) >= UNREACHABLE_WARNING_DELAY
+            && now.saturating_sub(outage.since) >= UNREACHABLE_WARNING_DELAY
         {
-            *told = true;
+            outage.is_logged = true;
             warn!(options.logger, "peer is unreachable: start it, or correct its address";
                 "peer" => status.peer.as_u64(), "address" => &status.address, "why" => %fault);
         }
+
         self.attempt = self.attempt.saturating_add(1);
         self.state = State::Pausing { until: now.saturating_add(pause) };
     }
@@ -471,10 +496,10 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
-            self.sign = now;
+            self.last_received = now;
             self.is_suspect = false;
         }
-        while let Some(frame) = next_answer(&mut self.returned) {
+        while let Some(frame) = next_returned_frame(&mut self.returned) {
             deliver(frame);
         }
         Ok(())
@@ -486,33 +511,35 @@ impl Connection {
         if self.is_suspect {
             silence_max = silence_max.min(options.probe_interval + options.handshake_timeout);
         }
-        let silent_at = self.sign.saturating_add(silence_max);
+        let silent_at = self.last_received.saturating_add(silence_max);
         if now >= silent_at {
             return Err(DialFault::Silent);
         }
         // Probe slightly early if the thread is awake anyway, which saves a wakeup.
-        let earliest = self.probed.saturating_add(options.probe_interval / 8 * 7);
+        let earliest = self.last_probed.saturating_add(options.probe_interval / 8 * 7);
         if now >= earliest && !self.batch.is_begun() {
             self.batch.push(Bytes::new());
-            self.probed = now;
+            self.last_probed = now;
         }
-        let next = self.probed.saturating_add(options.probe_interval);
+        let next = self.last_probed.saturating_add(options.probe_interval);
         // A partly written batch delays the probe.
         Ok(if now >= next { silent_at } else { next.min(silent_at) })
     }
 }
 
 /// Returns the next complete returned frame. All other bytes are probe responses.
-fn next_answer(returned: &mut BytesMut) -> Option<Bytes> {
+fn next_returned_frame(returned: &mut BytesMut) -> Option<Bytes> {
     let start = returned.iter().position(|byte| *byte == ANSWER).unwrap_or(returned.len());
     returned.advance(start);
-    let length =
-        returned.get(1..5)?.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+    // The tag is followed by the length of the frame, in four bytes.
+    let length = returned.get(1..5)?.get_u32_le() as usize;
     if length > PROBE_BYTES_MAX {
         returned.clear();
         return None;
     }
-    returned.get(5..5 + length)?;
+    if returned.len() < 5 + length {
+        return None;
+    }
     returned.advance(5);
     Some(returned.split_to(length).freeze())
 }

@@ -30,7 +30,9 @@ impl Refused {
     }
 }
 
-/// It is small, because the descriptors count towards no other limit.
+/// The maximum number of refused connections that stay open. It is small, because their descriptors
+/// count towards no other limit.
 const KEPT_MAX: usize = 8;
-/// Several of the longest supported round trips. If it is too short, only the reason is lost.
+/// The time for which a refused connection stays open: several of the longest supported round
+/// trips. If that is too short, the initiator only misses the reason for the refusal.
 const KEPT_FOR: Duration = Duration::from_secs(2);

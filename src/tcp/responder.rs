@@ -56,8 +56,9 @@ impl Responder {
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &local.options.certificates {
             let shown = stream.certificate();
-            let is_member = || shown.is_some_and(|certificate| certificates.is_member(certificate));
-            if stream.is_sealed() && hello.serves && !is_member() {
+            let is_certified =
+                || shown.is_some_and(|certificate| certificates.is_member(certificate));
+            if stream.is_sealed() && hello.is_member && !is_certified() {
                 let subject = shown.and_then(crate::tls::subject).unwrap_or_default();
                 let claimed = format!("{hello}, as {subject}");
                 return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
@@ -76,11 +77,11 @@ impl Responder {
     ) -> Result<Option<Vec<u8>>, Rejection> {
         let options = &local.options;
         let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
-        if options.secret.is_none() || (!hello.proves && options.accept_unproven) {
+        if options.secret.is_none() || (!hello.has_secret && options.accept_unproven) {
             check_unproven_client(hello, stream, options)?;
             return Ok(Some(welcome.to_vec()));
         }
-        if !hello.proves {
+        if !hello.has_secret {
             return Err(Rejection::of(hello, TcpRefusal::Unproven));
         }
         let challenge = match self.challenge {
@@ -124,7 +125,7 @@ fn check_unproven_client(
     // A dual-stack socket reports an IPv4 address in its IPv6 form.
     let local = stream.local_ip().map(|ip| ip.to_canonical());
     let mut addresses = allowed.iter().map(|ip| ip.to_canonical());
-    if hello.serves || addresses.any(|ip| ip.is_unspecified() || Some(ip) == local) {
+    if hello.is_member || addresses.any(|ip| ip.is_unspecified() || Some(ip) == local) {
         return Ok(());
     }
     let claimed = format!("a client without credentials, which may connect only to {allowed:?}");

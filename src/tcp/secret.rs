@@ -19,7 +19,7 @@ use sha2::Sha256;
 
 use super::{
     TcpError,
-    hello::{HELLO_BYTES, TcpRefusal, WELCOME_BYTES, framed, unframed},
+    hello::{HELLO_BYTES, TcpRefusal, WELCOME_BYTES, verified_body, write_checksum},
 };
 
 /// A shared secret that authenticates the members of a cluster, or its remote clients.
@@ -64,9 +64,12 @@ impl ClusterSecret {
         self.0 == other.0
     }
 
+    /// Returns the HMAC of the concatenation of `parts`, keyed with this secret.
     fn sum(&self, parts: &[&[u8]]) -> Option<Hmac<Sha256>> {
         let mut sum = Hmac::<Sha256>::new_from_slice(&self.0).ok()?;
-        parts.iter().for_each(|part| sum.update(part));
+        for part in parts {
+            sum.update(part);
+        }
         Some(sum)
     }
 
@@ -82,7 +85,7 @@ impl ClusterSecret {
         let sum = self.sum(&[b"quorate dials", hello, challenge, &head]);
         let sum = sum.ok_or(io::ErrorKind::InvalidInput)?.finalize().into_bytes();
         proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES].copy_from_slice(&sum);
-        framed(&mut proof);
+        write_checksum(&mut proof);
         Ok(proof)
     }
 
@@ -93,7 +96,7 @@ impl ClusterSecret {
         challenge: &[u8; CHALLENGE_BYTES],
         proof: &[u8; PROOF_BYTES],
     ) -> Result<(), TcpRefusal> {
-        unframed(proof, PROOF_MAGIC)?;
+        verified_body(proof, PROOF_MAGIC)?;
         let head = &proof[..HEAD_BYTES];
         let sum = &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES];
         let expected = self.sum(&[b"quorate dials", hello, challenge, head]);
@@ -128,6 +131,7 @@ pub(super) struct Transcript {
 }
 
 impl Transcript {
+    /// Returns the inputs of the HMAC that follows `welcome`.
     fn with<'a>(&'a self, welcome: &'a [u8]) -> [&'a [u8]; 5] {
         [b"quorate answers", &self.hello, &self.challenge, &self.proof, welcome]
     }
@@ -137,7 +141,7 @@ impl Transcript {
 pub(super) fn challenge() -> io::Result<[u8; CHALLENGE_BYTES]> {
     let mut challenge = [0; CHALLENGE_BYTES];
     challenge[..HEAD_BYTES].copy_from_slice(&head(CHALLENGE_MAGIC)?);
-    framed(&mut challenge);
+    write_checksum(&mut challenge);
     Ok(challenge)
 }
 

@@ -129,16 +129,16 @@ impl TcpStatus {
         }
         traffic.received_bytes = self.inbound.received_bytes;
         // Include zero counts, because a series that starts at 1 shows no increase.
-        traffic.refused = REFUSALS.iter().map(|refusal| (word(*refusal), 0)).collect();
-        traffic
-            .refused
-            .extend(self.inbound.refused.iter().map(|(reason, count)| (word(*reason), *count)));
+        traffic.refused = REFUSALS.iter().map(|refusal| (metric_label(*refusal), 0)).collect();
+        traffic.refused.extend(
+            self.inbound.refused.iter().map(|(reason, count)| (metric_label(*reason), *count)),
+        );
         traffic
     }
 }
 
 #[cfg(feature = "metrics")]
-fn word(refusal: TcpRefusal) -> &'static str {
+fn metric_label(refusal: TcpRefusal) -> &'static str {
     match refusal {
         TcpRefusal::Garbage => "garbage",
         TcpRefusal::Version => "version",

@@ -248,8 +248,9 @@ impl MemberCertificates {
         let name = self.names.cluster.clone();
         let has_other_names = self.names.any || !self.names.hosts.is_empty();
         let Current { client, chain, .. } = self.certificates.current.lock().clone();
-        let Some(chain) = chain.filter(|_| has_other_names) else {
-            return self.certificates.connect(name).map(Connection::from);
+        let chain = match chain {
+            Some(chain) if has_other_names => chain,
+            _ => return self.certificates.connect(name).map(Connection::from),
         };
         let mut config = ClientConfig::clone(&client);
         let verifier = MemberVerifier { chain, names: self.names.clone() };

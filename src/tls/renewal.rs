@@ -57,8 +57,10 @@ impl Renewal {
             mailbox.set_certificate(expiry);
         }
         let warning = expiry.warning(now);
-        if let Some(warning) = warning.as_ref().filter(|_| warning != self.warning) {
-            warn!(self.logger, "{}", warning);
+        if warning != self.warning {
+            if let Some(warning) = &warning {
+                warn!(self.logger, "{}", warning);
+            }
         }
         self.warning = warning;
     }

@@ -65,7 +65,9 @@ fn parts(value: AnyRef<'_>) -> impl Iterator<Item = Option<AnyRef<'_>>> {
     let mut reader = SliceReader::new(value.value()).ok();
     std::iter::from_fn(move || {
         let part = reader.as_mut().filter(|reader| !reader.is_finished()).map(AnyRef::decode)?;
-        reader = reader.take().filter(|_| part.is_ok());
+        if part.is_err() {
+            reader = None;
+        }
         Some(part.ok())
     })
 }

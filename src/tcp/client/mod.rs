@@ -155,14 +155,15 @@ impl Connect {
     /// Returns [`TcpError::Address`] if an address is invalid or none was given, and
     /// [`TcpError::Thread`] if a thread or file descriptor cannot be allocated.
     pub fn start(self) -> Result<Client, TcpError> {
-        let wrong = |address: &str| TcpError::Address { address: address.to_owned() };
+        let invalid_address = |address: &str| TcpError::Address { address: address.to_owned() };
         if let Some(address) = self.addresses.iter().find(|address| !is_address(address)) {
-            return Err(wrong(address));
+            return Err(invalid_address(address));
         }
         if self.addresses.is_empty() {
-            return Err(wrong(""));
+            return Err(invalid_address(""));
         }
-        let failed = |source| TcpError::Thread { source };
+
+        let thread_error = |source| TcpError::Thread { source };
         let host_context = HostContext::remote();
         host_context.shared.set_logger(self.options.logger.clone());
         let mut host = LinkLoop::new(self.link, &host_context, crate::random::bytes);
@@ -177,7 +178,8 @@ impl Connect {
         }
         let client = host_context.client();
         exit::register(&host_context.shared);
-        let event_loop = EventLoop::new().map_err(failed)?;
+
+        let event_loop = EventLoop::new().map_err(thread_error)?;
         client.signal().set_event_loop(event_loop.handle());
         let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_part);
         let mut made = None;
@@ -186,11 +188,12 @@ impl Connect {
             let shared = made.insert(Arc::new(Shared { sockets, noticed: false.into() }));
             Ok(Box::new(LoopService(Arc::clone(shared))))
         };
-        event_loop.handle().register(make).map_err(failed)?;
-        let shared = made.ok_or_else(|| failed(io::ErrorKind::Other.into()))?;
+        event_loop.handle().register(make).map_err(thread_error)?;
+        let shared = made.ok_or_else(|| thread_error(io::ErrorKind::Other.into()))?;
+
         let thread = Builder::new().name("quorate-client".into());
         let thread = thread.spawn(move || run(host, &host_context, event_loop, &shared));
-        thread.map(|_| client).map_err(failed)
+        thread.map(|_| client).map_err(thread_error)
     }
 }
 

@@ -30,7 +30,8 @@ pub(super) struct Sockets {
     renewal: Option<crate::tls::Renewal>,
 }
 
-/// A socket that the link does not use.
+/// A socket on its way to becoming the connection. The dialer decides whether the link uses an
+/// established one.
 enum Dial {
     Connecting { connecting: Box<Connecting>, timeout: Duration },
     Handshake(Box<OutboundHandshake>),
@@ -99,8 +100,8 @@ impl Sockets {
 
     /// Sends the queued requests.
     pub(super) fn send(&mut self, link: &mut Link, now: Duration) {
-        if let Some(Err(error)) = self.connection.as_mut().map(|connection| connection.write(link))
-        {
+        let Some(connection) = &mut self.connection else { return };
+        if let Err(error) = connection.write(link) {
             self.disconnect(&error, link, now);
             // Continue in the next turn.
             self.registration.service_waker().wake();
@@ -137,13 +138,16 @@ impl Sockets {
             }
             DialAction::Close(id) => {
                 self.dials.remove(&id);
-                self.connection.take_if(|connection| connection.id == id);
+                if self.connection.as_ref().is_some_and(|connection| connection.id == id) {
+                    self.connection = None;
+                }
             }
         }
     }
 
     fn receive(&mut self, link: &mut Link, now: Duration) {
-        if let Some(Err(error)) = self.connection.as_mut().map(|connection| connection.read(link)) {
+        let Some(connection) = &mut self.connection else { return };
+        if let Err(error) = connection.read(link) {
             self.disconnect(&error, link, now);
         }
     }
@@ -209,11 +213,11 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
-            let wrong = |error: &dyn fmt::Display| {
+            let invalid_data = |error: &dyn fmt::Display| {
                 io::Error::new(io::ErrorKind::InvalidData, error.to_string())
             };
-            while let Some(frame) = self.reader.next().map_err(|error| wrong(&error))? {
-                link.receive(frame).map_err(|error| wrong(&error))?;
+            while let Some(frame) = self.reader.next().map_err(|error| invalid_data(&error))? {
+                link.receive(frame).map_err(|error| invalid_data(&error))?;
             }
         }
         Ok(())
@@ -234,14 +238,14 @@ impl Connection {
 }
 
 /// Returns the hello of a client, which names neither a cluster nor a member.
-fn client_hello(proves: bool) -> Hello {
+fn client_hello(has_secret: bool) -> Hello {
     Hello {
         cluster: ClusterId::from_bytes([0; 16]),
         from: ANY_NODE,
         to: ANY_NODE,
-        hears: false,
-        proves,
-        serves: false,
+        accepts_frames: false,
+        has_secret,
+        is_member: false,
     }
 }
 

@@ -101,9 +101,9 @@ fn connect_as_second(first: &Member, ip: [u8; 4]) -> TcpStream {
         cluster: cluster(),
         from: node(2),
         to: node(1),
-        hears: false,
-        proves: false,
-        serves: true,
+        accepts_frames: false,
+        has_secret: false,
+        is_member: true,
     };
     let mut stream = testkit::ports::connect_from(ip, first.transport.local_addr());
     stream.write_all(&hello.encode()).unwrap();
