@@ -101,10 +101,13 @@ impl Serializer for Fields {
 
 impl fmt::Display for Fields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(name, field)| match field {
-            Field::Number(number) => write!(f, " {name}={number}"),
-            Field::Text(text) => write!(f, " {name}={text}"),
-        })
+        for (name, field) in &self.0 {
+            match field {
+                Field::Number(number) => write!(f, " {name}={number}")?,
+                Field::Text(text) => write!(f, " {name}={text}")?,
+            }
+        }
+        Ok(())
     }
 }
 

@@ -80,7 +80,7 @@ pub struct Config {
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
     pub(crate) never_found: bool,
-    /// The decision of the node's owner, if that runs the bootstrap check itself.
+    /// Whether the node may bootstrap, if its owner runs the bootstrap check in place of the node.
     pub(crate) owner_permits: Option<bool>,
     /// Whether the node's owner would undo the promotions and demotions that others request.
     pub(crate) owner_chooses_voters: bool,
@@ -684,8 +684,8 @@ pub(crate) fn default_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }
 
-/// The least TTL of a short session in ticks, and the renewal intervals in it. With five, the
-/// election after a killed leader would interrupt healthy jobs.
+/// The minimum TTL of a short session in ticks, which is also the number of renewal intervals per
+/// TTL. With only five, the election that follows a killed leader would interrupt healthy jobs.
 const SHORT_TTL_TICKS: u64 = 10;
 
 /// Converts a duration to milliseconds, saturating on overflow.

@@ -30,7 +30,8 @@ impl Retention {
 
 const TAIL_BYTES: usize = 2 << 20;
 const SNAPSHOT_BYTES: usize = 8 << 20;
-/// Without a gap, snapshots would take a fifth of a saturated member's time.
+/// The least time between snapshots under the default limits. Without such a gap, snapshots would
+/// take a fifth of a saturated member's time.
 const SNAPSHOT_GAP: Duration = Duration::from_secs(10);
 const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
 /// The `history_bytes_max` of a new cluster whose limits are not configured.

@@ -16,14 +16,15 @@ pub(crate) trait Endpoint {
     /// Submits a command to the cluster.
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError>;
 
-    /// Submits the opening of a session that a full disk must not prevent, because a service needs
-    /// it for its deletes. For a remote client, the member decides that.
+    /// Like [`submit`](Self::submit), for the opening of a session that a full disk must not
+    /// prevent, because a service needs that session for its deletes. For a remote client, the
+    /// member decides whether this exemption applies.
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.submit(request)
     }
 
-    /// Fails if the session's backlog has no room for a request of the application. Recipes do not
-    /// ask, so that an application's load cannot keep them from releasing a lock.
+    /// Fails if the session's backlog has no room for a request of the application. Recipes skip
+    /// this check, so that an application's load cannot keep them from releasing a lock.
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError>;
 
     /// Exempts the session write that was just submitted from the request timeout.

@@ -191,13 +191,18 @@ impl StoreLog {
         // Destructured, so that a new field cannot be forgotten.
         let Write { snapshot, local, entries, hard_state, compact_to } = write;
         let before = self.header;
-        snapshot.iter().try_for_each(|step| self.snapshot_step(step))?;
+        for step in snapshot {
+            self.snapshot_step(step)?;
+        }
         if let Some(local) = local {
             self.put(LOCAL_KEY, seal(LOCAL_KEY, &[local]))?;
         }
         self.append(entries)?;
         self.header.hard_state = hard_state.or(self.header.hard_state);
-        compact_to.map_or(Ok(()), |index| self.compact(index))?;
+        if let Some(index) = *compact_to {
+            self.compact(index)?;
+        }
+
         if !self.commits.is_empty() || self.header != before || compact_to.is_some() {
             // Twice what is written, so that obsolete records never accumulate.
             let Amount { records, bytes } = self.commits.written;
@@ -381,11 +386,14 @@ impl StoreLog {
     fn remove(&mut self, keys: Range<u64>) {
         let present: Vec<u64> = self.index.range(keys).map(|(&key, _)| key).collect();
         if let Some((&first, &last)) = present.first().zip(present.last()) {
-            present.iter().for_each(|&key| self.uncount(key));
+            for &key in &present {
+                self.uncount(key);
+            }
             self.commits.push(Change::Remove { keys: first..last + 1 });
         }
     }
 
+    /// Adds a record to the index, the digest and the disk usage.
     fn count(&mut self, key: u64, record: &[u8]) {
         let checksum = records::stored_checksum(record);
         let bytes = record.len() as u64;
@@ -394,6 +402,7 @@ impl StoreLog {
         *self.usage_of(key) += bytes;
     }
 
+    /// Removes a record from the index, the digest and the disk usage, if it exists.
     fn uncount(&mut self, key: u64) {
         if let Some(Summary { checksum, bytes }) = self.index.remove(&key) {
             self.header.digest = self.header.digest.wrapping_sub(checksum.into());
@@ -409,16 +418,18 @@ impl StoreLog {
         }
     }
 
+    /// Completes the current commit, and passes all pending commits to the store in order.
     fn commit(&mut self, interrupt_after: Option<usize>) -> Result<(), StoreError> {
         self.complete_commit();
         let store = self.store.get_mut().unwrap_or_else(PoisonError::into_inner);
-        self.commits.take().try_for_each(|changes| {
+        for changes in self.commits.take() {
             if self.is_closed.load(Ordering::Acquire) {
                 return Err(StoreError::misuse("the host was dropped"));
             }
             let batch = Batch { interrupt_after, ..Batch::new(changes) };
-            store.commit(batch).map_err(StoreError::Commit)
-        })
+            store.commit(batch).map_err(StoreError::Commit)?;
+        }
+        Ok(())
     }
 }
 

@@ -92,8 +92,10 @@ impl Header {
         let term = body.get_u64_le();
         let snapshot = slot.map(|slot| SnapshotPosition { index, term, slot });
         let hard_state = has_state.then_some(state);
-        let header = Self { cluster, node, store, boots, hard_state, snapshot, digest };
-        (boots < INDEX_END && index < INDEX_END).then_some(header)
+        if boots >= INDEX_END || index >= INDEX_END {
+            return None;
+        }
+        Some(Self { cluster, node, store, boots, hard_state, snapshot, digest })
     }
 
     /// Returns the slot that does not hold the current snapshot.
@@ -136,7 +138,9 @@ pub(super) fn seal(key: u64, parts: &[&[u8]]) -> Bytes {
     let mut record = Vec::with_capacity(PREFIX_BYTES + body_bytes);
     record.put_u8(FORMAT);
     record.put_u32_le(checksum(key, parts));
-    parts.iter().for_each(|part| record.put_slice(part));
+    for part in parts {
+        record.put_slice(part);
+    }
     record.into()
 }
 

@@ -70,6 +70,10 @@ pub(super) fn backlog(
     piece_bytes: usize,
 ) -> Option<Backlog> {
     let covered = manifest.snapshots.first().map_or(0, |file| file.index);
+    if last <= covered {
+        return None;
+    }
+
     let read = move |take: &mut dyn FnMut(Vec<LogEntry>)| {
         let mut piece = Vec::new();
         let mut bytes = 0;
@@ -87,13 +91,17 @@ pub(super) fn backlog(
             }
         };
         let rest = recover::recover(&*fs, &dir, &manifest, 0, Window::new(0), &mut add);
-        rest.map_err(|error| error.to_string())?.window.entries.into_iter().for_each(add);
+        // Recovery never releases the last entry or uncommitted ones, so they are still in its
+        // window.
+        for entry in rest.map_err(|error| error.to_string())?.window.entries {
+            add(entry);
+        }
         if next <= last {
             return Err(format!("entry {next} has disappeared from {}", dir.display()));
         }
         Ok(())
     };
-    (last > covered).then(|| Backlog::new(read))
+    Some(Backlog::new(read))
 }
 
 /// Returns the memory that an entry keeps alive.

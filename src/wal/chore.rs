@@ -106,34 +106,39 @@ impl fmt::Debug for Chore {
 pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Result<(), WalError> {
     let staged = dir.join(format!("{name}{}", snapshot::STAGED));
     let path = dir.join(name);
-    let io = |op, error| WalError::io(op, &staged, error);
+
     // Check free space first, rather than filling the disk and failing.
     if fs.free_bytes(dir).is_ok_and(|free| free < length.saturating_add(KEPT_FREE_BYTES)) {
         return Err(WalError::no_space("make", &staged));
     }
-    let filled = (|| {
-        let mut file = fs.create(&staged).map_err(|error| io("create", error))?;
-        file.bypass_cache();
-        let zeros = vec![0; ZEROS_BYTES.min(length) as usize];
-        let mut at = 0;
-        while at < length {
-            let count = (length - at).min(ZEROS_BYTES);
-            file.write_at(&zeros[..count as usize], at).map_err(|error| io("fill", error))?;
-            at += count;
-            // A concurrent log write queues behind all that is not synced.
-            if at % SYNCED_BYTES == 0 || at == length {
-                file.sync_data().map_err(|error| io("sync", error))?;
-            }
-        }
-        Ok(())
-    })();
-    if let Err(error) = filled {
+
+    if let Err(error) = create_zeroed(fs, &staged, length) {
         // Free the space, and report the original error even if that fails.
         let _ = fs.remove(&staged);
         return Err(error);
     }
     fs.rename(&staged, &path).map_err(|error| WalError::io("rename to", &path, error))?;
     fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))
+}
+
+/// Creates the file at `path`, fills it with `length` zeros, and syncs it.
+fn create_zeroed(fs: &dyn Fs, path: &Path, length: u64) -> Result<(), WalError> {
+    let io = |op, error| WalError::io(op, path, error);
+    let mut file = fs.create(path).map_err(|error| io("create", error))?;
+    file.bypass_cache();
+
+    let zeros = vec![0; ZEROS_BYTES.min(length) as usize];
+    let mut at = 0;
+    while at < length {
+        let count = (length - at).min(ZEROS_BYTES);
+        file.write_at(&zeros[..count as usize], at).map_err(|error| io("fill", error))?;
+        at += count;
+        // Sync in steps, because a concurrent log write queues behind all unsynced data.
+        if at % SYNCED_BYTES == 0 || at == length {
+            file.sync_data().map_err(|error| io("sync", error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes files, ignoring those that do not exist.

@@ -61,33 +61,46 @@ pub struct Wal {
     /// The live segments, oldest first. The last one is active.
     segments: VecDeque<Segment>,
     active: Option<Active>,
+    /// The log sequence number (LSN) of the next batch.
     next_lsn: u64,
+    /// The checksum of the last batch, which seeds the next batch's checksum.
     chain: u32,
+    /// The latest hard state and local record, which the first batch of each segment repeats.
     carried: Carried,
-    /// Invariant: durable, and never below the current snapshot's index.
+    /// The index of the last entry. Invariant: it is durable, and never below the current
+    /// snapshot's index.
     last_index: u64,
+    /// The snapshot that is being written.
     staging: Option<Staging>,
+    /// The snapshot that is finished but not installed.
     staged: Option<SnapshotFile>,
     /// Whether the manifest on disk may refer to the staged snapshot, although not durably.
-    staged_named: bool,
+    staged_may_be_listed: bool,
     spares: Vec<Spare>,
+    /// The number of names that spare segments were given in this boot.
     spares_made: u64,
     /// Whether the current snapshot has been read back and verified since it was written.
     verified: bool,
+    /// The index up to which the node no longer needs the entries.
     compact_to: u64,
+    /// Files that the next maintenance task can remove.
     garbage: Vec<String>,
     /// Files that can be removed after the next manifest write.
-    forgotten: Vec<String>,
-    out: Vec<Work>,
+    future_garbage: Vec<String>,
+    /// The maintenance tasks that were handed out and have not reported their result.
+    running_chores: Vec<Work>,
+    /// The position at which the next scrub continues.
     scrub_next: Option<Scrub>,
     /// Whether the last attempt to create a spare segment failed for lack of space.
     spare_refused: bool,
     /// Whether preparing and verifying are paused until the next scrub, after a transient error.
-    rests: bool,
+    chores_paused: bool,
+    /// The free disk space when it was last measured, or `u64::MAX` if no limit is known.
     free_bytes: u64,
     /// The estimated size of a snapshot that could not be completed for lack of space.
     snapshot_wanted: u64,
     interrupted: Option<Interrupted>,
+    /// The error after which the log refuses all further writes.
     poisoned: Option<String>,
     buffer: Sectors,
     /// A moving average of the size of a batch.
@@ -151,6 +164,7 @@ impl Wal {
         open::open(fs, dir, cluster, node, options)
     }
 
+    /// Builds the log from the state that `open` has recovered.
     pub(super) fn assemble(
         (fs, dir, lock, options): (Arc<dyn Fs>, PathBuf, Box<dyn FsFile>, WalOptions),
         mut manifest: Manifest,
@@ -163,14 +177,14 @@ impl Wal {
             manifest.next_serial = manifest.next_serial.max(staged.serial + 1);
         }
         let snapshot = manifest.snapshots.first().map_or(0, |file| file.index);
-        let (buffer, stamps) = open::tools(manifest.key);
+
         let mut log = Self {
             fs,
             dir,
             options,
             lock,
             reservation: None,
-            stamps,
+            stamps: Stamps::new(manifest.key),
             segments: recovered.segments.into(),
             active,
             next_lsn: recovered.next_lsn,
@@ -179,27 +193,27 @@ impl Wal {
             last_index: recovered.last_index.max(snapshot),
             staging: None,
             staged,
-            staged_named: false,
+            staged_may_be_listed: false,
             spares,
             spares_made: 0,
             verified: true,
             compact_to: 0,
             garbage: Vec::new(),
-            forgotten: Vec::new(),
-            out: Vec::new(),
+            future_garbage: Vec::new(),
+            running_chores: Vec::new(),
             scrub_next: None,
             spare_refused: false,
-            rests: false,
+            chores_paused: false,
             free_bytes: u64::MAX,
             snapshot_wanted: 0,
             interrupted: None,
             poisoned: None,
-            buffer,
+            buffer: Sectors::default(),
             usual_batch_bytes: 0,
             syncs: 0,
             manifest,
         };
-        log.measure();
+        log.refresh_free_bytes();
         if log.active.is_none() && log.spares.is_empty() {
             // Preallocate a segment for a new store, so that the first write does not wait for it.
             log.make_spare(log.next_length())?;
@@ -220,9 +234,9 @@ impl Wal {
     /// also [`skip_snapshot`](Self::skip_snapshot). Any other error poisons the log, and the write
     /// may be on disk in full, in part or not at all.
     pub fn persist(&mut self, write: &Write) -> Result<(), WalError> {
-        self.guarded(|log| {
+        self.run_or_poison(|log| {
             let mut progress = log.resume(write)?;
-            let result = log.go_on(write, &mut progress);
+            let result = log.persist_remaining(write, &mut progress);
             if let Some(error) = result.as_ref().err().filter(|error| error.is_passing()) {
                 log.interrupt(write, progress, error);
             }
@@ -230,7 +244,13 @@ impl Wal {
         })
     }
 
-    fn go_on(&mut self, write: &Write, progress: &mut Progress) -> Result<(), WalError> {
+    /// Performs the parts of `write` that `progress` does not list as complete, and records each in
+    /// `progress`.
+    fn persist_remaining(
+        &mut self,
+        write: &Write,
+        progress: &mut Progress,
+    ) -> Result<(), WalError> {
         while let Some(step) = write.snapshot.get(progress.steps) {
             self.snapshot_step(step)?;
             progress.steps += 1;
@@ -252,17 +272,14 @@ impl Wal {
         if self.poisoned.is_some() {
             return None;
         }
-        let idle = |out: &[Work], kind: fn(&Work) -> bool| !out.iter().any(kind);
+        let is_running = |kind: fn(&Work) -> bool| self.running_chores.iter().any(kind);
+        let is_preparing = is_running(|work| matches!(work, Work::Prepare { .. }));
+        let is_verifying = is_running(|work| matches!(work, Work::Verify(_)));
+
         let current = self.manifest.snapshots.first().copied();
-        let work = if self.spares.is_empty()
-            && idle(&self.out, |work| matches!(work, Work::Prepare { .. }))
-            && !self.rests
-        {
+        let work = if self.spares.is_empty() && !is_preparing && !self.chores_paused {
             Work::Prepare { name: self.spare_name(), length: self.next_length() }
-        } else if !self.verified
-            && !self.rests
-            && idle(&self.out, |work| matches!(work, Work::Verify(_)))
-        {
+        } else if !self.verified && !self.chores_paused && !is_verifying {
             Work::Verify(current?)
         } else if !self.garbage.is_empty() {
             Work::Remove(std::mem::take(&mut self.garbage))
@@ -281,11 +298,11 @@ impl Wal {
         if let Some(chore) = self.try_again() {
             return Some(chore);
         }
-        let busy = self.out.iter().any(|work| matches!(work, Work::Scrub(_)));
+        let busy = self.running_chores.iter().any(|work| matches!(work, Work::Scrub(_)));
         if busy || self.poisoned.is_some() {
             return None;
         }
-        let next = self.scrub_next.take().filter(|place| self.counts(place));
+        let next = self.scrub_next.take().filter(|place| self.is_live(place));
         let place = next.or_else(|| self.scrub_segment(0)).or_else(|| self.scrub_snapshot(0))?;
         Some(self.hand_out(Work::Scrub(place)))
     }
@@ -302,18 +319,20 @@ impl Wal {
             // It is from a store that this one has replaced in the same directory.
             return Ok(());
         }
-        self.guarded(|log| {
-            if let Some(at) = log.out.iter().position(|work| same_kind(work, &done.work)) {
-                log.out.swap_remove(at);
+        self.run_or_poison(|log| {
+            if let Some(at) =
+                log.running_chores.iter().position(|work| is_same_task(work, &done.work))
+            {
+                log.running_chores.swap_remove(at);
             }
-            log.measure();
+            log.refresh_free_bytes();
             match (done.work, done.result) {
                 (work, Err(error)) if error.is_passing() => {
-                    log.rests = true;
+                    log.chores_paused = true;
                     log.spare_refused |= matches!(error, WalError::NoSpace { .. });
                     match work {
                         // Retry the removal after the next manifest write.
-                        Work::Remove(names) => log.forgotten.extend(names),
+                        Work::Remove(names) => log.future_garbage.extend(names),
                         Work::Scrub(place) => log.scrub_next = Some(place),
                         Work::Prepare { .. } | Work::Verify(_) => {}
                     }
@@ -321,7 +340,7 @@ impl Wal {
                 }
                 // The file became obsolete while it was being read, so the error is irrelevant.
                 (Work::Verify(file), Err(_)) if !log.manifest.snapshots.contains(&file) => Ok(()),
-                (Work::Scrub(place), Err(_)) if !log.counts(&place) => Ok(()),
+                (Work::Scrub(place), Err(_)) if !log.is_live(&place) => Ok(()),
                 (_, Err(error)) => Err(error),
                 (Work::Prepare { name, length }, Ok(())) => {
                     log.spares.push(Spare { name, length });
@@ -330,7 +349,7 @@ impl Wal {
                 }
                 (Work::Verify(file), Ok(())) => log.snapshot_verified(&file),
                 (Work::Remove(_), Ok(())) => {
-                    log.rests = false;
+                    log.chores_paused = false;
                     Ok(())
                 }
                 (Work::Scrub(place), Ok(())) => {
@@ -360,7 +379,7 @@ impl Wal {
     }
 
     /// Runs `work` unless the log is poisoned. Poisons the log on any error that is not transient.
-    fn guarded(
+    fn run_or_poison(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), WalError>,
     ) -> Result<(), WalError> {
@@ -377,6 +396,8 @@ impl Wal {
         result
     }
 
+    /// Appends the local record, entries and hard state of `write` as one batch. Starts a new
+    /// segment if the batch does not fit into the active one.
     fn append(&mut self, write: &Write) -> Result<(), WalError> {
         self.check_entries(write)?;
         let bytes = |carried: &Carried| {
@@ -400,12 +421,11 @@ impl Wal {
     /// Ensures that the active segment is empty and at least `bytes` long.
     fn fresh_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let is_unused = matches!(self.active, Some(Active { offset: 0, .. }));
-        if let Some(segment) = self.segments.back().filter(|_| is_unused) {
-            if segment.length >= bytes {
-                return Ok(());
-            }
+        match self.segments.back() {
+            Some(segment) if is_unused && segment.length >= bytes => return Ok(()),
             // A segment in the manifest must have a first batch before another can follow it.
-            self.write_batch(&Write::default())?;
+            Some(_) if is_unused => self.write_batch(&Write::default())?,
+            _ => {}
         }
         self.next_segment(bytes)
     }
@@ -437,13 +457,13 @@ impl Wal {
         let Some((active, segment)) = self.active.as_mut().zip(self.segments.back_mut()) else {
             return Err(WalError::misuse("there is no active segment"));
         };
-        let begins = active.offset == 0;
+        let is_first_batch = active.offset == 0;
         let stamp = self.stamps.of(self.next_lsn);
         self.buffer.restart(stamp);
         let nothing = Carried::default();
-        let repeats = begins && !Mutant::HardStateNotCarried.active();
-        let carried = if repeats { &self.carried } else { &nothing };
-        if begins {
+        let repeats_carried = is_first_batch && !Mutant::HardStateNotCarried.active();
+        let carried = if repeats_carried { &self.carried } else { &nothing };
+        if is_first_batch {
             // The buffer adds the sector stamp, so skip it in the encoded header.
             let header = SegmentHeader {
                 store: self.manifest.store,
@@ -454,6 +474,7 @@ impl Wal {
             };
             self.buffer.put(&header.encode(stamp)[8..]);
         }
+
         let header = BatchHeader {
             body_bytes: segment::body_bytes(write, carried) as u32,
             records: 0,
@@ -465,6 +486,7 @@ impl Wal {
             crc: 0,
         };
         let chain = encode_batch(&mut self.buffer, header, write, carried);
+
         let bytes = self.buffer.as_slice();
         let path = || self.dir.join(segment_name(segment.sequence));
         active
@@ -472,6 +494,7 @@ impl Wal {
             .write_at(bytes, active.offset)
             .map_err(|error| WalError::io("write", &path(), error))?;
         active.file.sync_data().map_err(|error| WalError::io("sync", &path(), error))?;
+
         active.offset += bytes.len() as u64;
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes.len() as u64) / 8;
         self.syncs += 1;
@@ -520,6 +543,7 @@ impl Wal {
             *spare = name;
         }
         self.fs.sync_dir(&dir).map_err(|error| WalError::io("sync", &dir, error))?;
+
         let before = (self.manifest.active_segment, self.manifest.active_length);
         self.manifest.active_segment = sequence;
         self.manifest.active_length = length;
@@ -527,6 +551,7 @@ impl Wal {
             (self.manifest.active_segment, self.manifest.active_length) = before;
             return Err(error);
         }
+
         self.spares.swap_remove(at);
         self.active = Some(Active::new(file, 0));
         self.segments.push_back(Segment {
@@ -558,7 +583,7 @@ impl Wal {
     fn write_manifest(&mut self) -> Result<(), WalError> {
         self.manifest.synced_lsn = self.next_lsn - 1;
         self.manifest.write_reserved(&*self.fs, &self.dir, self.reservation.take())?;
-        self.garbage.append(&mut self.forgotten);
+        self.garbage.append(&mut self.future_garbage);
         self.reserve_manifest()
     }
 
@@ -566,13 +591,14 @@ impl Wal {
         self.manifest.snapshots.first().map_or(0, |file| file.index)
     }
 
+    /// Records that `work` is in progress, and returns the task that performs it.
     fn hand_out(&mut self, work: Work) -> Chore {
-        self.out.push(work.clone());
+        self.running_chores.push(work.clone());
         Chore { fs: Arc::clone(&self.fs), dir: self.dir.clone(), store: self.manifest.store, work }
     }
 
     /// Returns `true` if the file being scrubbed is still live.
-    fn counts(&self, place: &Scrub) -> bool {
+    fn is_live(&self, place: &Scrub) -> bool {
         match place {
             Scrub::Segment(place) => place.sequence >= self.manifest.first_segment,
             Scrub::Snapshot(place) => self.manifest.snapshots.contains(&place.file),
@@ -600,6 +626,7 @@ impl Wal {
         Some(Scrub::Snapshot(SnapshotScrub { file, at: 0, crc: 0 }))
     }
 
+    /// Returns the position at which scrubbing continues after a task has reached `place`.
     fn scrub_after(&self, place: Scrub) -> Option<Scrub> {
         match place {
             Scrub::Segment(segment) if segment.lsn < segment.end_lsn => Some(place),
@@ -625,7 +652,9 @@ impl fmt::Debug for Wal {
     }
 }
 
-fn same_kind(one: &Work, other: &Work) -> bool {
+/// Returns `true` if both describe the same task. A scrub advances its position while it runs, and
+/// only one runs at a time, so any two scrubs match.
+fn is_same_task(one: &Work, other: &Work) -> bool {
     match (one, other) {
         (Work::Scrub(_), Work::Scrub(_)) => true,
         _ => one == other,

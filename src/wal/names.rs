@@ -28,8 +28,11 @@ impl FileKind {
         let Some(finished) = name.strip_suffix(snapshot::STAGED) else {
             return Self::of_finished(name);
         };
-        let kind = Self::of_finished(finished)?;
-        (!matches!(kind, Self::Segment(_))).then_some(Self::Temporary)
+        match Self::of_finished(finished)? {
+            // A segment is created by renaming a spare, so it never has a temporary name.
+            Self::Segment(_) => None,
+            _ => Some(Self::Temporary),
+        }
     }
 
     fn of_finished(name: &str) -> Option<Self> {
@@ -78,5 +81,8 @@ fn numbers<const N: usize>(
             return None;
         }
     }
-    fields.next().is_none().then_some(numbers)
+    if fields.next().is_some() {
+        return None;
+    }
+    Some(numbers)
 }

@@ -17,7 +17,7 @@ use crate::{
         manifest::{MANIFEST, Manifest, SnapshotFile, open_listed},
         names::FileKind,
         recover::{self, Recovered, Segment, segment_name},
-        sector::{SECTOR, Sectors, Stamps},
+        sector::SECTOR,
         sizing::Sizing,
         snapshot, watermark,
     },
@@ -38,9 +38,10 @@ pub(super) fn open(
     let names = fs.list(dir).map_err(|error| WalError::io("list", dir, error))?;
     let mut manifest = match Manifest::read(&*fs, dir)? {
         Some(manifest) => manifest,
-        None => found(dir, &names, cluster, node, &options)?,
+        None => new_manifest(dir, &names, cluster, node, &options)?,
     };
     check_owner(dir, &manifest, cluster, node)?;
+
     let snapshot = read_snapshot(&*fs, dir, &manifest)?;
     let watermark = watermark::read(&*lock, dir, &manifest)?;
     let window = Window::new(options.loaded_bytes());
@@ -62,14 +63,14 @@ pub(super) fn open(
     } else if recovered.local_after_cut {
         manifest.tail_cut_lsn = 0;
     }
-    settle(&*fs, dir, &manifest, &recovered)?;
+    make_tail_durable(&*fs, dir, &manifest, &recovered)?;
     drop_covered(&mut manifest, &mut recovered.segments, recovered.next_lsn);
     manifest.synced_lsn = recovered.next_lsn - 1;
     manifest.boot.counter += 1;
     manifest.boot.nonce = u64::from_le_bytes(draw(&options, "nonce", manifest.boot.counter)?);
     manifest.write(&*fs, dir)?;
     let sizing = Sizing::new(&options, &manifest, recovered.segments.iter(), 0);
-    let (staged, spares) = clean(&*fs, dir, &manifest, &names, sizing)?;
+    let (staged, spares) = remove_unreferenced(&*fs, dir, &manifest, &names, sizing)?;
 
     let mut restored = Restored::new(manifest.store, manifest.boot);
     restored.hard_state = recovered.carried.hard_state;
@@ -81,6 +82,7 @@ pub(super) fn open(
     let released = recovered.window.released;
     restored.backlog =
         backlog(Arc::clone(&fs), dir.to_path_buf(), manifest.clone(), released, piece_bytes);
+
     let active = match recovered.segments.last() {
         Some(segment) => {
             let file = reopen(&*fs, &dir.join(segment_name(segment.sequence)))?;
@@ -110,18 +112,18 @@ fn lock(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn FsFile>, WalError> {
 }
 
 /// Creates the manifest for a new store. Fails if the directory has files of an earlier store.
-fn found(
+fn new_manifest(
     dir: &Path,
     names: &[String],
     cluster: ClusterId,
     node: NodeId,
     options: &WalOptions,
 ) -> Result<Manifest, WalError> {
-    let remains = |name: &&String| {
+    let is_of_a_store = |name: &&String| {
         use FileKind::{Segment, Snapshot, Spare};
         matches!(FileKind::of(name), Some(Segment(_) | Spare | Snapshot))
     };
-    if let Some(file) = names.iter().find(remains) {
+    if let Some(file) = names.iter().find(is_of_a_store) {
         return Err(WalError::ManifestMissing { dir: dir.to_path_buf(), file: file.clone() });
     }
     Ok(Manifest {
@@ -141,6 +143,7 @@ fn found(
     })
 }
 
+/// Checks that the manifest belongs to this cluster and member, and that its numbers are in range.
 fn check_owner(
     dir: &Path,
     manifest: &Manifest,
@@ -278,7 +281,12 @@ fn make_room(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<(), WalError> 
 ///
 /// The rewrite is needed because a failed fsync in the previous process may have marked the batch's
 /// pages clean. Only writing them again makes them durable.
-fn settle(fs: &dyn Fs, dir: &Path, manifest: &Manifest, log: &Recovered) -> Result<(), WalError> {
+fn make_tail_durable(
+    fs: &dyn Fs,
+    dir: &Path,
+    manifest: &Manifest,
+    log: &Recovered,
+) -> Result<(), WalError> {
     fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
     if manifest.active_segment < manifest.first_segment {
         return Ok(());
@@ -316,7 +324,7 @@ fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: 
 }
 
 /// Removes the store's unreferenced files, except for one finished snapshot and the spare segments.
-fn clean(
+fn remove_unreferenced(
     fs: &dyn Fs,
     dir: &Path,
     manifest: &Manifest,
@@ -346,8 +354,8 @@ fn clean(
                 }
                 keep
             }
-            Some(FileKind::Snapshot) if !is_named(manifest, name) => {
-                staged = staged.or(finished(fs, dir, manifest, &path)?);
+            Some(FileKind::Snapshot) if !is_listed(manifest, name) => {
+                staged = staged.or(verified_staged_snapshot(fs, dir, manifest, &path)?);
                 staged.is_some_and(|file| snapshot::file_name(&file) == *name)
             }
             Some(FileKind::Snapshot | FileKind::Manifest) | None => true,
@@ -361,7 +369,7 @@ fn clean(
 }
 
 /// Returns the snapshot at `path` if it was finished but not installed, and passes verification.
-fn finished(
+fn verified_staged_snapshot(
     fs: &dyn Fs,
     dir: &Path,
     manifest: &Manifest,
@@ -369,8 +377,8 @@ fn finished(
 ) -> Result<Option<SnapshotFile>, WalError> {
     let current = manifest.snapshots.first().map_or(0, |file| file.serial);
     // Later serials continue from this one, so leave them enough range.
-    let counts = |file: &SnapshotFile| file.serial > current && file.serial < NUMBER_END / 2;
-    let Some(file) = snapshot::peek(fs, path, manifest.store)?.filter(counts) else {
+    let is_newer = |file: &SnapshotFile| file.serial > current && file.serial < NUMBER_END / 2;
+    let Some(file) = snapshot::peek(fs, path, manifest.store)?.filter(is_newer) else {
         return Ok(None);
     };
     match snapshot::read(fs, dir, manifest.store, &file, drop) {
@@ -380,7 +388,8 @@ fn finished(
     }
 }
 
-fn is_named(manifest: &Manifest, name: &str) -> bool {
+/// Returns `true` if the manifest lists the snapshot file called `name`.
+fn is_listed(manifest: &Manifest, name: &str) -> bool {
     let mut files = manifest.snapshots.iter();
     files.any(|file| snapshot::file_name(file) == name)
 }
@@ -404,13 +413,10 @@ fn draw<const N: usize>(
         .chain_update(counter.to_le_bytes())
         .finalize();
     let mut out = [0; N];
-    out.iter_mut().zip(hash).for_each(|(out, byte)| *out = byte);
+    for (out, byte) in out.iter_mut().zip(hash) {
+        *out = byte;
+    }
     Ok(out)
-}
-
-/// Creates the write buffer and the stamp generator for a log with this key.
-pub(super) fn tools(key: u64) -> (Sectors, Stamps) {
-    (Sectors::default(), Stamps::new(key))
 }
 
 pub(crate) const LOCK: &str = "LOCK";

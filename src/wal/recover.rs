@@ -94,7 +94,10 @@ pub(super) fn recover(
         }
         log.window.entries.reserve_exact(records);
     }
-    let mut ended: Option<(PathBuf, u64)> = None;
+
+    // The file and offset at which the previous segment ended. If the next batch is missing, the
+    // error points there.
+    let mut previous_end: Option<(PathBuf, u64)> = None;
     for sequence in sequences {
         let reader = Reader::open(fs, dir.join(segment_name(sequence)))?;
         let active = sequence == manifest.active_segment;
@@ -107,23 +110,23 @@ pub(super) fn recover(
         log.last = None;
         let begun = log.begin_segment(&reader, manifest, sequence)?;
         if !begun && !active {
-            let (path, offset) = ended.unwrap_or_else(|| (reader.path.clone(), 0));
+            let (path, offset) = previous_end.unwrap_or_else(|| (reader.path.clone(), 0));
             let reason = format!(
                 "batch {} is neither in this segment nor at the start of segment {sequence}",
                 log.next_lsn
             );
             return Err(WalError::corrupt(&path, offset, reason));
         }
-        while begun && log.batch(&reader, manifest, sequence)? {
+        while begun && log.read_batch(&reader, manifest, sequence)? {
             let commit = log.carried.hard_state.map_or(0, |state| state.commit);
             while let Some(entry) = log.window.release(commit) {
                 released(entry);
             }
         }
         if active {
-            log.end(&reader, manifest, watermark)?;
+            log.classify_tail(&reader, manifest, watermark)?;
         }
-        ended = Some((reader.path, log.offset));
+        previous_end = Some((reader.path, log.offset));
     }
     Ok(log)
 }
@@ -163,7 +166,7 @@ impl Recovered {
     }
 
     /// Reads the next batch. Returns `false` if there is no valid one.
-    fn batch(
+    fn read_batch(
         &mut self,
         reader: &Reader,
         manifest: &Manifest,
@@ -191,7 +194,7 @@ impl Recovered {
         let corrupt = |reason| WalError::corrupt(&reader.path, self.offset, reason);
         let batch = decode_batch(&sectors, &header).map_err(corrupt)?;
         self.check(&batch, &header).map_err(corrupt)?;
-        self.take(batch, &header, manifest);
+        self.apply(batch, &header, manifest);
         // The segment header is written together with the first batch, so include it.
         self.last = Some(if self.offset == SECTOR as u64 {
             let all = reader.read(0, SECTOR as u64 + header.extent())?;
@@ -224,7 +227,8 @@ impl Recovered {
         Ok(())
     }
 
-    fn take(&mut self, batch: Batch, header: &BatchHeader, manifest: &Manifest) {
+    /// Adds a verified batch to the recovered state.
+    fn apply(&mut self, batch: Batch, header: &BatchHeader, manifest: &Manifest) {
         let index_max = batch.entries.last().map_or(0, |entry| entry.index);
         if let Some(segment) = self.segments.last_mut() {
             segment.index_max = segment.index_max.max(index_max);
@@ -241,7 +245,7 @@ impl Recovered {
     }
 
     /// Classifies the data after the last valid batch of the active segment.
-    fn end(
+    fn classify_tail(
         &mut self,
         reader: &Reader,
         manifest: &Manifest,
@@ -249,7 +253,7 @@ impl Recovered {
     ) -> Result<(), WalError> {
         // The segment header counts as part of the first batch.
         let start = if self.offset == SECTOR as u64 { 0 } else { self.offset };
-        let tail = self.tail(reader, Stamps::new(manifest.key), start)?;
+        let tail = self.scan_tail(reader, Stamps::new(manifest.key), start)?;
         let corrupt = |reason| Err(WalError::corrupt(&reader.path, start, reason));
         let expected = self.next_lsn;
         if let Some(place) = tail.later {
@@ -291,7 +295,7 @@ impl Recovered {
     }
 
     /// Classifies the sectors from `start` onwards by their stamps.
-    fn tail(&self, reader: &Reader, stamps: Stamps, start: u64) -> Result<Tail, WalError> {
+    fn scan_tail(&self, reader: &Reader, stamps: Stamps, start: u64) -> Result<Tail, WalError> {
         let mut tail = Tail::default();
         let mut at = start;
         while at < reader.length {
@@ -394,6 +398,7 @@ pub(super) fn is_ahead(sector: &[u8], key: u64, next_lsn: u64) -> bool {
         && matches!(Stamps::new(key).classify(sector, next_lsn), Written::This | Written::Later)
 }
 
+/// Returns `true` if the index of `after` directly follows that of `before`.
 pub(super) fn follows(before: &LogEntry, after: &LogEntry) -> bool {
     before.index.checked_add(1) == Some(after.index)
 }

@@ -125,7 +125,7 @@ pub(super) fn read(
     keep: impl FnMut(Bytes),
 ) -> Result<(), WalError> {
     let (file, path) = open(fs, dir, store, expected)?;
-    read_on(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, PIECE_BYTES, keep)
+    read_from(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, PIECE_BYTES, keep)
 }
 
 /// Verifies a whole finished snapshot, reading from the device rather than the page cache.
@@ -153,7 +153,7 @@ pub(super) fn read_piece(
 ) -> Result<(), WalError> {
     let (file, path) = open(fs, dir, store, expected)?;
     file.drop_cached().map_err(|error| WalError::io("read", &path, error))?;
-    read_on(&*file, &path, expected, place, bytes_max, BACKGROUND_PIECE_BYTES, drop)
+    read_from(&*file, &path, expected, place, bytes_max, BACKGROUND_PIECE_BYTES, drop)
 }
 
 /// Opens a finished snapshot and checks its length and header against the manifest.
@@ -181,7 +181,9 @@ fn open(
     Ok((file, path))
 }
 
-fn read_on(
+/// Reads up to `bytes_max` bytes from offset `at`, and passes them to `keep` in pieces. Advances
+/// `at` and the running checksum `crc`, which is verified at the end of the snapshot.
+fn read_from(
     file: &dyn FsFile,
     path: &Path,
     expected: &SnapshotFile,
@@ -230,12 +232,12 @@ pub(super) fn peek(
             crc: u32_at(&header, 64)?,
         })
     })();
-    let sound = |found: &SnapshotFile| {
+    let is_valid = |found: &SnapshotFile| {
         count == HEADER
             && header == encode_header(store, found)
             && path.file_name().and_then(|name| name.to_str()) == Some(&file_name(found))
     };
-    Ok(snapshot.filter(sound))
+    Ok(snapshot.filter(is_valid))
 }
 
 pub(super) fn file_name(snapshot: &SnapshotFile) -> String {

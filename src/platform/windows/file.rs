@@ -14,7 +14,7 @@ pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     retry(IN_USE_TIMEOUT, is_file_in_use(path), || options.open(path))
 }
 
-/// The standard library cannot set an ACL.
+/// Private files are not supported, because the standard library cannot set an ACL.
 pub(crate) fn open_private(_: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
 }
@@ -28,7 +28,7 @@ pub(crate) fn create_directories(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)
 }
 
-/// The standard library cannot read an ACL.
+/// Finds no files, because the standard library cannot read an ACL.
 pub(crate) fn find_exposed(_: &Path, _: fn(&str) -> bool) -> Option<PathBuf> {
     None
 }
@@ -92,7 +92,7 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     fs4::available_space(dir)
 }
 
-/// Windows takes this choice only when a file is opened.
+/// Direct I/O is not supported, because Windows allows that choice only when a file is opened.
 pub(crate) fn set_direct(_: &File, _: bool) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }

@@ -61,9 +61,9 @@ impl Wal {
             let name = staging.path().file_name().and_then(|name| name.to_str());
             self.garbage.extend(name.map(str::to_owned));
         }
-        let named = std::mem::take(&mut self.staged_named);
+        let may_be_listed = std::mem::take(&mut self.staged_may_be_listed);
         if let Some(staged) = self.staged.take() {
-            let files = if named { &mut self.forgotten } else { &mut self.garbage };
+            let files = if may_be_listed { &mut self.future_garbage } else { &mut self.garbage };
             files.push(snapshot::file_name(&staged));
         }
     }
@@ -115,11 +115,11 @@ impl Wal {
             self.manifest = before;
             self.last_index = last_index;
             // If only the directory sync failed, the new manifest is already in place.
-            self.staged_named |= error.is_of(&self.dir);
+            self.staged_may_be_listed |= error.is_of(&self.dir);
             return Err(error);
         }
         self.staged = None;
-        self.staged_named = false;
+        self.staged_may_be_listed = false;
         self.verified = false;
         if reset_log {
             self.compact_to = 0;
@@ -128,18 +128,20 @@ impl Wal {
         Ok(())
     }
 
+    /// Records that `file` was read back intact. If it is the current snapshot, the files that it
+    /// makes obsolete can now be dropped.
     pub(super) fn snapshot_verified(&mut self, file: &SnapshotFile) -> Result<(), WalError> {
         if self.manifest.snapshots.first() != Some(file) {
             return Ok(());
         }
         self.verified = true;
-        self.shorten()
+        self.drop_obsolete()
     }
 
     /// Drops the snapshots and segments that the current snapshot makes obsolete.
-    fn shorten(&mut self) -> Result<(), WalError> {
+    fn drop_obsolete(&mut self) -> Result<(), WalError> {
         let before = self.manifest.clone();
-        let forgotten = self.forgotten.len();
+        let garbage_before = self.future_garbage.len();
         self.forget_older_snapshots();
         self.raise_first_segment();
         if self.manifest == before {
@@ -150,9 +152,9 @@ impl Wal {
             Err(error) if error.is_passing() => {
                 // Roll back, and retry after the snapshot has been verified again.
                 self.manifest = before;
-                self.forgotten.truncate(forgotten);
+                self.future_garbage.truncate(garbage_before);
                 self.verified = false;
-                self.rests = true;
+                self.chores_paused = true;
             }
             Err(error) => return Err(error),
         }
@@ -163,7 +165,7 @@ impl Wal {
     fn forget_older_snapshots(&mut self) {
         let kept = SNAPSHOTS_KEPT.min(self.manifest.snapshots.len());
         let older = self.manifest.snapshots.split_off(kept);
-        self.forgotten.extend(older.iter().map(snapshot::file_name));
+        self.future_garbage.extend(older.iter().map(snapshot::file_name));
     }
 
     pub(super) fn compact(&mut self, index: u64) -> Result<(), WalError> {
@@ -175,19 +177,22 @@ impl Wal {
         }
         self.compact_to = self.compact_to.max(index);
         // Keep the log until the snapshot is verified: it is needed to rebuild a corrupt snapshot.
-        if self.verified { self.shorten() } else { Ok(()) }
+        if self.verified { self.drop_obsolete() } else { Ok(()) }
     }
 
     /// Advances the manifest's first segment past all segments that are fully compacted.
     fn raise_first_segment(&mut self) {
         let full = self.segments.len().saturating_sub(1);
-        let below = self
+        let compacted = self
             .segments
             .iter()
             .take(full)
             .take_while(|segment| segment.index_max <= self.compact_to)
             .count();
-        if let Some(first) = self.segments.get(below).filter(|_| below > 0) {
+        if compacted == 0 {
+            return;
+        }
+        if let Some(first) = self.segments.get(compacted) {
             self.manifest.first_segment = first.sequence;
             self.manifest.first_lsn = first.first_lsn;
         }

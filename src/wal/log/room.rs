@@ -40,10 +40,11 @@ impl Wal {
         }
     }
 
+    /// Records how far `write` got before a transient error, so that its retry resumes there.
     pub(super) fn interrupt(&mut self, write: &Write, progress: Progress, error: &WalError) {
         let lacks_space = matches!(error, WalError::NoSpace { .. });
         self.interrupted = Some(Interrupted { write: write.clone(), progress, lacks_space });
-        self.measure();
+        self.refresh_free_bytes();
     }
 
     /// Returns `true` if a write is waiting for disk space. The file system may still report free
@@ -93,12 +94,12 @@ impl Wal {
 
     /// Refreshes the free space, and returns the task to retry after a transient error, if any.
     pub(crate) fn try_again(&mut self) -> Option<Chore> {
-        self.measure();
-        if std::mem::take(&mut self.rests) { self.chore() } else { None }
+        self.refresh_free_bytes();
+        if std::mem::take(&mut self.chores_paused) { self.chore() } else { None }
     }
 
     /// Refreshes the cached amount of free disk space.
-    pub(super) fn measure(&mut self) {
+    pub(super) fn refresh_free_bytes(&mut self) {
         if let Ok(free) = self.fs.free_bytes(&self.dir) {
             self.free_bytes = free;
         }

@@ -56,11 +56,13 @@ impl Node {
         let sectors = end.div_ceil(SECTOR) - sector;
         let blank = pieces(offset, bytes.len())
             .all(|(block, ..)| !matches!(self.blocks.get(block), Some(Some(_))));
-        let before = (!blank).then(|| {
+        let before = if blank {
+            None
+        } else {
             let mut before = vec![0; (sectors * SECTOR) as usize];
             self.read_blocks(&mut before, sector * SECTOR);
-            before
-        });
+            Some(before)
+        };
         self.undo.push(Undo { write, sector, sectors, before });
         self.write_blocks(bytes, offset);
         self.length = self.length.max(end);
