@@ -175,7 +175,7 @@ impl Call {
     }
 
     /// Returns whether the call releases something that other clients may be waiting for.
-    pub(crate) fn gives_back(&self) -> bool {
+    pub(crate) fn is_release(&self) -> bool {
         matches!(self, Self::Close { .. } | Self::Release { .. })
     }
 

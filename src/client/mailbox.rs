@@ -232,8 +232,8 @@ impl Mailbox {
     }
 
     /// Returns whether a queued call releases something.
-    pub(crate) fn gives_back(&self) -> bool {
-        self.state.lock().calls.iter().any(|(_, call)| call.gives_back())
+    pub(crate) fn is_releasing(&self) -> bool {
+        self.state.lock().calls.iter().any(|(_, call)| call.is_release())
     }
 
     /// Fails the queued calls. Another host may then attach, unless the mailbox is closed for good.

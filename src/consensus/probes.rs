@@ -73,6 +73,6 @@ impl Consensus {
 }
 
 /// The rate at which a probe may be repeated. Each multiple of this size adds a tick of delay.
-const BYTES_PER_TICK: usize = crate::flow::LinkSpeed::REPETITIONS.bytes_per_tick();
+const BYTES_PER_TICK: usize = crate::flow::LinkSpeed::RETRANSMIT.bytes_per_tick();
 /// The largest probe that is repeated for every heartbeat on a congested link.
 const CONGESTED_BYTES_MAX: usize = 4 << 10;

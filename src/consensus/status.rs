@@ -222,7 +222,7 @@ impl Consensus {
 
     /// Returns `true` if raft has accepted the leader's message for the staged snapshot and is
     /// installing it.
-    pub(crate) fn installs(&self) -> bool {
+    pub(crate) fn is_installing(&self) -> bool {
         self.raw.snap().is_some()
     }
 

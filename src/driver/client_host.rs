@@ -182,7 +182,7 @@ impl ClientHost {
         let link = &mut self.link_loop.link;
         let messages = self.channels.transmit(link, now);
         // A link that wants to leave its member does so in the next turn.
-        let more = turn.more || link.leaves().is_some();
+        let more = turn.more || link.reason_to_leave().is_some();
         if more {
             // Timers of async runtimes round even a zero timeout up, so `woken` must be ready.
             self.context.shared.signal.request_turn();

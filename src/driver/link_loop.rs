@@ -134,7 +134,7 @@ impl LinkLoop {
 
     fn deliver_event(&mut self, event: LinkEvent) {
         match event {
-            LinkEvent::Learned(ticket, response) => {
+            LinkEvent::AdminResponse(ticket, response) => {
                 if let Some(call) = self.admin_requests.remove(&ticket) {
                     call.complete(response.map_err(Error::from));
                 }
@@ -213,7 +213,8 @@ impl HandleLoop for LinkLoop {
 
     fn deliver_responses(&mut self, _now: Duration) -> bool {
         // Avoid needless wake-ups: thousands of idle clients may share a machine.
-        let interval = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
+        let interval =
+            if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.time_until_tick() };
         let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
         self.next_tick = self.last_tick.saturating_add(interval).min(keep_alive);
 

@@ -13,7 +13,7 @@ impl LinkSpeed {
     pub(crate) const ISOLATING: Self = Self(1_250_000);
     /// The speed of retransmissions. They use at most about 5 Mbit/s, so a 10 Mbit/s link still
     /// carries new data.
-    pub(crate) const REPETITIONS: Self = Self(640 << 10);
+    pub(crate) const RETRANSMIT: Self = Self(640 << 10);
 
     /// Returns the time that the link takes to carry `bytes`.
     pub(crate) fn time(self, bytes: u64) -> Duration {

@@ -77,7 +77,7 @@ pub(super) fn remote(data: &[u8]) {
         link.tick();
         link.send_throttled();
         while link.send(1 << 10).is_some() {}
-        if link.leaves().is_some() {
+        if link.reason_to_leave().is_some() {
             link.connected();
         }
     }
@@ -105,7 +105,7 @@ fn busy() -> crate::remote::Link {
     let state = MemberState {
         zxid,
         lineage,
-        led: true,
+        has_leader: true,
         version: PROTOCOL_VERSION,
         ..MemberState::default()
     };

@@ -247,7 +247,7 @@ impl Node {
         self.warn_of_stalled_write();
         self.tick_consensus();
         self.tick_floor();
-        self.tick_waiting();
+        self.tick_requests();
         self.tick_keep_alives();
         self.tick_fast_takeover();
         self.tick_pace();
@@ -313,7 +313,7 @@ impl Node {
     pub fn disconnected(&mut self, peer: NodeId) {
         if !self.is_out() {
             self.drain.is_due = true;
-            self.note_sign(peer, Cause::Disconnected);
+            self.note_likely_cause(peer, Cause::Disconnected);
             self.consensus.suspect(peer);
             if let Some(leadership) = &mut self.leadership {
                 leadership.disconnected(peer);
@@ -352,8 +352,8 @@ impl Node {
         let was_out_of_space = self.disk.is_out_of_space();
         if self.disk.usage.is_full && !disk.is_full {
             // A snapshot that was dropped for lack of space may fit now.
-            self.disk.stages_at = 0;
-            self.freshness.doubt();
+            self.disk.next_staging_tick = 0;
+            self.freshness.invalidate();
         }
         self.disk.usage = disk;
         if self.disk.is_out_of_space() && !was_out_of_space {
@@ -517,7 +517,7 @@ impl Node {
         } else {
             "on request"
         };
-        self.note_sign(self.config.id, Cause::Transfer(Some(purpose)));
+        self.note_likely_cause(self.config.id, Cause::Transfer(Some(purpose)));
         Ok(())
     }
 
@@ -538,17 +538,18 @@ impl Node {
         }
 
         let status = self.status();
-        let heir = status.next_leader(&Default::default()).filter(|id| status.synced.contains(id));
+        let successor =
+            status.next_leader(&Default::default()).filter(|id| status.synced.contains(id));
         if let Some(leadership) = &mut self.leadership {
-            leadership.heir = heir;
+            leadership.successor = successor;
         }
-        let Some(heir) = heir else { return false };
-        self.transfer_leader(heir).is_ok()
+        let Some(successor) = successor else { return false };
+        self.transfer_leader(successor).is_ok()
     }
 
     /// Returns `true` if this leader has chosen a successor because it is stopping.
     fn is_handing_over(&self) -> bool {
-        self.leadership.as_ref().is_some_and(|leadership| leadership.heir.is_some())
+        self.leadership.as_ref().is_some_and(|leadership| leadership.successor.is_some())
     }
 
     /// Returns the time that the messages of a leadership transfer take, according to the last read

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use super::{
     RETRY_DELAY,
-    drain::Drain,
     fitness::Fitness,
     recipes::{Groups, Monitor, RecentSemaphores},
     recovery::Waits,
@@ -17,6 +16,7 @@ use super::{
     releases::Releases,
     reporter::{Reporter, Role},
     session::{SessionSlot, Ttl},
+    shutdown::GracefulShutdown,
     update_queue::LocalQueue,
     writes::Writes,
 };
@@ -48,7 +48,7 @@ pub(super) struct Inner {
     pub(super) reporter: Reporter,
     pub(super) waits: Waits,
     /// The first stages of the shutdown, in which jobs have notice and can still finish.
-    pub(super) drain: Drain,
+    pub(super) shutdown: GracefulShutdown,
     /// Set when the shutdown ends all terms. The value is the error for new calls.
     pub(super) closing: Latch<Error>,
     /// The number of jobs that run under a lock or leadership.
@@ -75,7 +75,7 @@ impl Inner {
             groups: Groups::default(),
             reporter: Reporter::default(),
             waits: Waits::default(),
-            drain: Drain::new(),
+            shutdown: GracefulShutdown::new(),
             closing: Latch::new(),
             jobs: Mutex::new(0),
             job_ended: Notify::default(),
@@ -149,11 +149,11 @@ impl Inner {
         *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
     }
 
-    /// Starts the task that runs the shutdown. Call this once, after setting `drain.begun`.
+    /// Starts the task that runs the shutdown. Call this once, after setting `shutdown.begun`.
     fn spawn_shutdown(self: &Arc<Self>, reason: Error) {
         // Without a job to wait for, new calls fail at once, and not only when the task has run.
-        if self.drain.is_empty() {
-            self.drain.locks_refused.set(reason.clone());
+        if self.shutdown.is_empty() {
+            self.shutdown.locks_refused.set(reason.clone());
             self.closing.set(reason.clone());
         }
 
@@ -161,10 +161,10 @@ impl Inner {
         let began_at = self.client.now();
         self.client.shared().services.begin_shutdown();
         self.client.spawn(async move {
-            inner.drain.wait(&inner.client, reason.clone()).await;
-            if inner.drain.longest_limit().is_some() {
+            inner.shutdown.wait(&inner.client, reason.clone()).await;
+            if inner.shutdown.longest_limit().is_some() {
                 inner.end_ordinary_jobs();
-                inner.drain.wait_for_long_runs(&inner.client, began_at).await;
+                inner.shutdown.wait_for_long_runs(&inner.client, began_at).await;
             }
 
             inner.closing.set(reason);
@@ -197,7 +197,7 @@ impl Inner {
 impl Shutdown for Inner {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
         // Only the first call starts the shutdown. Later calls wait for the same one.
-        if self.drain.begun.set(reason.clone()) {
+        if self.shutdown.begun.set(reason.clone()) {
             self.spawn_shutdown(reason);
         }
 
@@ -205,7 +205,7 @@ impl Shutdown for Inner {
         // to two such periods, or for the run with the longest notice.
         let mut jobs_timeout = JOB_GRACE;
         if self.closing.get().is_none() {
-            jobs_timeout += self.drain.longest_limit().unwrap_or(2 * JOB_GRACE);
+            jobs_timeout += self.shutdown.longest_limit().unwrap_or(2 * JOB_GRACE);
         }
 
         // The two results that a caller can wait for.

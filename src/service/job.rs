@@ -371,8 +371,8 @@ async fn acquire_within(outer: &Term, request: Request) -> Result<JobGuard, Erro
 /// job.
 async fn acquire_until_shutdown(request: Request) -> Result<JobGuard, Error> {
     let service = request.service.inner.monitored();
-    let guard = request.acquire().until(service.drain.locks_refused.wait()).await??;
-    guard.term.delay_shutdown(service.drain.delay_for_lock()?);
+    let guard = request.acquire().until(service.shutdown.locks_refused.wait()).await??;
+    guard.term.delay_shutdown(service.shutdown.delay_for_lock()?);
     Ok(guard)
 }
 
@@ -387,9 +387,9 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
         }
         acquire_while_fit(&request).await
     };
-    let mut guard = campaign.until(service.drain.begun.wait()).await??;
+    let mut guard = campaign.until(service.shutdown.begun.wait()).await??;
     // `until` prefers the claim if it is granted just as the shutdown begins.
-    if let Some(error) = service.drain.begun.get() {
+    if let Some(error) = service.shutdown.begun.get() {
         return Err(error);
     }
 
@@ -397,7 +397,7 @@ async fn acquire_leadership(request: Request, delay: Duration) -> Result<JobGuar
     guard.term.skip_notice_unless_checked();
     // A shutdown gives notice through this task too, because the locks within the job may belong to
     // another service, which is not shutting down.
-    let shutdown = service.drain.begun.clone();
+    let shutdown = service.shutdown.begun.clone();
     let shutdown = async move { drop(shutdown.wait().await) };
     guard.stop_on(or(shutdown, service.fitness.lost(&request.job_path()?)), JOB_GRACE);
     Ok(guard)

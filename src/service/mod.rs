@@ -44,7 +44,6 @@ mod subtrees;
 mod json;
 
 mod candidate;
-mod drain;
 mod drain_marker;
 mod failure;
 mod fenced;
@@ -64,6 +63,7 @@ mod registry;
 mod releases;
 mod reporter;
 mod session;
+mod shutdown;
 mod snapshots;
 mod term;
 #[cfg(test)]

@@ -182,7 +182,7 @@ impl Cluster {
                 // A leader cannot tell that its clock is wrong, and counts up to this much of a
                 // jump. That part must really pass, or the drift would exceed its limit.
                 let host = machine.process().and_then(|process| process.host());
-                let counted = host.map_or(jump, |host| host.counted_of(jump));
+                let counted = host.map_or(jump, |host| host.counted_pause(jump));
                 machine.jump_ends_at = machine.jump_ends_at.max(now + counted);
                 machine.paused_until = machine.paused_until.max(machine.jump_ends_at);
                 machine.clock.jump(now, jump - counted);

@@ -262,7 +262,7 @@ impl Dispatcher {
     }
 
     /// Returns whether the release of a guard or the closing of a session is in flight.
-    pub(crate) fn gives_back(&self) -> bool {
+    pub(crate) fn is_releasing(&self) -> bool {
         self.recipes.is_releasing() || self.routes.is_closing_session()
     }
 

@@ -251,7 +251,7 @@ impl Writer {
     }
 
     /// Returns the delay before a write that failed transiently is retried.
-    pub(crate) fn rests(&self) -> Duration {
+    pub(crate) fn retry_delay(&self) -> Duration {
         if self.worker.is_waiting() { RETRY_INTERVAL } else { Duration::ZERO }
     }
 

@@ -309,9 +309,9 @@ impl Host {
 
     /// Returns whether the release of a guard or a session is queued or in flight.
     fn is_releasing(&self) -> bool {
-        self.shared.mailbox.gives_back()
-            || self.calls.iter().any(|(_, call)| call.gives_back())
-            || self.dispatcher.gives_back()
+        self.shared.mailbox.is_releasing()
+            || self.calls.iter().any(|(_, call)| call.is_release())
+            || self.dispatcher.is_releasing()
     }
 
     /// Moves the transport's sockets, if any, to the given event loop.

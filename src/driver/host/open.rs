@@ -179,7 +179,10 @@ impl Host {
 
     /// Replaces the source of session secrets and recipe ids.
     #[cfg(all(feature = "sim", feature = "tcp"))]
-    pub(crate) fn drawing(mut self, generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
+    pub(crate) fn with_random_source(
+        mut self,
+        generate: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
         self.set_random(RandomSource::new(generate));
         self
     }

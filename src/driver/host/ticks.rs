@@ -46,7 +46,7 @@ impl Host {
 
     /// Returns how much of a `pause` of this host the node counts as elapsed time, at most.
     #[cfg(feature = "sim")]
-    pub(crate) fn counted_of(&self, pause: Duration) -> Duration {
+    pub(crate) fn counted_pause(&self, pause: Duration) -> Duration {
         pause.min(self.node.turn_time_max())
     }
 

@@ -29,7 +29,7 @@ pub(super) use self::{
     votes::{ClusterView, MemberView},
 };
 pub(crate) use self::{
-    protocol::PATIENCE,
+    protocol::LEAVE_TIMEOUT,
     record::{Record, State},
     register::{Call, Reply, Request},
     votes::VOTERS,

@@ -662,7 +662,7 @@ const BLANK_WAIT: Duration = Duration::from_secs(15);
 /// The time that an orchestrator has to start a replacement for the last instance.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(20);
 /// The default time for leaving a cluster.
-pub(crate) const PATIENCE: Duration = SUCCESSOR_WAIT.saturating_mul(2);
+pub(crate) const LEAVE_TIMEOUT: Duration = SUCCESSOR_WAIT.saturating_mul(2);
 const READING: &str = "reading the anchor";
 const FOUNDING: &str = "founding a new cluster";
 const RESCUE: &str = "quorate rescue --data DIR";

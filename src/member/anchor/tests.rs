@@ -132,7 +132,7 @@ fn an_instance_does_not_stop_while_its_founding_may_take_effect() {
     let mut instance = Outsider::new(State::Closed, 0);
     instance.fails_writes = true;
     assert!(matches!(instance.run(1), Some(Step::SaveIntent(_))));
-    instance.protocol.leave(PATIENCE, instance.now);
+    instance.protocol.leave(LEAVE_TIMEOUT, instance.now);
     assert_eq!(instance.run(5), None);
     let rival = vec![Lineage::from_bytes([2; 16]), OLD];
     instance.record = Some(Record::new(State::Founding, rival, 1 << 40));

@@ -10,7 +10,7 @@ use slog::Logger;
 
 use super::{
     Member, MemberError, Running,
-    anchor::{OnReply, PATIENCE, UnspawnedTask},
+    anchor::{LEAVE_TIMEOUT, OnReply, UnspawnedTask},
     controller::Controller,
     data_dir::DataDir,
     directory::LOCATIONS_MAX,
@@ -225,7 +225,7 @@ impl Builder {
         let mut joining = (self.configure)(Config::joining(cluster, temporary_id));
         if self.anchor.is_some() {
             joining = joining.anchored_ttls();
-            self.leave_timeout.get_or_insert(PATIENCE);
+            self.leave_timeout.get_or_insert(LEAVE_TIMEOUT);
         }
         let joining = joining.build()?;
         // There may be no host yet, which would set these.

@@ -39,7 +39,7 @@ pub(in crate::node) struct Context<'a> {
     /// The leader to which the node sends requests. It is updated when the node is drained.
     pub(in crate::node) followed_leader: Option<NodeId>,
     /// The last tick at which the node had a leader.
-    pub(in crate::node) led_tick: u64,
+    pub(in crate::node) leader_known_tick: u64,
     pub(in crate::node) is_leader: bool,
     pub(in crate::node) is_disk_full: bool,
 }

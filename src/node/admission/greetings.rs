@@ -46,7 +46,7 @@ impl Admission {
             // repeated requests would prolong that.
             let own = Pin { node: cx.config.id, incarnation: self.identity.own };
             if cx.followed_leader == Some(from) && !hello.pins.contains(&own) {
-                out.push(Action::RepeatToLeader);
+                out.push(Action::ResendToLeader);
             }
         }
         Ok(())
@@ -140,7 +140,7 @@ fn unresponsive_members(cx: &Context<'_>) -> Vec<NodeId> {
 fn possible_newcomers(cx: &Context<'_>) -> Vec<NodeId> {
     let is_stranded = !cx.is_joining()
         && cx.followed_leader.is_none()
-        && cx.tick - cx.led_tick >= cx.election_timeouts(MISSING_ELECTIONS);
+        && cx.tick - cx.leader_known_tick >= cx.election_timeouts(MISSING_ELECTIONS);
     if !is_stranded {
         return Vec::new();
     }

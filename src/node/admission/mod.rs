@@ -82,7 +82,7 @@ pub(super) enum Action {
     /// Record the facts that a peer has announced in an accepted `Hello`.
     RecordAnnouncement { peer: NodeId, release: Release, is_disk_full: bool },
     /// Send all unanswered requests to the leader again.
-    RepeatToLeader,
+    ResendToLeader,
 }
 
 impl Admission {

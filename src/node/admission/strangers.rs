@@ -33,7 +33,7 @@ pub(super) struct Strangers {
 struct ChosenCluster {
     lineage: Lineage,
     /// The last tick at which a frame has shown that the cluster has a leader.
-    led_tick: u64,
+    leader_known_tick: u64,
 }
 
 impl Strangers {
@@ -321,7 +321,7 @@ impl Admission {
     fn choose_cluster(&mut self, cx: &Context<'_>, lineage: Lineage) {
         if self.is_joinable(cx, lineage) && cx.is_joining() && !self.follows_other_than(cx, lineage)
         {
-            self.strangers.chosen = Some(ChosenCluster { lineage, led_tick: cx.tick });
+            self.strangers.chosen = Some(ChosenCluster { lineage, leader_known_tick: cx.tick });
         }
     }
 
@@ -339,7 +339,7 @@ impl Admission {
         }
         let silence_max = cx.election_timeouts(MISSING_ELECTIONS);
         match self.strangers.chosen {
-            Some(chosen) if cx.tick - chosen.led_tick <= silence_max => chosen.lineage,
+            Some(chosen) if cx.tick - chosen.leader_known_tick <= silence_max => chosen.lineage,
             _ => Lineage::NONE,
         }
     }
@@ -351,7 +351,7 @@ impl Admission {
         }
         match cx.leader {
             Some(leader) => cx.is_responsive(leader),
-            None => cx.tick - cx.led_tick < cx.election_timeouts(2),
+            None => cx.tick - cx.leader_known_tick < cx.election_timeouts(2),
         }
     }
 

@@ -37,7 +37,7 @@ macro_rules! context {
             rules: $node.namespace.release(),
             leader: $node.consensus.leader(),
             followed_leader: $node.following.leader,
-            led_tick: $node.following.led_tick,
+            leader_known_tick: $node.following.leader_known_tick,
             is_leader: $node.is_leader(),
             is_disk_full: $node.disk.usage.is_full,
         }
@@ -71,10 +71,10 @@ impl Node {
             Action::End(ended) => self.end(ended),
             Action::ReportUnreachable(peer) => self.unreachable(peer),
             Action::RecordAnnouncement { peer, release, is_disk_full } => {
-                self.releases.tell(peer, release);
-                self.full_disks.tell(peer, is_disk_full, self.clock.tick);
+                self.releases.record(peer, release);
+                self.full_disks.record(peer, is_disk_full, self.clock.tick);
             }
-            Action::RepeatToLeader => self.repeat_to_leader(),
+            Action::ResendToLeader => self.resend_to_leader(),
         }
     }
 

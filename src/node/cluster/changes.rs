@@ -65,7 +65,7 @@ impl PendingChange {
 impl Node {
     /// Accepts a membership change. On leaders and followers alike, every outcome is reported under
     /// `ticket`.
-    pub(in crate::node) fn take_change(
+    pub(in crate::node) fn submit_change(
         &mut self,
         ticket: Ticket,
         change: MembershipChange,

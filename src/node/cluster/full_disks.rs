@@ -19,7 +19,7 @@ pub(in crate::node) struct FullDisks {
 
 impl FullDisks {
     /// Records the disk state that `member` has announced in a greeting.
-    pub(in crate::node) fn tell(&mut self, member: NodeId, is_full: bool, tick: u64) {
+    pub(in crate::node) fn record(&mut self, member: NodeId, is_full: bool, tick: u64) {
         if is_full {
             self.reported_ticks.insert(member, tick);
         } else {

@@ -73,21 +73,21 @@ impl Node {
     }
 
     /// Returns `true` if `member` is this member or has sent a frame within an election timeout.
-    pub(in crate::node) fn hears(&self, member: NodeId) -> bool {
+    pub(in crate::node) fn is_responsive(&self, member: NodeId) -> bool {
         let ticks = u64::from(self.config.election_ticks);
         member == self.config.id || self.heard.within(member, self.clock.tick, ticks)
     }
 
     /// Returns the unresponsive voters.
     pub(in crate::node) fn silent(&self, membership: &Membership) -> BTreeSet<NodeId> {
-        membership.voters().into_iter().filter(|id| !self.hears(*id)).collect()
+        membership.voters().into_iter().filter(|id| !self.is_responsive(*id)).collect()
     }
 
     /// Returns `true` if the leader can expect `member` to acknowledge the next entry. A responsive
     /// member may still lag far behind.
     pub(in crate::node) fn keeps_up(&self, member: NodeId) -> bool {
         let lags = !self.consensus.keeps_up(member) && !Mutant::LaggingCounted.active();
-        member == self.config.id || (self.hears(member) && !lags)
+        member == self.config.id || (self.is_responsive(member) && !lags)
     }
 
     /// Returns the unresponsive or lagging voters, if the others are not a quorum after `change`.

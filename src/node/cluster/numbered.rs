@@ -99,7 +99,9 @@ impl Node {
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
         let cx = self.admission_context();
         let mut ids = self.admission.recent_answers(&cx);
-        ids.retain(|&id| cx.is_outsider(id) || (self.hears(id) && self.has_latest_change(id)));
+        ids.retain(|&id| {
+            cx.is_outsider(id) || (self.is_responsive(id) && self.has_latest_change(id))
+        });
         ids
     }
 
@@ -112,7 +114,7 @@ impl Node {
         let mut successors = BTreeMap::new();
         for new in self.answering().into_iter().chain([self.config.id]) {
             for old in self.ids_at(self.address_of(new)) {
-                if old != new && !self.hears(old) {
+                if old != new && !self.is_responsive(old) {
                     successors.insert(old, new);
                 }
             }
@@ -132,7 +134,7 @@ impl Node {
 
     /// Returns whether a write has been issued and is not durable yet.
     pub(crate) fn is_writing(&self) -> bool {
-        self.disk.writes_out() > 0
+        self.disk.writes_in_flight() > 0
     }
 }
 

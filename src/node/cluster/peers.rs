@@ -145,7 +145,7 @@ impl Node {
             }),
             // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.admission.takes_part() => Ok(()),
-            body if self.is_quarantined() => self.take_in_quarantine(from, body),
+            body if self.is_quarantined() => self.handle_in_quarantine(from, body),
             // Raft must not depend on a boot that a crash of this member could forget.
             Body::Raft(_) if self.admission.is_unrecorded(from) => Ok(()),
             Body::Raft(message) => self.handle_raft_message(from, message),
@@ -157,7 +157,7 @@ impl Node {
         // Messages sent to its previous boot may have been lost.
         self.consensus.unreachable(peer);
         // A leader that restarts comes back as a follower.
-        self.note_sign(peer, Cause::Restarted);
+        self.note_likely_cause(peer, Cause::Restarted);
         self.consensus.suspect(peer);
         self.integrity.digests.forget(peer);
     }
@@ -233,7 +233,7 @@ impl Node {
     fn handle_body(&mut self, from: NodeId, body: Body) -> Result<(), StepError> {
         match body {
             Body::Forward(forward) => return self.handle_forward(from, forward),
-            Body::SnapshotChunk(chunk) => return self.take_chunk(from, chunk),
+            Body::SnapshotChunk(chunk) => return self.handle_snapshot_chunk(from, chunk),
             Body::ChangeAsk(ask) => return self.handle_change_request(from, ask),
             Body::ChangeRefused { context, why } => {
                 return self.handle_change_refusal(from, context, why);
@@ -258,7 +258,7 @@ impl Node {
                 }
             }
             Body::SnapshotOffer { index, term } => {
-                self.take_offer(from, SnapshotId { index, term });
+                self.handle_snapshot_offer(from, SnapshotId { index, term });
             }
             Body::SnapshotPull { index, term, offset } => {
                 let id = SnapshotId { index, term };
@@ -268,7 +268,7 @@ impl Node {
             }
             Body::SnapshotStaged { index, term, .. } => self.handle_staged(from, index, term),
             Body::Hello(_) | Body::Raft(_) | Body::Refused { .. } | Body::PeerProbe(_) => {}
-            body => self.take_state_body(from, body),
+            body => self.handle_verification_message(from, body),
         }
         Ok(())
     }
@@ -325,7 +325,7 @@ impl Node {
         if let Some(leadership) = &mut self.leadership {
             leadership.forwarded(from, self.clock.now.mono);
             for keep_alive in keep_alives {
-                leadership.hold(keep_alive);
+                leadership.hold_keep_alive(keep_alive);
             }
             for part in parts {
                 leadership.push(part);

@@ -46,7 +46,7 @@ pub struct Upgrade {
 
 impl Releases {
     /// Records the release that `member` has announced in a greeting.
-    pub(in crate::node) fn tell(&mut self, member: NodeId, release: Release) {
+    pub(in crate::node) fn record(&mut self, member: NodeId, release: Release) {
         self.announced.insert(member, release);
     }
 
@@ -96,7 +96,7 @@ impl Node {
 
     /// Returns the rules of this member's release if they can be activated, which requires all
     /// members to support them.
-    pub(in crate::node) fn finishable(&self) -> Result<Release, SubmitError> {
+    pub(in crate::node) fn release_to_finish(&self) -> Result<Release, SubmitError> {
         let needed = self.config.release.rules();
         match self.upgrade() {
             Some(Upgrade { held_back_by, .. }) if !held_back_by.is_empty() => {
@@ -133,9 +133,9 @@ impl Node {
         // A new cluster has no upgrade to roll back, so it does not wait.
         let is_new = self.namespace.lineage() == Lineage::NONE;
         if let Some(limits) = limits {
-            leadership.found(target, &limits);
+            leadership.propose_founding(target, &limits);
         } else if is_new || tick - since_tick >= self.config.upgrade_delay_ticks() {
-            leadership.raise(target);
+            leadership.propose_release(target);
         }
     }
 

@@ -25,7 +25,7 @@ use crate::{
 impl Node {
     /// Runs the timers of all pending work: times out and resends requests, retries a membership
     /// change that was lost with a leader, and expires what is kept for watches and scans.
-    pub(in crate::node) fn tick_waiting(&mut self) {
+    pub(in crate::node) fn tick_requests(&mut self) {
         let zxid = self.namespace.zxid();
         let timeout_ticks = u64::from(self.config.limits.request_ticks_max);
         let election_ticks = u64::from(self.config.election_ticks);
@@ -43,7 +43,7 @@ impl Node {
 
         self.pin_members();
         if self.consensus.leader().is_some() {
-            self.following.led_tick = self.clock.tick;
+            self.following.leader_known_tick = self.clock.tick;
         }
         if self.admission.is_recovering() && self.consensus.may_vote() {
             self.admission.set_recovering(false);
@@ -250,7 +250,7 @@ impl Node {
             _ => {}
         }
 
-        if self.pending.installed_at.is_some()
+        if self.pending.last_ticket_before_snapshot.is_some()
             && self.namespace.cached_reply(session, seq).is_some()
         {
             // The watches are still catching up with an installed snapshot. The command is answered

@@ -72,7 +72,7 @@ impl Node {
     /// Applies the committed entries, as far as the budget allows.
     pub(in crate::node) fn apply_committed(&mut self) {
         // Raft already has the membership of a snapshot that it installs.
-        if self.unapplied.is_empty() || self.violation.is_some() || self.consensus.installs() {
+        if self.unapplied.is_empty() || self.violation.is_some() || self.consensus.is_installing() {
             return;
         }
         // Most pending commands are about to be answered, so avoid repeated reallocation.

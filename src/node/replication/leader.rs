@@ -40,7 +40,7 @@ pub(crate) struct Leadership {
     /// Whether the first tick of this leader has passed.
     has_ticked: bool,
     /// Elapsed time that has not been proposed yet.
-    pub(crate) waiting_us: u64,
+    pub(crate) unproposed_us: u64,
     delays: Delays,
     /// The time since this leader's first commit in its term, or `None` before that commit.
     since_commit_us: Option<u64>,
@@ -73,7 +73,7 @@ pub(crate) struct Leadership {
     /// The index of the last state comparison proposed.
     comparison_index: u64,
     /// The target of the leadership transfer that this member requested in order to shut down.
-    pub(in crate::node) heir: Option<NodeId>,
+    pub(in crate::node) successor: Option<NodeId>,
 }
 
 impl Leadership {
@@ -87,7 +87,7 @@ impl Leadership {
         if !self.has_ticked {
             return;
         }
-        self.waiting_us += passed_us;
+        self.unproposed_us += passed_us;
         self.since_renewal_us += passed_us;
         self.delays.elapse(passed_us, config);
         if let Some(since) = &mut self.since_commit_us {
@@ -114,11 +114,12 @@ impl Leadership {
         let advance_us_max = as_micros(config.election_timeout());
         // More time accumulates only while nothing can be proposed. No lease can be renewed then,
         // so the excess is dropped.
-        self.waiting_us = self.waiting_us.min(advance_us_max + as_micros(config.turn_time_max()));
-        if self.waiting_us <= advance_us_max + as_micros(config.tick_interval) / 2 {
+        self.unproposed_us =
+            self.unproposed_us.min(advance_us_max + as_micros(config.turn_time_max()));
+        if self.unproposed_us <= advance_us_max + as_micros(config.tick_interval) / 2 {
             return None;
         }
-        self.waiting_us -= advance_us_max;
+        self.unproposed_us -= advance_us_max;
         Some(Entry::encode(advance_us_max, now.wall_ms, &[]))
     }
 
@@ -150,7 +151,7 @@ impl Leadership {
     }
 
     /// Holds a keep-alive until the next renewal.
-    pub(crate) fn hold(&mut self, keep_alive: KeepAlive) {
+    pub(crate) fn hold_keep_alive(&mut self, keep_alive: KeepAlive) {
         let key = (keep_alive.session, keep_alive.lease);
         let newest = self.held_keep_alives.entry(key).or_insert(keep_alive);
         if (keep_alive.epoch, keep_alive.number) > (newest.epoch, newest.number) {
@@ -167,7 +168,7 @@ impl Leadership {
     }
 
     /// Proposes, once, to upgrade the cluster to the rules of `release`.
-    pub(in crate::node) fn raise(&mut self, release: Release) {
+    pub(in crate::node) fn propose_release(&mut self, release: Release) {
         if self.proposed_release.is_none_or(|raised| raised < release) {
             self.proposed_release = Some(release);
             self.push_urgent(Command::RaiseRelease { origin: None, release }.encode());
@@ -176,11 +177,11 @@ impl Leadership {
 
     /// Proposes the first commands of a new cluster: the upgrade to `release`, followed by
     /// `limits`, which needs the rules of that release.
-    pub(in crate::node) fn found(&mut self, release: Release, limits: &Command) {
+    pub(in crate::node) fn propose_founding(&mut self, release: Release, limits: &Command) {
         if self.proposed_release.is_none() {
             self.push_urgent(limits.encode());
         }
-        self.raise(release);
+        self.propose_release(release);
     }
 
     /// Proposes, once, the number of voters that a restored cluster waits for.
@@ -192,7 +193,7 @@ impl Leadership {
 
     /// Proposes a state comparison unless one is in flight. `applied_comparison` is the index of
     /// the last comparison whose command was applied.
-    pub(crate) fn compare(&mut self, applied_comparison: u64, report: DigestReport) {
+    pub(crate) fn propose_comparison(&mut self, applied_comparison: u64, report: DigestReport) {
         if self.comparison_index <= applied_comparison {
             let DigestReport { index, version, digest } = report;
             self.comparison_index = index;
@@ -263,9 +264,9 @@ impl Leadership {
         self.urgent_count = self.urgent_count.saturating_sub(count);
         self.buffer_bytes -= parts.iter().map(Bytes::len).sum::<usize>();
 
-        let advance_us = self.waiting_us;
+        let advance_us = self.unproposed_us;
         if !Mutant::TicksCarriedTwice.active() {
-            self.waiting_us = 0;
+            self.unproposed_us = 0;
         }
         Some(Entry::encode(advance_us, now.wall_ms, &parts))
     }
@@ -337,7 +338,7 @@ impl Node {
             leadership.push(command);
         }
         for keep_alive in outbox.keep_alives {
-            leadership.hold(keep_alive);
+            leadership.hold_keep_alive(keep_alive);
         }
     }
 
@@ -381,7 +382,7 @@ impl Node {
         let renewal_us = self.namespace.renewal_us();
         // Deadlines are compared with the clock less the recent stalls, in which no keep-alive
         // could be taken.
-        let clock_us = self.namespace.clock_us() + leadership.waiting_us;
+        let clock_us = self.namespace.clock_us() + leadership.unproposed_us;
         let clock_us = clock_us.saturating_sub(leadership.delays.total_us());
 
         let is_renewal_due = leadership.renewal_due(renewal_due_us, self.namespace.has_deadlines());
@@ -481,7 +482,10 @@ impl Node {
             return;
         };
         for (&id, member) in &self.membership.members {
-            if let Some(pin) = self.admission.pin(id).filter(|_| member.store.is_none()) {
+            if member.store.is_some() {
+                continue;
+            }
+            if let Some(pin) = self.admission.pin(id) {
                 leadership.pin(id, pin.store);
             }
         }
@@ -542,7 +546,7 @@ mod tests {
         let session = SessionId::new(1).unwrap();
         let keep_alive =
             KeepAlive { session, lease: None, epoch: 1, number: 1, acked: 0, short_ttl_us: None };
-        leadership.hold(keep_alive);
+        leadership.hold_keep_alive(keep_alive);
         leadership.renew(Vec::new());
         let renewal = Entry::encode(0, 0, &[Command::KeepAlives(vec![keep_alive]).encode()]);
         assert_eq!(leadership.take_entry(1 << 20, now, false), Some(renewal));

@@ -12,7 +12,7 @@ use crate::{
     id::NodeId,
     node::{
         Node,
-        snapshot::{schedule::Schedule, transfer::take_if},
+        snapshot::{schedule::Schedule, transfer::remove_matching},
     },
 };
 
@@ -123,7 +123,7 @@ impl Node {
         if let Some(to) = self.compact_excess().or(unneeded) {
             self.consensus.compact(to);
             // The log no longer continues from these snapshots.
-            let outdated = take_if(&mut self.transfers.outgoing, |sent| sent.id.index < to);
+            let outdated = remove_matching(&mut self.transfers.outgoing, |sent| sent.id.index < to);
             self.drain.garbage.add(outdated);
         }
     }
@@ -149,8 +149,9 @@ impl Node {
             return self.log.tail.compact(bytes_max, u64::MAX);
         }
 
-        let responsive = self.positions().filter(|(member, _)| self.hears(*member));
-        let pinned = responsive.map(|(_, index)| index).chain(self.transfers.pinned()).min();
+        let responsive = self.positions().filter(|(member, _)| self.is_responsive(*member));
+        let pinned =
+            responsive.map(|(_, index)| index).chain(self.transfers.retained_after()).min();
         self.log.tail.compact(bytes_max, pinned.unwrap_or(u64::MAX))
     }
 

@@ -118,7 +118,7 @@ impl Cause {
 impl Node {
     /// Records `cause` as the explanation in case `leader` is lost soon. Does nothing unless that
     /// member is the current leader.
-    pub(in crate::node) fn note_sign(&mut self, leader: NodeId, cause: Cause) {
+    pub(in crate::node) fn note_likely_cause(&mut self, leader: NodeId, cause: Cause) {
         // A leader that stops closes its connections right after its transfer, which must remain
         // the cause. Only a transfer with a known purpose replaces an earlier transfer.
         let is_explained = matches!(self.recent_likely_cause(), Some(Cause::Transfer(_)))
@@ -134,7 +134,7 @@ impl Node {
             return;
         }
         if let Some(leader) = self.following.leader {
-            self.note_sign(leader, Cause::Transfer(None));
+            self.note_likely_cause(leader, Cause::Transfer(None));
         }
     }
 

@@ -308,7 +308,7 @@ impl Freshness {
     }
 
     /// Discards the evidence after a full disk, on which the member may have refused entries.
-    pub(in crate::node) fn doubt(&mut self) {
+    pub(in crate::node) fn invalidate(&mut self) {
         self.current_at = None;
         self.awaited.clear();
     }

@@ -569,7 +569,8 @@ impl Node {
     fn waits_for_voters(&self) -> Option<Waiting> {
         // A shorter time without a leader may be an ordinary election.
         let ticks_max = u64::from(self.config.election_ticks) * 2;
-        let is_leaderless = self.clock.tick.saturating_sub(self.following.led_tick) >= ticks_max;
+        let is_leaderless =
+            self.clock.tick.saturating_sub(self.following.leader_known_tick) >= ticks_max;
         let silent = self.silent(&self.membership);
         let lacks_quorum = silent.len() * 2 >= self.membership.voters().len();
         if !is_leaderless || !lacks_quorum || self.ended.is_some() {
@@ -616,7 +617,7 @@ impl Node {
         let mut voters = self.membership.members.iter().filter(|(_, member)| member.voter);
         let is_only_voter = voters.all(|(&id, _)| id == self.config.id);
         let ticks_max = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
-        is_only_voter || self.clock.tick - self.following.led_tick >= ticks_max
+        is_only_voter || self.clock.tick - self.following.leader_known_tick >= ticks_max
     }
 }
 

@@ -126,10 +126,10 @@ impl Node {
 
     /// Returns whether the oldest waiting request can be submitted.
     pub(in crate::node) fn may_release_early(&self) -> bool {
-        // Commands with tickets up to `installed_at` are resolved as if the installed snapshot
+        // Commands with tickets up to `last_ticket_before_snapshot` are resolved as if the installed snapshot
         // might include them. An early request has such a ticket, so it waits until that is done.
         self.early.waiting.front().is_some_and(|first| self.is_decidable(&first.request))
-            && self.pending.installed_at.is_none()
+            && self.pending.last_ticket_before_snapshot.is_none()
             && !self.is_out()
     }
 
@@ -151,7 +151,7 @@ impl Node {
     fn is_refused_by_state(&self, request: &Request) -> bool {
         match request {
             Request::Txn { txn, .. } => txn.excess(self.namespace.parameters()).is_some(),
-            Request::FinishUpgrade => self.finishable().is_err(),
+            Request::FinishUpgrade => self.release_to_finish().is_err(),
             _ => false,
         }
     }

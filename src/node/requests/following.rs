@@ -25,7 +25,7 @@ pub(in crate::node) struct Following {
     /// Whether this member was the leader of `term`, and has stepped down.
     pub(in crate::node) has_resigned: bool,
     /// The last tick at which a leader was known.
-    pub(in crate::node) led_tick: u64,
+    pub(in crate::node) leader_known_tick: u64,
     /// The number of the last frame that is subject to deduplication by the leader.
     last_number: u64,
     /// The frames that this member has accepted as the leader.
@@ -75,7 +75,7 @@ impl Node {
     /// Logs a warning, once, if there has been no leader for a long time.
     pub(in crate::node) fn tick_leaderless(&mut self) {
         let timeout_ticks = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
-        if self.clock.tick - self.following.led_tick != timeout_ticks || self.is_out() {
+        if self.clock.tick - self.following.leader_known_tick != timeout_ticks || self.is_out() {
             return;
         }
         let why = match self.waiting() {
@@ -184,7 +184,7 @@ impl Node {
     }
 
     /// Resends pending requests, which the leader rejected because it did not know this boot yet.
-    pub(in crate::node) fn repeat_to_leader(&mut self) {
+    pub(in crate::node) fn resend_to_leader(&mut self) {
         self.pending.resend_all();
         self.repeat_change();
         self.reads.rounds.repeat();

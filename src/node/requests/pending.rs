@@ -89,7 +89,7 @@ pub(crate) struct PendingCommands {
     last_ticket: u64,
     /// The last ticket issued before a snapshot was installed. Commands up to this ticket are
     /// answered from the snapshot once the watches have caught up.
-    pub(in crate::node) installed_at: Option<u64>,
+    pub(in crate::node) last_ticket_before_snapshot: Option<u64>,
     tick: u64,
     /// The age from which a sessionless command is no longer sent, because it would time out before
     /// its answer. `None` until the first tick under the current leader.
@@ -450,13 +450,13 @@ impl PendingCommands {
 
     /// Records that a snapshot was installed, which may include any command submitted so far.
     pub(crate) fn installed(&mut self) {
-        self.installed_at = Some(self.last_ticket);
+        self.last_ticket_before_snapshot = Some(self.last_ticket);
     }
 
     /// Resolves the sessionless commands sent before a snapshot was installed, after the session
     /// commands have been answered. It is unknown whether the snapshot includes them.
     pub(crate) fn answer_installed(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
-        let Some(last) = self.installed_at.take() else {
+        let Some(last) = self.last_ticket_before_snapshot.take() else {
             return;
         };
         let sent: Vec<(u64, bool)> = self

@@ -127,20 +127,20 @@ impl Node {
                 self.pending.keep_lease_alive(session, epoch, lease, ttl_us, now)?;
             }
             Request::AddLearner(id) => {
-                self.take_change(ticket, MembershipChange::AddLearner(id), false);
+                self.submit_change(ticket, MembershipChange::AddLearner(id), false);
             }
             Request::Promote(id) => {
                 self.check_role_change(id)?;
-                self.take_change(ticket, MembershipChange::Promote(id), false);
+                self.submit_change(ticket, MembershipChange::Promote(id), false);
             }
             Request::Demote(id) => {
                 self.check_release(DEMOTION)?;
                 self.check_role_change(id)?;
-                self.take_change(ticket, MembershipChange::Demote(id), false);
+                self.submit_change(ticket, MembershipChange::Demote(id), false);
             }
-            Request::Remove(id) => self.take_change(ticket, MembershipChange::Remove(id), false),
+            Request::Remove(id) => self.submit_change(ticket, MembershipChange::Remove(id), false),
             Request::ForceRemove(id) => {
-                self.take_change(ticket, MembershipChange::Remove(id), true);
+                self.submit_change(ticket, MembershipChange::Remove(id), true);
             }
             Request::SetLimits(limits) => self.submit_limits(ticket, limits)?,
             Request::FinishUpgrade => self.submit_finish_upgrade(ticket)?,
@@ -183,7 +183,7 @@ impl Node {
     }
 
     fn submit_finish_upgrade(&mut self, ticket: Ticket) -> Result<(), SubmitError> {
-        let release = self.finishable()?;
+        let release = self.release_to_finish()?;
         let origin = Some(self.origin_id(ticket));
         let command = Command::RaiseRelease { origin, release };
         self.submit_plain(ticket, Flow::Sessionless(self.source), Duration::ZERO, &command)

@@ -35,7 +35,7 @@ pub(in crate::node) struct Disk {
     /// As reported by the driver.
     pub(in crate::node) usage: DiskUse,
     /// The earliest tick at which to stage a snapshot, after the last one ran out of space.
-    pub(in crate::node) stages_at: u64,
+    pub(in crate::node) next_staging_tick: u64,
     /// The member and boot whose tokens are valid.
     owner: (NodeId, Boot),
     election_ticks: u64,
@@ -92,7 +92,7 @@ impl Disk {
         Self {
             next,
             usage: DiskUse::default(),
-            stages_at: 0,
+            next_staging_tick: 0,
             owner,
             election_ticks: election_ticks.into(),
             commit_ticks: VecDeque::new(),
@@ -275,7 +275,8 @@ impl Disk {
 
     /// Returns `true` if a snapshot of about `bytes` bytes may be staged.
     pub(in crate::node) fn may_stage(&self, bytes: usize, tick: u64) -> bool {
-        tick >= self.stages_at && self.usage.free_bytes.is_none_or(|free| free > bytes as u64)
+        tick >= self.next_staging_tick
+            && self.usage.free_bytes.is_none_or(|free| free > bytes as u64)
     }
 
     /// Returns the number of writes that have been issued during this boot.
@@ -284,7 +285,7 @@ impl Disk {
     }
 
     /// Returns the number of writes in flight.
-    pub(in crate::node) fn writes_out(&self) -> usize {
+    pub(in crate::node) fn writes_in_flight(&self) -> usize {
         self.in_flight.len()
     }
 

@@ -67,9 +67,9 @@ impl Node {
         }
 
         self.process_requests();
-        let writes_out = self.disk.writes_out();
+        let writes_in_flight = self.disk.writes_in_flight();
         let raft = self.drain_consensus(ahead);
-        let went_ahead = self.disk.writes_out() > writes_out;
+        let went_ahead = self.disk.writes_in_flight() > writes_in_flight;
         self.serve_applied_state();
         self.collect_write(raft);
 
@@ -204,7 +204,7 @@ impl Node {
     /// flight, even if the node is still blocked by [`set_withdrawn`](Self::set_withdrawn).
     #[cfg(feature = "driver")]
     pub(crate) fn blocked_for(&self) -> std::time::Duration {
-        let is_writing = self.disk.writes_out() > 0;
+        let is_writing = self.disk.writes_in_flight() > 0;
         if is_writing { self.disk.blocked_for() } else { std::time::Duration::ZERO }
     }
 

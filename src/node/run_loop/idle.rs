@@ -11,7 +11,7 @@ impl Node {
         let last_index = self.consensus.last_index();
         let is_idle = last_index == self.clock.last_index
             && last_index == self.consensus.applied_index()
-            && self.pending.len() + self.reads.len() + self.disk.writes_out() == 0
+            && self.pending.len() + self.reads.len() + self.disk.writes_in_flight() == 0
             && self.transfers.is_empty()
             && self.admission.takes_part()
             && !self.is_out();

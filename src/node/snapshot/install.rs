@@ -96,7 +96,9 @@ impl Node {
     /// Returns whether a snapshot was installed and the watches have caught up.
     pub(in crate::node) fn may_answer_from_snapshot(&self) -> bool {
         // The events of a transaction must be delivered before its response.
-        self.pending.installed_at.is_some() && !self.is_out() && !self.watches.wants_catch_up()
+        self.pending.last_ticket_before_snapshot.is_some()
+            && !self.is_out()
+            && !self.watches.wants_catch_up()
     }
 
     /// Answers the commands submitted before the last install, once the watches have caught up.

@@ -228,9 +228,9 @@ impl Node {
     }
 
     /// Handles a snapshot offer from a leader that no longer has the entries this member needs.
-    pub(in crate::node) fn take_offer(&mut self, from: NodeId, id: SnapshotId) {
+    pub(in crate::node) fn handle_snapshot_offer(&mut self, from: NodeId, id: SnapshotId) {
         // The staged snapshot must not be replaced once Raft has started to install it.
-        if self.consensus.installs() {
+        if self.consensus.is_installing() {
             return;
         }
         let SnapshotId { index, term } = id;
@@ -310,7 +310,7 @@ impl Node {
     }
 
     /// Handles a chunk of the incoming snapshot, and pulls the next one.
-    pub(in crate::node) fn take_chunk(
+    pub(in crate::node) fn handle_snapshot_chunk(
         &mut self,
         from: NodeId,
         chunk: Chunk,
@@ -343,7 +343,7 @@ impl Node {
         self.drop_staging();
         self.log.demand_snapshot();
         let election_ticks = u64::from(self.config.election_ticks);
-        self.disk.stages_at = self.clock.tick + election_ticks * RETRY_ELECTIONS;
+        self.disk.next_staging_tick = self.clock.tick + election_ticks * RETRY_ELECTIONS;
         self.drain.is_due = true;
     }
 

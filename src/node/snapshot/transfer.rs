@@ -353,7 +353,7 @@ impl Transfers {
     }
 
     /// Returns the index after which the log must be retained for transfers in progress.
-    pub(crate) fn pinned(&self) -> Option<u64> {
+    pub(crate) fn retained_after(&self) -> Option<u64> {
         let awaited = self.outgoing.values().filter(|outgoing| outgoing.awaited);
         awaited.map(|outgoing| outgoing.id.index).min()
     }
@@ -376,7 +376,7 @@ impl Transfers {
 }
 
 /// Removes and returns the transfers that match `is_over`, or `None` if there are none.
-pub(crate) fn take_if(
+pub(crate) fn remove_matching(
     from: &mut BTreeMap<NodeId, Outgoing>,
     is_over: impl Fn(&Outgoing) -> bool,
 ) -> Option<Vec<Outgoing>> {

@@ -233,7 +233,7 @@ fn a_lease_that_ended_before_an_installed_snapshot_is_reported() {
         let number = 1_000 + cluster.nodes[&leader].log.applied;
         let (lease, epoch, acked) = (Some(stays), 1, 0);
         let renewal = KeepAlive { session, lease, epoch, number, acked, short_ttl_us: None };
-        cluster.node(leader).leadership.as_mut().expect("leads").hold(renewal);
+        cluster.node(leader).leadership.as_mut().expect("leads").hold_keep_alive(renewal);
     }
     super::snapshots::fill(&mut cluster, leader, "more", 100);
     assert!(!lives(&cluster, leader, ends) && lives(&cluster, leader, stays));

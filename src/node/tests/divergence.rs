@@ -204,7 +204,7 @@ fn an_early_request_is_answered_later() {
         panic!("two followers");
     };
     let index = cluster.nodes[&asked].log.applied + 1;
-    cluster.node(asked).take_state_body(asking, Body::DigestAsk { index });
+    cluster.node(asked).handle_verification_message(asking, Body::DigestAsk { index });
     cluster.record = true;
     cluster.write(leader, set("/b")).expect("written");
     let sent = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("ours"));
@@ -305,7 +305,7 @@ fn a_member_that_installs_a_later_snapshot_skips_the_comparison() {
     let asked = DigestReport { index: 20, version: 1, digest: 7 };
     node.compare_states(asked);
     for from in [id(1), id(2), id(3)].into_iter().filter(|&it| it != other) {
-        node.integrity.digests.take_report(from, 20, 7);
+        node.integrity.digests.record_report(from, 20, 7);
     }
     node.compare_digests();
     assert!(!node.is_quarantined());

@@ -118,7 +118,7 @@ fn keep_alives_of_any_number_fit_into_frames() {
             number: 1 << 40,
             acked: 1 << 40,
         };
-        cluster.node(leader).leadership.as_mut().expect("leads").hold(held);
+        cluster.node(leader).leadership.as_mut().expect("leads").hold_keep_alive(held);
     }
     cluster.run(12);
     assert!(cluster.nodes[&at].namespace.clock_us() > before, "the clock moves");
@@ -214,7 +214,7 @@ fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (No
     let new = (1..=3).map(id).find(|&it| it != old && it != at).expect("a third");
     let left_us = |cluster: &Cluster| {
         let node = &cluster.nodes[&old];
-        let waiting = node.leadership.as_ref().expect("leads").waiting_us;
+        let waiting = node.leadership.as_ref().expect("leads").unproposed_us;
         let deadline_us = node.namespace.session(session).expect("lives").deadline_us;
         deadline_us - node.namespace.clock_us() - waiting
     };
@@ -365,7 +365,7 @@ fn a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
     cluster.run(1);
     let waiting = |cluster: &Cluster| {
         let leadership = cluster.nodes[&leader].leadership.as_ref();
-        u128::from(leadership.expect("it leads").waiting_us)
+        u128::from(leadership.expect("it leads").unproposed_us)
     };
     let before = waiting(&cluster);
     for _ in 0..3 {

@@ -110,11 +110,11 @@ fn a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
     cluster.lose = Box::new(|frame| is_transfer(&frame.body));
     cluster.start(lagging);
     cluster.run(5);
-    assert!(cluster.nodes[&leader].transfers.pinned().is_some(), "the log is kept for it");
+    assert!(cluster.nodes[&leader].transfers.retained_after().is_some(), "the log is kept for it");
     cluster.run(60);
     cluster.kill(lagging);
     cluster.run(60);
-    assert_eq!(cluster.nodes[&leader].transfers.pinned(), None);
+    assert_eq!(cluster.nodes[&leader].transfers.retained_after(), None);
     fill(&mut cluster, leader, "on", 60);
     assert!(cluster.nodes[&leader].transfers.outgoing.is_empty(), "the log has moved on");
 }
@@ -126,7 +126,7 @@ fn a_finished_transfer_releases_the_log_at_once() {
     cluster.start(lagging);
     cluster.run(15);
     assert!(cluster.exists(lagging, "/missed-99"));
-    assert_eq!(cluster.nodes[&leader].transfers.pinned(), None);
+    assert_eq!(cluster.nodes[&leader].transfers.retained_after(), None);
     assert!(cluster.nodes[&leader].transfers.outgoing.is_empty());
     assert!(cluster.garbage > 0, "the frozen state is dropped elsewhere");
 }

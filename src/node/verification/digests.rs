@@ -167,7 +167,7 @@ impl Digests {
             self.comparisons.pop_front();
         }
         if voters.contains(&own) {
-            self.take_report(own, index, at.digest);
+            self.record_report(own, index, at.digest);
         }
         let comparison = Comparison { at, voters, started_tick: tick, asked_tick: tick, tries: 0 };
         self.comparisons.push_back(comparison);
@@ -175,7 +175,7 @@ impl Digests {
     }
 
     /// Records a member's digest, replacing any earlier report for the same index.
-    pub(crate) fn take_report(&mut self, from: NodeId, index: u64, digest: u64) {
+    pub(crate) fn record_report(&mut self, from: NodeId, index: u64, digest: u64) {
         let reports = self.reports.entry(from).or_default();
         reports.retain(|&(reported, _)| reported != index);
         reports.push_back((index, digest));

@@ -21,7 +21,7 @@ use crate::{
         snapshot::{
             incoming::{Incoming, Received},
             outgoing::Outgoing,
-            transfer::{SnapshotId, take_if},
+            transfer::{SnapshotId, remove_matching},
         },
         verification::{
             digests::{EntryDigest, Minority},
@@ -53,7 +53,7 @@ impl Node {
         if let Some(leadership) = &mut self.leadership {
             if let Some(EntryDigest { index, digest, .. }) = digests.last() {
                 let report = DigestReport { index, version: Digest::VERSION, digest };
-                leadership.compare(digests.compared, report);
+                leadership.propose_comparison(digests.compared, report);
             }
         }
     }
@@ -83,7 +83,7 @@ impl Node {
     /// Evaluates the pending comparisons, and answers deferred digest requests.
     pub(in crate::node) fn compare_digests(&mut self) {
         // A snapshot that Raft has accepted replaces the state anyway.
-        if self.is_out() || self.consensus.installs() || Mutant::DigestNotCompared.active() {
+        if self.is_out() || self.consensus.is_installing() || Mutant::DigestNotCompared.active() {
             return;
         }
         for (to, index, digest) in self.integrity.digests.take_answers() {
@@ -135,17 +135,18 @@ impl Node {
         self.compare_digests();
 
         let stall_ticks = u64::from(self.config.limits.transfer_ticks_max);
-        let stalled =
-            take_if(&mut self.transfers.states, |transfer| transfer.has_stalled(tick, stall_ticks));
+        let stalled = remove_matching(&mut self.transfers.states, |transfer| {
+            transfer.has_stalled(tick, stall_ticks)
+        });
         self.drain.garbage.add(stalled);
     }
 
     /// Handles a verification message while this member is not quarantined.
-    pub(in crate::node) fn take_state_body(&mut self, from: NodeId, body: Body) {
+    pub(in crate::node) fn handle_verification_message(&mut self, from: NodeId, body: Body) {
         let digests = &mut self.integrity.digests;
         match body {
             Body::DigestReport(report) if report.version == Digest::VERSION => {
-                digests.take_report(from, report.index, report.digest);
+                digests.record_report(from, report.index, report.digest);
                 self.compare_digests();
             }
             Body::DigestAsk { index } => match digests.after(index) {
@@ -164,7 +165,7 @@ impl Node {
     }
 
     /// Handles a message during quarantine. Only messages that help to replace the state are used.
-    pub(in crate::node) fn take_in_quarantine(
+    pub(in crate::node) fn handle_in_quarantine(
         &mut self,
         from: NodeId,
         body: Body,

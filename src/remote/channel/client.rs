@@ -93,7 +93,7 @@ impl ClientChannels {
             {
                 // An acknowledgement alone does not show that the member serves requests.
                 if segment.is_some() {
-                    link.heard();
+                    link.note_data_received();
                 }
                 connection.channel.receive(ack, segment, now);
                 if let Err(why) = connection.deliver(link, self.limits.frame_bytes) {

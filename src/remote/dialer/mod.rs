@@ -218,7 +218,7 @@ impl Dialer {
         }
         link.set_has_choice(self.candidates.len() > 1);
         let Some(current) = self.current else { return };
-        if let Some(why) = link.leaves().map(str::to_owned) {
+        if let Some(why) = link.reason_to_leave().map(str::to_owned) {
             let failure =
                 if link.was_turned_away() { Failure::Declined } else { Failure::Abandoned };
             self.end_connection(failure, why, link, now);
@@ -279,7 +279,7 @@ impl Dialer {
         let Some(Socket { address, .. }) = self.sockets.remove(&id) else { return };
         debug!(self.logger, "no connection to a member"; "address" => &address, "why" => &why);
         self.candidates.fail(&address, failure, why, now, (self.random)());
-        link.tried(self.candidates.describe_failures());
+        link.set_failed_addresses(self.candidates.describe_failures());
     }
 
     /// Returns the socket that the link uses.

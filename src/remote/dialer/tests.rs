@@ -69,10 +69,10 @@ impl Scene {
         self.members.insert(address.to_owned(), behavior);
     }
 
-    fn report(&mut self, led: bool, addresses: Vec<String>, voters: usize) {
+    fn report(&mut self, has_leader: bool, addresses: Vec<String>, voters: usize) {
         let state = MemberState {
             lineage: Lineage::from_bytes([1; 16]),
-            led,
+            has_leader,
             version: PROTOCOL_VERSION,
             addresses,
             voters,

@@ -107,7 +107,7 @@ impl Link {
             ServerPayload::Chunk { data, last } => self.receive_chunk(number, data, last),
             ServerPayload::Reply { result: Err(error), .. } => {
                 self.admin_requests.remove(&number);
-                self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
+                self.link_events.push_back(LinkEvent::AdminResponse(Ticket(number), Err(error)));
             }
             ServerPayload::Refused(error) => self.refuse_admin_request(number, error),
             _ => self.leave("it sent an unexpected response"),
@@ -133,7 +133,7 @@ impl Link {
             return;
         }
         if let Some(PendingAdminRequest { chunks, .. }) = self.admin_requests.remove(&number) {
-            self.link_events.push_back(LinkEvent::Learned(Ticket(number), Ok(chunks)));
+            self.link_events.push_back(LinkEvent::AdminResponse(Ticket(number), Ok(chunks)));
         }
     }
 
@@ -160,7 +160,7 @@ impl Link {
             let ticket = Ticket(number);
             self.link_events.push_back(match self.tried_members.clone() {
                 Some(tried) => LinkEvent::Refused(ticket, SubmitError::Unreachable { tried }),
-                None => LinkEvent::Learned(ticket, Err(RequestError::TimedOut)),
+                None => LinkEvent::AdminResponse(ticket, Err(RequestError::TimedOut)),
             });
         }
     }

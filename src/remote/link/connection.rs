@@ -79,13 +79,13 @@ impl Link {
             self.addresses = Some(ReportedAddresses {
                 addresses: state.addresses,
                 voters: state.voters,
-                is_complete: (state.led && has_history) || self.is_up(),
+                is_complete: (state.has_leader && has_history) || self.is_up(),
             });
         }
 
         self.member_version = state.version;
         let has_usable_data = has_history && self.rejection.is_none();
-        if !(state.led && has_usable_data) {
+        if !(state.has_leader && has_usable_data) {
             self.handle_leaderless(self.stale_images && has_usable_data);
         } else if matches!(
             self.connection,

@@ -115,7 +115,7 @@ impl Liveness {
 
 impl Link {
     /// Records that data has arrived from the member, even if it is not a whole frame.
-    pub(crate) fn heard(&mut self) {
+    pub(crate) fn note_data_received(&mut self) {
         self.liveness.received_at = self.now;
         self.end_silence();
     }

@@ -212,7 +212,7 @@ pub(crate) enum LinkEvent {
     /// A watch could not be registered.
     Unarmed(WatchId, SubmitError),
     /// The response to an administrative request, in the chunks in which it has arrived.
-    Learned(Ticket, Result<Vec<Bytes>, RequestError>),
+    AdminResponse(Ticket, Result<Vec<Bytes>, RequestError>),
 }
 
 impl Link {
@@ -336,12 +336,12 @@ impl Link {
     }
 
     /// Records the addresses that failed since the last connection, each with its error.
-    pub(crate) fn tried(&mut self, members: String) {
+    pub(crate) fn set_failed_addresses(&mut self, members: String) {
         self.tried_members = Some(members);
     }
 
     /// Returns the reason to close the connection and fail over, if there is one.
-    pub(crate) fn leaves(&self) -> Option<&str> {
+    pub(crate) fn reason_to_leave(&self) -> Option<&str> {
         match self.connection {
             ConnectionState::Left(why) if !Mutant::NeverLeaves.active() => {
                 Some(self.rejection.as_deref().unwrap_or(why))
@@ -367,7 +367,7 @@ impl Link {
 
     /// Processes a frame from the member.
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
-        self.heard();
+        self.note_data_received();
         self.note_received(frame.len());
         for message in ServerMessage::all(frame) {
             self.handle_message(message?);
@@ -420,7 +420,7 @@ impl Link {
     }
 
     /// Returns the time until the next tick is needed.
-    pub(crate) fn rest(&self) -> Duration {
+    pub(crate) fn time_until_tick(&self) -> Duration {
         let is_idle = self.is_up()
             && self.pending.is_empty()
             && self.attempts.is_empty()
@@ -535,7 +535,7 @@ impl LinkEvent {
                     Output::Reply { .. } | Output::Read { .. } | Output::Session { .. }
                 )
             }
-            Self::Refused(..) | Self::Withheld(_) | Self::Learned(..) => true,
+            Self::Refused(..) | Self::Withheld(_) | Self::AdminResponse(..) => true,
             Self::Armed { .. } | Self::Content { .. } | Self::Unarmed(..) => false,
         }
     }

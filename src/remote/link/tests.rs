@@ -35,7 +35,7 @@ fn nothing_waits_for_a_history_that_is_gone() {
         let state = MemberState {
             zxid: Zxid::new(zxid),
             lineage,
-            led: true,
+            has_leader: true,
             version: PROTOCOL_VERSION,
             predecessors: vec![Lineage::from_bytes([1; 16])],
             ..MemberState::default()
@@ -83,7 +83,7 @@ fn answer_probe(link: &mut Link, zxid: u64) -> Vec<ClientMessage> {
 fn member(name: &str, lineage: u8, predecessors: &[u8]) -> MemberState {
     MemberState {
         lineage: Lineage::from_bytes([lineage; 16]),
-        led: true,
+        has_leader: true,
         version: PROTOCOL_VERSION,
         addresses: vec![format!("{name}-{lineage}:1")],
         cluster: Some(crate::ClusterId::named(name)),
@@ -100,8 +100,8 @@ fn contact(link: &mut Link, state: MemberState) -> Result<(), String> {
     let mut frame = BytesMut::new();
     ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
     link.receive(frame.freeze()).expect("valid");
-    assert_eq!(link.send(1 << 20).is_some(), link.leaves().is_none());
-    link.leaves().map_or(Ok(()), |why| Err(why.to_owned()))
+    assert_eq!(link.send(1 << 20).is_some(), link.reason_to_leave().is_none());
+    link.reason_to_leave().map_or(Ok(()), |why| Err(why.to_owned()))
 }
 
 fn link() -> Link {
@@ -131,7 +131,8 @@ fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
     let mut link = link();
     assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
     let refusal = Some("it waits for voters".to_owned());
-    let copy = MemberState { led: false, refusal: refusal.clone(), ..member("orders", 2, &[1]) };
+    let copy =
+        MemberState { has_leader: false, refusal: refusal.clone(), ..member("orders", 2, &[1]) };
     assert_eq!(contact(&mut link, copy).err(), refusal);
     assert_eq!(link.take_addresses().expect("reported").addresses, ["orders-1:1"]);
     assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
@@ -158,17 +159,17 @@ fn tell(link: &mut Link, number: u64, what: ServerPayload) {
 
 #[test]
 fn a_member_without_a_leader_provides_an_image_only_if_that_is_allowed() {
-    let leaderless = |lineage| MemberState { led: false, ..member("orders", lineage, &[]) };
+    let leaderless = |lineage| MemberState { has_leader: false, ..member("orders", lineage, &[]) };
     let mut link = link();
     let Ticket(number) = link.admin_request(AdminRequest::Image);
     link.connected();
     tell(&mut link, 0, ServerPayload::State(leaderless(1)));
-    assert!(link.leaves().is_some());
+    assert!(link.reason_to_leave().is_some());
 
     link.allow_stale_images();
     link.connected();
     tell(&mut link, 0, ServerPayload::State(leaderless(0)));
-    assert!(link.leaves().is_some(), "an empty member has no state to back up");
+    assert!(link.reason_to_leave().is_some(), "an empty member has no state to back up");
 
     link.connected();
     for second in 1..20 {
@@ -176,10 +177,12 @@ fn a_member_without_a_leader_provides_an_image_only_if_that_is_allowed() {
         assert!(link.send(1 << 20).is_some());
         link.begin_turn(Duration::from_secs(second));
         link.tick();
-        assert_eq!(link.leaves(), None, "a long transfer continues");
+        assert_eq!(link.reason_to_leave(), None, "a long transfer continues");
         tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last: second == 19 });
     }
-    assert!(matches!(link.next_event(), Some(LinkEvent::Learned(_, Ok(all))) if all.len() == 19));
+    assert!(
+        matches!(link.next_event(), Some(LinkEvent::AdminResponse(_, Ok(all))) if all.len() == 19)
+    );
 }
 
 #[test]
@@ -255,7 +258,7 @@ fn waiting(link: &mut Link, is_write: bool) -> Ticket {
 /// answers pings if it `is_alive`.
 fn time_to_leave(link: &mut Link, is_alive: bool) -> u128 {
     let began = link.now;
-    while link.leaves().is_none() {
+    while link.reason_to_leave().is_none() {
         link.begin_turn(link.now + Duration::from_millis(100));
         link.tick();
         for message in ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten() {
@@ -302,7 +305,7 @@ fn a_member_that_does_not_report_its_state_is_left_after_a_second() {
 
 fn stopping() -> MemberState {
     let refusal = Some("it is stopping".to_owned());
-    MemberState { led: false, refusal, ..member("orders", 1, &[]) }
+    MemberState { has_leader: false, refusal, ..member("orders", 1, &[]) }
 }
 
 /// Connects to the next member, and returns the requests that it receives.
@@ -363,7 +366,7 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
     fail_over(&mut link);
     link.begin_turn(link.now + Duration::from_millis(2_400));
     link.tick();
-    assert_eq!(link.leaves(), None);
+    assert_eq!(link.reason_to_leave(), None);
     let (until, lineage) = (Duration::ZERO, Lineage::NONE);
     let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
     tell(&mut link, number, ServerPayload::Attached(attachment));
@@ -380,14 +383,14 @@ fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session()
         let mut link = link();
         let Ticket(number) = waiting(&mut link, true);
         tell(&mut link, 0, ServerPayload::State(stopping()));
-        assert_eq!(link.leaves(), None);
+        assert_eq!(link.reason_to_leave(), None);
         if is_answered {
             let result = Ok(Some(Outcome::Exists(None)));
             tell(&mut link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
             assert!(link.next_event().is_some());
         }
         assert_eq!(time_to_leave(&mut link, false), if is_answered { 0 } else { 2_000 });
-        assert_eq!(link.leaves(), Some("it is stopping"));
+        assert_eq!(link.reason_to_leave(), Some("it is stopping"));
     }
 }
 

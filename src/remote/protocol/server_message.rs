@@ -121,7 +121,7 @@ pub(crate) struct MemberState {
     pub(crate) zxid: Zxid,
     pub(crate) lineage: Lineage,
     /// Whether the member is in contact with a leader.
-    pub(crate) led: bool,
+    pub(crate) has_leader: bool,
     pub(crate) version: u32,
     /// The addresses of the other members.
     pub(crate) addresses: Vec<String>,
@@ -131,7 +131,7 @@ pub(crate) struct MemberState {
     pub(crate) cluster: Option<ClusterId>,
     /// The lineages that `lineage` continues.
     pub(crate) predecessors: Vec<Lineage>,
-    /// The reason why the member refuses clients. If there is one, `led` is `false`.
+    /// The reason why the member refuses clients. If there is one, `has_leader` is `false`.
     pub(crate) refusal: Option<String>,
 }
 
@@ -345,7 +345,7 @@ fn state_to_record(state: &MemberState) -> proto::MemberState {
     proto::MemberState {
         zxid: state.zxid.as_u64(),
         lineage: Bytes::copy_from_slice(state.lineage.as_bytes()),
-        led: state.led,
+        led: state.has_leader,
         version: state.version,
         addresses: text(&state.addresses.join("\n")),
         voters: u32::try_from(state.voters).unwrap_or(u32::MAX),
@@ -368,7 +368,7 @@ fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
     Some(MemberState {
         zxid: Zxid::new(record.zxid),
         lineage: lineage(&record.lineage)?,
-        led: record.led,
+        has_leader: record.led,
         version: record.version,
         addresses: addresses.lines().map(str::to_owned).collect(),
         voters: usize::try_from(record.voters).ok()?,

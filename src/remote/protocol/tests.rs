@@ -265,7 +265,7 @@ fn tells() -> Vec<ServerPayload> {
         ServerPayload::State(MemberState {
             zxid,
             lineage,
-            led: true,
+            has_leader: true,
             version: 1,
             addresses: vec!["a:1".into(), "[::1]:2".into()],
             ..MemberState::default()

@@ -108,7 +108,7 @@ impl RunningJob {
         if self.role != Role::Leadership || self.is_loss_reported {
             return;
         }
-        let why = if service.drain.begun.get().is_some() {
+        let why = if service.shutdown.begun.get().is_some() {
             "the service is shutting down"
         } else {
             service.fitness.obstacle(self.term.path()).unwrap_or("the job has ended")

@@ -34,7 +34,7 @@ impl Inner {
     fn has_work(&self) -> bool {
         self.writes.len() > 0
             || self.fitness.has_users()
-            || self.drain.begun.get().is_some()
+            || self.shutdown.begun.get().is_some()
             || self.reporter.shows_failure(self.client.now())
     }
 }

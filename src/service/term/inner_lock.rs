@@ -17,7 +17,7 @@ use futures_lite::future::yield_now;
 use super::Term;
 use crate::{
     client::{Error, state::services::JOB_GRACE},
-    service::{RETRY_DELAY, drain::ShutdownGuard, job::run_while_held},
+    service::{RETRY_DELAY, job::run_while_held, shutdown::ShutdownGuard},
 };
 
 /// The locks that one job holds, and the progress of that job's notice.
@@ -198,7 +198,7 @@ impl InnerLock {
     /// job may take no further lock, because its notice is over.
     pub(in crate::service) fn enter(outer: &Term, lock: &Term) -> Option<Self> {
         let service = outer.0.service.upgrade();
-        let shutdown_guard = service.and_then(|service| service.drain.delay_for_lock().ok());
+        let shutdown_guard = service.and_then(|service| service.shutdown.delay_for_lock().ok());
 
         let mut shutdown = outer.0.shutdown.lock();
         if outer.0.shutdown_begun.get().is_some() {

@@ -121,7 +121,7 @@ impl Term {
             stopping: Latch::new(),
             service: Arc::downgrade(service),
             layout,
-            shutdown_begun: service.drain.begun.clone(),
+            shutdown_begun: service.shutdown.begun.clone(),
             closing: service.closing.clone(),
             shutdown: Mutex::default(),
             notice_over: Latch::new(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{Term, inner_lock::InnerLocks};
 use crate::{
     client::state::services::JOB_GRACE,
-    service::{drain::ShutdownGuard, inner::Inner},
+    service::{inner::Inner, shutdown::ShutdownGuard},
 };
 
 /// The state of a term that decides how notice and a shutdown end it.
@@ -91,7 +91,7 @@ impl Term {
         let mut shutdown = self.0.shutdown.lock();
         if shutdown.skips_notice && self.0.ended.get().is_none() {
             // This fails if the shutdown has already begun, and the term then still skips notice.
-            shutdown.guard = service.drain.delay().ok();
+            shutdown.guard = service.shutdown.delay().ok();
             shutdown.skips_notice = shutdown.guard.is_none();
         }
     }

@@ -21,7 +21,7 @@ use self::{
 };
 use crate::{
     id::{Lineage, NodeId},
-    member::anchor::{self, PATIENCE, VOTERS},
+    member::anchor::{self, LEAVE_TIMEOUT, VOTERS},
     node::Status,
     service::Term,
     sim::{
@@ -121,7 +121,8 @@ impl Deployment {
             ..Application::default()
         }));
         self.applications.borrow_mut().insert(machine.id, Rc::clone(&application));
-        self.pods.insert(at, Pod { environment, application, patience: PATIENCE, killed_at: None });
+        self.pods
+            .insert(at, Pod { environment, application, patience: LEAVE_TIMEOUT, killed_at: None });
         at
     }
 

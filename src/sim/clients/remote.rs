@@ -164,7 +164,7 @@ impl RemoteClient {
             self.client.signal().poll_stopped();
             let turn = self.host.turn(shown);
             self.send(world);
-            let more = turn.more || self.host.link.leaves().is_some();
+            let more = turn.more || self.host.link.reason_to_leave().is_some();
             let next = if more { now } else { world.when(turn.next) };
             self.turns_at = next.max(now + HOP);
             self.host.link.check_invariants()?;
@@ -357,7 +357,7 @@ impl RemoteClient {
             let passes = || world.passes(connection.to, Direction::ToClient);
             while self.current == Some(socket) {
                 let Some(read) = connection.responses.read(world.now, passes) else { break };
-                self.host.link.heard();
+                self.host.link.note_data_received();
                 if let Read::Frame(frame) = read {
                     has_news |= self.host.link.receive(frame).is_ok();
                 }

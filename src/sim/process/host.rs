@@ -128,9 +128,9 @@ impl HostLoop {
             return;
         }
         disk.begin_turn();
-        let rests = match &mut self.threads {
+        let retry_delay = match &mut self.threads {
             Threads::Driver(writer) => {
-                writer.as_mut().and_then(|writer| writer.work().then(|| writer.rests()))
+                writer.as_mut().and_then(|writer| writer.work().then(|| writer.retry_delay()))
             }
             Threads::Manual(jobs) => {
                 let job = jobs.lock().pop_front();
@@ -138,7 +138,8 @@ impl HostLoop {
                 job.map(|job| job()).map(|()| Duration::ZERO)
             }
         };
-        self.written_at = rests.map(|rests| now + disk.busy().max(HOP).max(rests));
+        self.written_at =
+            retry_delay.map(|retry_delay| now + disk.busy().max(HOP).max(retry_delay));
     }
 
     /// Returns whether the host has input that it can process now.

@@ -186,7 +186,7 @@ impl Machine {
                 *accepted_id.lock() = Some(config.id());
                 let mut own = Rng::new(secrets.next());
                 let host = Host::with_context(config, log, restored, line.clone(), &context)?;
-                Ok(host.drawing(move || own.bytes()))
+                Ok(host.with_random_source(move || own.bytes()))
             })
         };
         let seed = rng.next();

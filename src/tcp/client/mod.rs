@@ -213,7 +213,7 @@ fn run(mut host: LinkLoop, context: &HostContext, mut event_loop: EventLoop, sha
         sockets.send(&mut host.link, now);
         let next = next.min(sockets.next_dial(&host.link)).min(turn.next);
         drop(sockets);
-        let more = turn.more || host.link.leaves().is_some();
+        let more = turn.more || host.link.reason_to_leave().is_some();
         let left = if more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
         let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
         event_loop.serve_until(left, || noticed() || signal.has_work(false));

@@ -209,7 +209,7 @@ impl Connection {
         while self.stream.is_readable() {
             match self.reader.fill(&mut self.stream) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(_) => link.heard(),
+                Ok(_) => link.note_data_received(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }

@@ -143,7 +143,7 @@ impl RemoteServer {
             zxid: node.zxid(),
             lineage,
             // Clients of release 0.2 ignore the refusal, but leave a member without a leader.
-            led: node.has_leader() && refusal.is_none(),
+            has_leader: node.has_leader() && refusal.is_none(),
             version: PROTOCOL_VERSION,
             addresses: list.addresses,
             voters: list.voters,

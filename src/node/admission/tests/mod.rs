@@ -125,7 +125,7 @@ impl NodeState {
             rules: Release::NEWEST_RULES,
             leader: self.leader,
             followed_leader: self.leader,
-            led_tick: if self.leader.is_some() { self.tick } else { 0 },
+            leader_known_tick: if self.leader.is_some() { self.tick } else { 0 },
             is_leader: self.leader == Some(self.config.id),
             is_disk_full: false,
         }
@@ -248,7 +248,7 @@ fn describe(actions: &[Action]) -> String {
             Action::End(Ended::Wiped { .. }) => "end as Wiped".to_owned(),
             Action::End(Ended::RolledBack { .. }) => "end as RolledBack".to_owned(),
             Action::End(Ended::Removed { .. }) => "end as Removed".to_owned(),
-            Action::RepeatToLeader => "repeat".to_owned(),
+            Action::ResendToLeader => "repeat".to_owned(),
             Action::RecordAnnouncement { .. } => continue,
             other => format!("{other:?}"),
         });

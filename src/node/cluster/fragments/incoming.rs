@@ -414,7 +414,7 @@ impl Pull {
 /// An estimate of the memory that a piece uses besides its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 96;
 /// The bytes that arrive in one tick, at the rate that is assumed for retransmissions.
-const TICK_BYTES: usize = LinkSpeed::REPETITIONS.bytes_per_tick();
+const TICK_BYTES: usize = LinkSpeed::RETRANSMIT.bytes_per_tick();
 /// The longest additional wait for a slow piece. It leaves most of the time for which a frame is
 /// kept to its repair.
 const EXTRA_TICKS_MAX: u64 = RETAINED_TICKS / 4;

@@ -150,7 +150,7 @@ impl PendingCommands {
     ///
     /// [`answer_installed`]: Self::answer_installed
     pub(crate) fn earlier_terms_ended(&mut self, term: u64) {
-        let known_from = self.installed_at.map_or(0, |ticket| ticket + 1);
+        let known_from = self.last_ticket_before_snapshot.map_or(0, |ticket| ticket + 1);
         // Each command goes to the front of its flow, so reverse iteration preserves their order.
         for (&ticket, plain) in self.plain.range_mut(known_from..).rev() {
             if plain.session_requested_at.is_none()

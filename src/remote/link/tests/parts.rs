@@ -58,9 +58,13 @@ fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
             tell(&mut link, number, part);
         }
         link.tick();
-        assert!(second >= 30 || link.leaves().is_none(), "{second}: {:?}", link.leaves());
+        assert!(
+            second >= 30 || link.reason_to_leave().is_none(),
+            "{second}: {:?}",
+            link.reason_to_leave()
+        );
     }
-    assert!(link.leaves().is_some());
+    assert!(link.reason_to_leave().is_some());
 }
 
 #[test]

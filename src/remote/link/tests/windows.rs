@@ -291,7 +291,7 @@ fn another_attachment_on_the_same_connection_checks_the_claims_again_and_nothing
 fn a_member_that_cannot_check_a_claim_is_left_without_a_renewal() {
     let (mut link, claim) = claim_after_a_failover(PROTOCOL_VERSION);
     tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Detached));
-    assert!(link.leaves().is_some() && !is_renewed(&mut link));
+    assert!(link.reason_to_leave().is_some() && !is_renewed(&mut link));
     assert_eq!(link.next_claim_update(), None);
 }
 
@@ -315,9 +315,9 @@ fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
     link.keep_alive(session, 1, 0).unwrap();
     let left_at = (21..200).find(|tenths| {
         link.begin_turn(sent_at + 100 * tenths * MS);
-        link.heard();
+        link.note_data_received();
         link.maintain_leases();
-        link.leaves().is_some()
+        link.reason_to_leave().is_some()
     });
     assert_eq!(left_at, Some(40));
 }
@@ -345,7 +345,7 @@ fn a_short_session_leaves_a_silent_member_early_and_a_busy_one_at_the_end_of_its
                     );
                 }
             }
-            link.leaves().is_some()
+            link.reason_to_leave().is_some()
         });
         assert_eq!((left_at, pings), (Some(expected_ms), 1));
     }
@@ -358,9 +358,9 @@ fn a_short_lease_does_not_make_a_client_leave_a_distant_member_that_is_healthy()
     link.begin_turn(link.now + 600 * MS);
     link.keep_alive(session, 1, 0).unwrap();
     link.begin_turn(link.now + 1_050 * MS);
-    link.heard();
+    link.note_data_received();
     link.maintain_leases();
-    assert_eq!(link.leaves(), None, "it may wait for a batch and then for a commit");
+    assert_eq!(link.reason_to_leave(), None, "it may wait for a batch and then for a commit");
 }
 
 #[test]

@@ -99,7 +99,7 @@ impl GroupMember {
         J: Future<Output = Result<Option<T>, Error>>,
     {
         let service = &self.service.inner;
-        let _running = service.drain.delay()?;
+        let _running = service.shutdown.delay()?;
         let leave = LeaveOnDrop(&self);
         let member = &self;
         let mut new_task = move |request, partition, revoked| {
@@ -109,7 +109,7 @@ impl GroupMember {
 
         let mut exit = loop {
             let membership = self.take_part(&mut tasks, &mut new_task);
-            match membership.until(service.drain.begun.wait()).await {
+            match membership.until(service.shutdown.begun.wait()).await {
                 // The membership has ended, and the next round joins again.
                 Ok(Ok(())) => {
                     self.log_moves(&tasks, &BTreeSet::new());

@@ -190,7 +190,7 @@ impl Task<'_> {
     /// Returns whether this instance must give up the partition. A shutdown counts too, because a
     /// job can see its notice before the member has revoked the partition.
     fn is_revoked(&self) -> bool {
-        self.revoked.get().is_some() || self.member.service.inner.drain.begun.get().is_some()
+        self.revoked.get().is_some() || self.member.service.inner.shutdown.begun.get().is_some()
     }
 
     /// Publishes and logs the job's `failure`, if any, and returns the exit that ends the call.

@@ -243,12 +243,12 @@ impl Scheduler {
         let mut clock = Clock::new(&self.service);
         self.prepare_loss_metrics();
         loop {
-            if let Some(reason) = inner.drain.begun.get() {
+            if let Some(reason) = inner.shutdown.begun.get() {
                 return Err(reason);
             }
 
             let mut released = None;
-            let ended = match self.campaign().until(inner.drain.begun.wait()).await? {
+            let ended = match self.campaign().until(inner.shutdown.begun.wait()).await? {
                 Ok((candidates, controls, mut guard)) => {
                     released = Some(guard.released());
                     let guard = Arc::new(guard);
@@ -266,14 +266,14 @@ impl Scheduler {
             match ended {
                 Err(error) if !is_outdated(&error) => {
                     let retry = self.recovery.retry(error);
-                    retry.until(inner.drain.begun.wait()).await??;
+                    retry.until(inner.shutdown.begun.wait()).await??;
                 }
                 // The next leader reads the record again.
                 Ok(()) | Err(_) => {}
             }
             // A claim that cannot be deleted stays ahead of every candidate, including this one.
             if let Some(released) = released {
-                check_released(released.until(inner.drain.begun.wait()).await?)?;
+                check_released(released.until(inner.shutdown.begun.wait()).await?)?;
             }
         }
     }
@@ -299,9 +299,9 @@ impl Scheduler {
 
     /// Waits until a shutdown begins, or this instance is drained or cannot write.
     fn must_resign(&self) -> impl Future<Output = ()> + Send + use<> {
-        let draining = self.service.inner.drain.begun.clone();
+        let shutdown_begun = self.service.inner.shutdown.begun.clone();
         let unfit = self.service.inner.fitness.lost(&self.path);
-        async move { or(draining.wait().map(drop), unfit).await }
+        async move { or(shutdown_begun.wait().map(drop), unfit).await }
     }
 
     fn definition(&self) -> Definition {

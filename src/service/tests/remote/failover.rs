@@ -40,7 +40,8 @@ fn a_short_lease_of_a_long_session_outlives_a_silent_member() {
         let silent_connection = out.lines;
         let end = out.now() + Duration::from_secs(7);
         while out.now() < end {
-            out.is_black_hole = out.lines == silent_connection && out.host.link.leaves().is_none();
+            out.is_black_hole =
+                out.lines == silent_connection && out.host.link.reason_to_leave().is_none();
             out.step();
             assert!(matches!(lease.state(), LeaseState::Held { .. }), "phase {phase_ms}");
         }

@@ -145,7 +145,7 @@ impl RemoteClient {
         let is_over = |it: &Connection| {
             it.remote_queue.outgoing.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
         };
-        if self.line.as_ref().is_some_and(is_over) || self.host.link.leaves().is_some() {
+        if self.line.as_ref().is_some_and(is_over) || self.host.link.reason_to_leave().is_some() {
             self.disconnect();
         }
         if self.line.is_none() {
@@ -545,7 +545,7 @@ fn a_client_that_reaches_no_member_lists_the_addresses_tried() {
         drop(host.take());
     }
     out.step();
-    out.host.link.tried("10.0.0.1:7001: nobody listens there".into());
+    out.host.link.set_failed_addresses("10.0.0.1:7001: nobody listens there".into());
     let read = out.client.exists(&path("/a"), Consistency::Local);
     let error = out.wait(read).expect_err("nobody is there");
     assert!(error.to_string().contains("10.0.0.1:7001") && error.is_retryable(), "{error}");

@@ -115,7 +115,7 @@ impl Leader<'_> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, path, supervisor, .. } = self.scheduler;
-        let _running = service.inner.drain.delay_for_run(schedule.notice)?;
+        let _running = service.inner.shutdown.delay_for_run(schedule.notice)?;
         self.save_losses().await?;
 
         let before = self.record.clone();

@@ -166,7 +166,7 @@ impl Drop for Refund<'_> {
         let has_failed = self.run.as_ref().is_some_and(|run| run.take_failure().is_some());
         let service = &self.scheduler.service.inner;
         let had_notice =
-            service.drain.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
+            service.shutdown.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
         // The run itself may have caused the loss of the lease, so that counts as a crash does.
         let has_lost_lease = leadership.loss().is_some() && !had_notice;
         if has_failed || has_lost_lease || thread::panicking() {

@@ -37,7 +37,7 @@ impl Leader<'_> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
-        let _running = service.inner.drain.delay_for_run(schedule.notice)?;
+        let _running = service.inner.shutdown.delay_for_run(schedule.notice)?;
         if service.inner.fitness.is_lost(&self.scheduler.path) {
             return Ok(false);
         }
@@ -56,7 +56,7 @@ impl Leader<'_> {
             let before = self.record.clone();
             self.record.open(schedule, due, self.clock.now());
             self.save().await?;
-            if service.inner.drain.begun.get().is_some() {
+            if service.inner.shutdown.begun.get().is_some() {
                 // The run has not begun, so the next leader can have it.
                 self.record = before;
                 self.save().await?;
@@ -169,7 +169,7 @@ impl Leader<'_> {
         // A request or an at-most-once time is recorded already, so no other leader would run it.
         let is_recorded = self.record.outcomes.open.is_some();
         let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
-        if !is_recorded && service.inner.drain.begun.get().is_some() {
+        if !is_recorded && service.inner.shutdown.begun.get().is_some() {
             return Ok(Ended::Interrupted);
         }
 

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The progress of a service's shutdown, and the jobs that it waits for before it ends all terms.
-pub(super) struct Drain {
+pub(super) struct GracefulShutdown {
     /// Set when the shutdown begins, which gives every job notice. The value is the error for the
     /// calls that the shutdown ends.
     pub(super) begun: Latch<Error>,
@@ -54,7 +54,7 @@ pub(super) struct ShutdownGuard {
     long_limit: Option<Duration>,
 }
 
-impl Drain {
+impl GracefulShutdown {
     pub(super) fn new() -> Self {
         Self { begun: Latch::new(), locks_refused: Latch::new(), guards: Arc::default() }
     }
