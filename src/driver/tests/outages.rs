@@ -46,9 +46,9 @@ fn a_graceful_shutdown_does_not_delay_other_members() {
     drop((guard, session));
     let leaves =
         |trio: &mut Trio| trio.hosts[first as usize - 1].as_mut().unwrap().prepare_to_stop();
-    assert!(reason_to_leave(&mut trio));
+    assert!(leaves(&mut trio));
     let mut steps = 0;
-    while reason_to_leave(&mut trio) {
+    while leaves(&mut trio) {
         trio.step();
         steps += 1;
         assert!(steps < 10, "it goes on for an election timeout");
