@@ -21,6 +21,33 @@ pub(super) fn habits(file: &Source) -> Vec<Finding> {
     (0..file.tokens.len()).filter_map(finding).filter(|found| !is_in_tests(found.line)).collect()
 }
 
+/// Finds conditions and effects that are hidden in a chain of calls.
+pub(super) fn chains(file: &Source) -> Vec<Finding> {
+    // The simulator is test code, although applications can use it.
+    if !is_production(&file.path) || file.path.starts_with("src/sim/") {
+        return Vec::new();
+    }
+    let tests = file.inline_tests().map(|(first, last)| first..=last);
+    let mut found = Vec::new();
+    for at in 1..file.tokens.len() {
+        if file.word(at - 1) != "." {
+            continue;
+        }
+        let ignores_value =
+            [1, 2, 3, 4].map(|offset| file.word(at + offset)) == ["(", "|", "_", "|"];
+        let what = match file.word(at) {
+            "for_each" => "use a `for` loop, or `if let` for an `Option`",
+            "filter" | "take_if" if ignores_value => "use `if` for a condition",
+            _ => continue,
+        };
+        let line = file.line(at);
+        if !tests.as_ref().is_some_and(|tests| tests.contains(&line)) {
+            found.push(Finding { file: file.path.clone(), line, what: what.to_owned() });
+        }
+    }
+    found
+}
+
 fn is_production(path: &str) -> bool {
     let is_for_tests = |part: &str| matches!(part, "tests" | "fuzz") || part.ends_with("tests.rs");
     (path.starts_with("src/") || path.starts_with("cli/src/")) && !path.split('/').any(is_for_tests)
@@ -82,6 +109,18 @@ mod tests {
             assert_eq!(count("cli/src/a.rs", body), 1, "{body}");
             assert_eq!(count("src/a/tests.rs", body) + count("examples/a.rs", body), 0, "{body}");
             assert_eq!(count("src/a.rs", &format!("mod tests {{ {body} }}")), 0, "{body}");
+        }
+    }
+
+    #[test]
+    fn chains_that_hide_a_condition_or_an_effect_are_found() {
+        let count = |path, body| chains(&Source::new(path, &format!("fn f() {{ {body} }}"))).len();
+        for body in ["a.filter(|_| b);", "a.take_if(|_| b);", "a.iter().for_each(f);"] {
+            assert_eq!(count("src/a.rs", body), 1, "{body}");
+            assert_eq!(count("src/sim/a.rs", body) + count("src/a/tests.rs", body), 0, "{body}");
+        }
+        for body in ["a.filter(|a| a.is_due());", "a.filter(|(_, b)| *b);", "a.map(|_| b);"] {
+            assert_eq!(count("src/a.rs", body), 0, "{body}");
         }
     }
 

@@ -139,6 +139,11 @@ fn production_code_names_its_values() {
 }
 
 #[test]
+fn production_code_shows_its_conditions_and_effects() {
+    report(all_code().iter().flat_map(habits::chains).collect());
+}
+
+#[test]
 fn raft_stays_in_its_module() {
     report(core().iter().flat_map(imports::raft).collect());
 }
