@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, error::Error, process::ExitCode};
 use std::{sync::mpsc, thread, time::Duration};
 
 use quorate::{
-    Child, ClusterId, Config, CreateMode, Detail, Filter, List, NodeId, Page, Path, Stat, Zxid,
+    ClusterId, Config, Consistency, NodeId, Path, Zxid,
     client::{Session, Watcher},
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::{Consistency, Watch},
+    tree::{Child, CreateMode, Detail, Filter, List, Page, Stat, Watch},
 };
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -146,7 +146,8 @@ fn start_cluster(data: &std::path::Path) -> Outcome<Vec<Driver>> {
         let config = Config::founding(cluster, id, ids).build()?;
         let (folder, inbox) = (data.join(id.to_string()), Inbox::new());
         let transport = network.connect(id, inbox.clone());
-        Ok(Driver::spawn(Host::open(config, &folder, transport, inbox)?)?)
+        let host = Host::builder(config).transport(transport, inbox).open(folder)?;
+        Ok(Driver::spawn(host)?)
     };
     ids.into_iter().map(start).collect()
 }

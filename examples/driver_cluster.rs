@@ -6,12 +6,12 @@
 use std::{error::Error, path::Path, process::ExitCode, time::Duration};
 
 use quorate::{
-    ClusterId, Config, CreateMode, NodeId,
+    ClusterId, Config, Consistency, NodeId,
     client::{Client, Session},
     driver::{Driver, Host, Inbox},
-    node::Consistency,
     recipes::State,
     tcp::TcpTransport,
+    tree::CreateMode,
 };
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -94,7 +94,8 @@ fn start_cluster(data: &Path) -> Outcome<Vec<Driver>> {
             transport.connect(*peer, address)?;
         }
         let config = Config::founding(cluster, id, ids).build()?;
-        let host = Host::open(config, &data.join(id.to_string()), transport, inbox)?;
+        let host =
+            Host::builder(config).transport(transport, inbox).open(data.join(id.to_string()))?;
         nodes.push(Driver::spawn(host)?);
     }
     Ok(nodes)

@@ -11,9 +11,11 @@ use std::{
 };
 
 use quorate::{
-    ClusterId, Config, Filter, Identities, List, NodeId, Now, Secret, Txn, Zxid,
-    node::{Detach, Message, Node, Output, Request, Seq, SubmitError, Watch, WatchId},
+    ClusterId, Config, NodeId, Now, Zxid,
+    error::{Detach, SubmitError},
+    node::{Message, Node, Output, Request, Seq, WatchId},
     recipes::{Action, Election, Failure, Input, Layout, State},
+    tree::{Filter, Identities, List, Secret, Txn, Watch},
     wal::{MemoryFs, Wal},
 };
 

@@ -10,11 +10,11 @@
 use std::{cell::RefCell, collections::BTreeMap, process::ExitCode, rc::Rc, time::Duration};
 
 use quorate::{
-    CreateMode, Op, Path, Txn,
+    Consistency, Path,
     client::{Acquire, Completion, LockGuard, Session, Written},
-    node::Consistency,
     recipes::State,
     sim::{Application, Cluster, FaultKind, Faults, Instance, Plan, Violation, search},
+    tree::{CreateMode, Op, Txn},
 };
 
 /// The number of workers that recorded each job, which the invariant checks.
@@ -26,7 +26,7 @@ enum Step {
     Opening(Completion<Session>),
     Locking(Acquire<LockGuard>),
     /// Reading the number of the next job.
-    Looking(LockGuard, Completion<(bytes::Bytes, quorate::Stat)>),
+    Looking(LockGuard, Completion<(bytes::Bytes, quorate::tree::Stat)>),
     /// Running the job until the given time.
     Running(LockGuard, u64, Duration),
     /// Recording the job's completion.

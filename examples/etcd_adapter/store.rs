@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use quorate::{
-    Bytes, Error, Path, Release, Service, Zxid,
-    node::{SubmitError, Watch},
+    Bytes, Error, Path, Service, Zxid,
+    error::SubmitError,
+    options::Release,
     tree::{
         Check, Child, ChildRange, Content, Detail, EventKind, Field, Filter, Guard, LeaseId, List,
-        Op, Outcome, Relation, Stat, Txn,
+        Op, Outcome, Relation, Stat, Txn, Watch,
     },
 };
 

@@ -72,7 +72,9 @@ fn start() -> Result<Driver, Failure> {
         transport.connect(*peer, address)?;
     }
     let config = Config::founding(cluster, id, peers.into_keys()).build()?;
-    let host = Host::open(config, option("--data")?.as_ref(), transport, inbox)?;
+    let host = Host::builder(config)
+        .transport(transport, inbox)
+        .open(std::path::Path::new(option("--data")?))?;
     Ok(Driver::spawn(host)?)
 }
 

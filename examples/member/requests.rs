@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use quorate::{
     CreateMode::{Ephemeral, Persistent, PersistentSequential},
-    Filter, List, Op, Path, Txn,
+    Path,
     client::{Client, Completion, Session, Written},
     node::Consistency::Linearizable,
+    tree::{Filter, List, Op, Txn},
 };
 
 use crate::{Console, Failure};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::{
     client::{Client, Completion},
-    node::Status,
+    status::Status,
 };
 
 /// A status poller that remembers the last reported reason.

@@ -86,6 +86,7 @@ macro_rules! calls {
         /// [`limit`](crate::tree::ChildRange::limit) other than 0 sets the size of the steps and
         /// **does not end the deletion**. Neither does dropping the result.
         #[deprecated(since = "0.5.0", note = "use `delete_in_steps`, whose limit is a total")]
+        #[doc(hidden)]
         pub fn delete_range_in_steps(
             &self,
             range: $crate::op::ChildRange,

@@ -28,6 +28,7 @@ pub struct Gateway {
 impl Client {
     /// Creates a gateway to this node. `wake` is called on the node's thread when events become
     /// available to [`take`](Gateway::take) after there were none.
+    #[doc(hidden)]
     pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
         let cell = Arc::new(GatewayCell::new(self.next_id(), wake));
         self.call(Call::Gateway { gateway: Arc::clone(&cell), requests: Vec::new() });

@@ -69,6 +69,7 @@ pub use completion::Completion;
 pub use deletion::Deletion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
+#[doc(hidden)]
 pub use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
 pub use recipe::{Acquire, LeaderGuard, LockGuard};
@@ -84,12 +85,9 @@ pub use state::gateway::GatewayEvent as Told;
 #[deprecated(since = "0.2.0", note = "renamed to `GatewayRequest`")]
 #[doc(hidden)]
 pub use state::gateway::GatewayRequest as Ask;
-pub use state::{
-    gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
-    session::SessionKey,
-    stream::Changes,
-    written::Written,
-};
+#[doc(hidden)]
+pub use state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest};
+pub use state::{session::SessionKey, stream::Changes, written::Written};
 pub use states::States;
 pub use watcher::{Observation, Watcher};
 

@@ -30,7 +30,8 @@ use crate::{
 /// clients.
 ///
 /// It is cheap to clone, and is the only source of input that the host waits on. Create one, give a
-/// clone to the transport, and pass the original to [`Host::new`](crate::driver::Host::new).
+/// clone to the transport, and pass the original to
+/// [`HostBuilder::transport`](crate::driver::HostBuilder::transport).
 ///
 /// ```
 /// use std::time::Duration;

@@ -35,6 +35,7 @@ mod thread;
 mod transport;
 
 pub use any_host::AnyHost;
+#[doc(hidden)]
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use client_host::ClientHost;
 pub use clock::SystemClock;
@@ -44,7 +45,9 @@ pub(crate) use disk::Writer;
 pub use host::{Host, HostBuilder, HostError, Turn, Woken};
 pub use inbox::Inbox;
 pub(crate) use link_loop::LinkLoop;
-pub use log::{Log, Storage};
+#[doc(hidden)]
+pub use log::Log;
+pub use log::Storage;
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "metrics")]
 use meter::{DiskTimer, Meter};
@@ -60,7 +63,9 @@ pub use probes::{Health, Probes, Unhealthy};
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;
-pub use transport::{Differs, MadeFor, Transport};
+pub use transport::Transport;
+#[doc(hidden)]
+pub use transport::{Differs, MadeFor};
 #[cfg(feature = "metrics")]
 pub use transport::{Link, Traffic};
 #[cfg(feature = "tcp")]
@@ -68,13 +73,17 @@ pub(crate) use transport::{NameProbes, Sockets};
 
 /// The old name of [`MemoryNetwork`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemoryNetwork`")]
+#[doc(hidden)]
 pub type Switchboard = MemoryNetwork;
 /// The old name of [`MemoryTransport`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemoryTransport`")]
+#[doc(hidden)]
 pub type Line = MemoryTransport;
 /// The old name of [`BackgroundTask`].
 #[deprecated(since = "0.2.0", note = "renamed to `BackgroundTask`")]
+#[doc(hidden)]
 pub type Housework = BackgroundTask;
 /// The old name of [`BackgroundTaskDone`].
 #[deprecated(since = "0.2.0", note = "renamed to `BackgroundTaskDone`")]
+#[doc(hidden)]
 pub type HouseworkDone = BackgroundTaskDone;

@@ -53,18 +53,13 @@ mod tests;
 use std::{collections::BTreeMap, fmt};
 
 pub use crate::{
-    command::CommandError,
-    config::OtherParameters,
     id::{Boot, Incarnation, StoreId},
-    namespace::ScanPage,
     request::{
-        Armed, Attachment, Caller, Consistency, Detach, MembershipError, Misuse, Output, Read,
-        ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError, Ticket, Unknown, Watch,
-        WatchEnd, WatchId,
+        Armed, Attachment, Caller, Misuse, Output, Read, ReadOp, ReadOutcome, Request, Seq, Ticket,
+        WatchId,
     },
     wire::{EntryKind, FrameError, HardState, LogEntry},
 };
-pub use admission::Conflict;
 #[cfg(feature = "driver")]
 pub(crate) use admission::Findings;
 pub use admission::LocalRecordError;
@@ -77,7 +72,6 @@ pub(crate) use cluster::numbered::is_replacement;
 #[cfg(feature = "zookeeper")]
 pub(crate) use cluster::numbered::observer_marker;
 pub use cluster::peers::StepError;
-pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
 pub(crate) use reporting::certificates::CertificateExpiry;
@@ -85,12 +79,6 @@ pub(crate) use reporting::certificates::CertificateExpiry;
 pub(crate) use reporting::elections::ELECTION_TAG;
 #[doc(hidden)]
 pub use reporting::elections::Election;
-pub use reporting::mistakes::Mistake;
-pub use reporting::readiness::NotReady;
-pub use reporting::status::{
-    DiskError, DiskFault, DiskUse, Divergence, Ended, MemberEntry, Mismatch, Peer, Role, Status,
-};
-pub use reporting::waiting::Waiting;
 pub use run_loop::open::OpenError;
 pub use run_loop::ready::{
     Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
@@ -100,8 +88,35 @@ pub(crate) use run_loop::replay::Backlog;
 pub use snapshot::transfer::BackupSummary;
 pub use snapshot::transfer::Image;
 
+// These paths are part of the API, but are documented in `status`, `error`, `tree` and the root.
+// tests/integration/hidden_paths.rs must list each of them.
+#[doc(hidden)]
+pub use self::{
+    admission::Conflict,
+    cluster::releases::Upgrade,
+    reporting::{
+        mistakes::Mistake,
+        readiness::NotReady,
+        status::{
+            DiskError, DiskFault, DiskUse, Divergence, Ended, MemberEntry, Mismatch, Peer, Role,
+            Status,
+        },
+        waiting::Waiting,
+    },
+};
+#[doc(hidden)]
+pub use crate::{
+    command::CommandError,
+    config::OtherParameters,
+    namespace::ScanPage,
+    request::{
+        Consistency, Detach, MembershipError, RequestError, SubmitError, Unknown, Watch, WatchEnd,
+    },
+};
+
 /// The old name of [`MemberEntry`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemberEntry`")]
+#[doc(hidden)]
 pub type Member = MemberEntry;
 
 use self::reporting::elections::{Cause, Elections};

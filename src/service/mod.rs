@@ -80,7 +80,6 @@ use crate::{
     client::{Client, Completion, Error, state::services::Shutdown},
     op::OpError,
     path::Path,
-    recipes::Layout,
     request::{Consistency, SubmitError},
     service::{failure::Supervisor, inner::Inner, session::Ttl, writer::Writer},
 };
@@ -101,6 +100,9 @@ pub use recipes::{
 pub use registration::Registration;
 pub use term::Term;
 pub use while_held::WhileHeld;
+
+#[doc(inline)]
+pub use crate::recipes::{Layout, State};
 
 /// A handle for the coordination calls of one instance: shared values, elections, locks and more.
 ///
@@ -265,7 +267,7 @@ impl Service {
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
     /// # -> Result<(), quorate::client::Error> {
-    /// use quorate::recipes::Layout;
+    /// use quorate::service::Layout;
     /// let beside_kazoo = service.with_layout(Layout::Kazoo);
     /// beside_kazoo.lead("/leader", |term| async move { println!("{term:?}") }).await
     /// # }

@@ -89,6 +89,7 @@ impl Service {
     ///
     /// Fails as [`put`](Self::put) does. The earlier steps stay applied.
     #[deprecated(since = "0.5.0", note = "use `delete_in_steps`, whose limit is a total")]
+    #[doc(hidden)]
     pub fn delete_range_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
         self.client().run(Deletion::with_limit_per_step(range, self.writer().submitter()))
     }

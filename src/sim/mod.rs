@@ -122,6 +122,7 @@
 mod anchored;
 mod application;
 mod builder;
+#[doc(hidden)]
 pub mod check;
 mod churn;
 mod clients;

@@ -1,8 +1,7 @@
 //! Storage in the application's own database.
 //!
 //! Implement [`Store`], test it with [`check`], and pass it to
-//! [`HostBuilder::open`](crate::driver::HostBuilder::open) or
-//! [`Host::with_storage`](crate::driver::Host::with_storage). A loop around a bare
+//! [`HostBuilder::open`](crate::driver::HostBuilder::open). A loop around a bare
 //! [`Node`](crate::node::Node) wraps it in a [`StoreLog`]. To keep the data in a directory instead,
 //! use the [write-ahead log](crate::wal).
 

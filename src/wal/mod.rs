@@ -27,6 +27,7 @@ mod snapshot;
 mod tests;
 mod watermark;
 
+#[doc(hidden)]
 pub use chore::{Chore, ChoreDone};
 pub use error::WalError;
 pub use fs::{Fs, FsFile, OsFs};

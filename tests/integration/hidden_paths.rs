@@ -15,7 +15,7 @@ macro_rules! assert_same {
 
 #[test]
 fn hidden_paths_at_the_root_name_the_documented_types() {
-    use quorate::{node, options, tree};
+    use quorate::{error, node, options, tree};
 
     assert_same!(quorate, tree:
         AccessError, Acl, Check, Child, Children, Content, CreateMode, Detail, Diff, Difference,
@@ -26,14 +26,56 @@ fn hidden_paths_at_the_root_name_the_documented_types() {
     );
     assert_same!(quorate, options: ConfigBuilder, ConfigError, Limits, Release);
     assert_same!(quorate, node:
-        Boot, CommandError, EntryKind, FrameError, HardState, Incarnation, LogEntry, StoreId,
+        Boot, EntryKind, FrameError, HardState, Incarnation, LogEntry, StoreId,
     );
+    assert_same!(quorate, error: CommandError);
     #[cfg(feature = "tracing")]
     assert_eq!(
         std::any::type_name_of_val(&quorate::tracing_logger),
         std::any::type_name_of_val(&options::tracing_logger)
     );
 }
+
+#[test]
+fn hidden_paths_in_node_name_the_documented_types() {
+    use quorate::{error, node, status, tree};
+
+    assert_same!(node, status:
+        Conflict, DiskError, DiskFault, DiskUse, Divergence, Ended, MemberEntry, Mismatch, Mistake,
+        NotReady, OtherParameters, Peer, Role, Status, Upgrade, Waiting,
+    );
+    assert_same!(node, error:
+        CommandError, Detach, MembershipError, RequestError, SubmitError, Unknown,
+    );
+    assert_same!(node, tree: ScanPage, Watch, WatchEnd);
+    assert_same!(node, quorate: Consistency);
+}
+
+/// The items that are hidden because few programs need them, or a newer item has replaced them.
+const _: () = {
+    use quorate::{
+        Config,
+        client::{Client, Clock, Gateway},
+        driver::{
+            BackgroundTask, BackgroundTaskDone, Differs, Host, HostError, Inbox, Log, MadeFor,
+            MemoryTransport,
+        },
+        node::Restored,
+        store::MemoryStore,
+        wal::{Chore, ChoreDone},
+    };
+
+    type Opened = Result<Host, HostError>;
+    type Entropy = fn() -> [u8; 16];
+
+    let _: Option<&(BackgroundTask, BackgroundTaskDone, Chore, ChoreDone, Differs, MadeFor)> = None;
+    let _: fn(&Client, fn()) -> Gateway = Client::gateway;
+    let _: fn(Config, MemoryStore) -> Opened = Host::manual;
+    let _: fn(Config, &std::path::Path, MemoryTransport, Inbox) -> Opened = Host::open;
+    let _: fn(Config, MemoryStore, MemoryTransport, Inbox) -> Opened = Host::with_storage;
+    let _: fn(Config, Log, Restored, MemoryTransport, Inbox) -> Opened = Host::new;
+    let _: fn(Host, Clock, Entropy) -> Host = Host::simulated;
+};
 
 #[test]
 fn former_names_of_the_gateway_types_remain() {

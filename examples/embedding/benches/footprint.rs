@@ -24,9 +24,10 @@ use std::{
 };
 
 use quorate::{
-    Bytes, ClusterId, Config, Limits, Member, NodeId, Now, Service,
+    Bytes, ClusterId, Config, Member, NodeId, Now, Service,
     client::{Client, Clock, Completion},
     driver::{Host, Inbox, Storage},
+    options::Limits,
     store::{Batch, BoxError, Change, MemoryStore, Store},
     wal::{MemoryFs, Wal},
 };
@@ -192,7 +193,7 @@ fn idle(days: u64) -> Outcome {
         let micros = Arc::new(AtomicU64::new(0));
         let shared = Arc::clone(&micros);
         let clock = Clock::new(move || Duration::from_micros(shared.load(Relaxed)));
-        let host = Host::manual(config.found_at_once(true).build()?, storage)?;
+        let host = Host::builder(config.found_at_once(true).build()?).open(storage)?;
         let mut host = host.simulated(clock, || [1; 16]);
         let service = Service::new(host.client());
         let _ready = service.ready();
@@ -412,7 +413,7 @@ impl Hosts {
         let id = NodeId::new(id).ok_or("ids start at 1")?;
         let founders = (1..=3).filter_map(NodeId::new);
         let config = Config::founding(ClusterId::named("latency"), id, founders).limits(limits);
-        let mut host = Host::manual(config.build()?, storage)?.with_disk_threads()?;
+        let mut host = Host::builder(config.build()?).open(storage)?.with_disk_threads()?;
         let inboxes = Arc::clone(&self.inboxes);
         inboxes.lock().expect("no thread panics").insert(id, host.inbox());
         let client = host.client();

@@ -10,9 +10,10 @@ use std::{
 };
 
 use quorate::{
-    Bytes, Identities, NodeId,
+    Bytes, NodeId,
     driver::{AnyHost, Inbox},
-    node::Ended,
+    status::Ended,
+    tree::Identities,
 };
 use tokio::time::timeout;
 

@@ -9,7 +9,11 @@
 
 use std::{env, error::Error, fs};
 
-use quorate::{DigestId, Identity, member::Builder, tcp::ClusterSecret};
+use quorate::{
+    member::Builder,
+    tcp::ClusterSecret,
+    tree::{DigestId, Identity},
+};
 
 /// Adds the credentials that the environment names to `builder`.
 pub(crate) fn configure(mut builder: Builder) -> Result<Builder, Box<dyn Error>> {

@@ -171,5 +171,5 @@ fn the_superuser_takes_a_backup_with_the_client_secret() {
     };
     backup("contents of ADMIN_PASSWORD_FILE").unwrap();
     let refused = backup("guessed").unwrap_err();
-    assert!(matches!(refused.op(), Some(quorate::OpError::NoAuth { .. })), "{refused:?}");
+    assert!(matches!(refused.op(), Some(quorate::tree::OpError::NoAuth { .. })), "{refused:?}");
 }

@@ -217,6 +217,7 @@ impl Host {
 
     /// The old name of [`background_task_done`](Self::background_task_done).
     #[deprecated(since = "0.2.0", note = "renamed to `background_task_done`")]
+    #[doc(hidden)]
     pub fn housework_done(&mut self, done: BackgroundTaskDone) {
         self.background_task_done(done);
     }

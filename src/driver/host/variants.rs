@@ -1,5 +1,8 @@
 //! The rarely needed constructors and options of a host. Most are shorthands for calls on
 //! [`HostBuilder`](super::HostBuilder) or on [`Inbox`].
+//!
+//! The methods that [`Host::builder`] has replaced are hidden from the documentation. They remain
+//! because programs of earlier releases call them.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -24,6 +27,7 @@ impl Host {
     /// # Errors
     ///
     /// Fails if the storage cannot be opened, or does not match the configuration.
+    #[doc(hidden)]
     pub fn manual(config: Config, storage: impl Into<Storage>) -> Result<Self, HostError> {
         Self::builder(config).open(storage)
     }
@@ -34,6 +38,7 @@ impl Host {
     /// # Errors
     ///
     /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
+    #[doc(hidden)]
     pub fn open(
         config: Config,
         dir: &Path,
@@ -49,6 +54,7 @@ impl Host {
     /// # Errors
     ///
     /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
+    #[doc(hidden)]
     pub fn with_storage(
         config: Config,
         storage: impl Into<Storage>,
@@ -66,6 +72,7 @@ impl Host {
     ///
     /// Returns a [`HostError`] if the restored state or the transport does not match the
     /// configuration, or if the inbox was already used by a host.
+    #[doc(hidden)]
     pub fn new(
         config: Config,
         log: Log,
@@ -103,6 +110,7 @@ impl Host {
     /// The handles must be used on the thread that turns the host. Blocking on a pending result
     /// there would deadlock, so it panics instead.
     #[must_use]
+    #[doc(hidden)]
     pub fn simulated(
         mut self,
         clock: Clock,

@@ -151,6 +151,7 @@ impl Node {
     /// # Errors
     ///
     /// Fails like [`confirm`](Self::confirm).
+    #[doc(hidden)]
     #[deprecated(
         since = "0.3.0",
         note = "the returned messages are easily lost: use `confirm`, which leaves them to `ready`"

@@ -19,8 +19,9 @@ use axum::{
 };
 use embedding::{RedbStore, counter, udp};
 use quorate::{
-    ClusterId, Config, Limits, NodeId,
+    ClusterId, Config, NodeId,
     driver::{Host, Probes},
+    options::Limits,
     store::BoxError,
 };
 use tokio::{
