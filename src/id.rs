@@ -309,10 +309,11 @@ impl Lineage {
     #[cfg(feature = "tcp")]
     pub(crate) fn from_hex(text: &str) -> Option<Self> {
         let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        u128::from_str_radix(text, 16)
-            .ok()
-            .filter(|_| is_hex)
-            .map(|number| Self(number.to_be_bytes()))
+        if !is_hex {
+            return None;
+        }
+        let number = u128::from_str_radix(text, 16).ok()?;
+        Some(Self(number.to_be_bytes()))
     }
 
     /// Derives the lineage from the first store id in the cluster's log. That id was generated at

@@ -77,7 +77,9 @@ mod tests {
         for length in [2, 3, 10 * SCAN_MAX as u64] {
             let mut numbers: Vec<u64> = (5..5 + length).collect();
             assert_eq!(check_consecutive("numbers", numbers.iter().copied()), Ok(()));
-            numbers[length as usize / 2..].iter_mut().for_each(|number| *number += 1);
+            for number in &mut numbers[length as usize / 2..] {
+                *number += 1;
+            }
             assert!(check_consecutive("numbers", numbers.into_iter()).is_err(), "{length}");
         }
         assert!(check_consecutive("numbers", [1, 3, 2, 4].into_iter()).is_err());

@@ -232,7 +232,8 @@ impl<'a> Fields<'a> {
     fn flag(&mut self, number: u8) -> Option<bool> {
         match self.maybe_number(number) {
             None => Some(false),
-            Some(value) => (value == 1).then_some(true),
+            Some(1) => Some(true),
+            Some(_) => None,
         }
     }
 
@@ -248,8 +249,11 @@ fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     for (n, &byte) in bytes.iter().take(9).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * n);
         if byte < 0x80 {
-            let shortest = byte != 0 || n == 0;
-            return shortest.then_some((value, &bytes[n + 1..]));
+            // A trailing zero byte means that the number has a shorter encoding.
+            if byte == 0 && n > 0 {
+                return None;
+            }
+            return Some((value, &bytes[n + 1..]));
         }
     }
     None

@@ -178,7 +178,9 @@ impl Entry {
         if length > 0 {
             encode_key(ENTRY_COMMANDS_TAG, WireType::LengthDelimited, &mut out);
             encode_varint(length as u64, &mut out);
-            commands.iter().for_each(|part| out.extend_from_slice(part));
+            for part in commands {
+                out.extend_from_slice(part);
+            }
         }
         out.freeze()
     }

@@ -39,7 +39,7 @@ pub(crate) struct Lists<'a> {
 /// The part of a watcher's identities that decides which events it gets of one transaction.
 #[derive(PartialEq, Debug)]
 pub(crate) enum Sight {
-    /// A bit for each ACL of the transaction that lets it read.
+    /// One bit for each distinct ACL of the transaction, which is set if the watcher may read.
     Readable { acls: u64, is_super: bool },
     /// All identities, and the zxid of the last change to any ACL.
     Exact(Identities, Zxid),
@@ -49,8 +49,8 @@ impl<'a> Lists<'a> {
     /// Indexes all changes of one transaction.
     pub(crate) fn new(changes: impl IntoIterator<Item = &'a Change> + Clone) -> Self {
         let mut by_path = BTreeMap::new();
-        let lists = |change: &Change| change.values().any(|value| value.acl().is_some());
-        if changes.clone().into_iter().nth(1).is_some() && changes.clone().into_iter().any(lists) {
+        let has_several = changes.clone().into_iter().nth(1).is_some();
+        if has_several && changes.clone().into_iter().any(Change::involves_acl) {
             for change in changes {
                 by_path.entry(change.path.as_str()).or_insert_with(Vec::new).push(change);
             }
@@ -58,28 +58,35 @@ impl<'a> Lists<'a> {
         Self { by_path, distinct: OnceCell::new() }
     }
 
-    /// Returns the sight of `who`. Watchers with equal sights see the same. No ACL was replaced
-    /// after `acls_replaced`.
+    /// Returns a key that is equal for watchers that may see the same events of the transaction
+    /// `zxid`. No ACL was replaced after `acls_replaced`.
     pub(super) fn sight(&self, who: &Identities, zxid: Zxid, acls_replaced: Zxid) -> Sight {
-        let distinct = self.distinct.get_or_init(|| {
-            let values = self.by_path.values().flatten().flat_map(|change| change.values());
-            let mut distinct = Vec::new();
-            for acl in values.filter_map(|value| value.acl()) {
-                if !distinct.contains(&acl) {
-                    distinct.push(acl);
+        match self.distinct.get_or_init(|| self.distinct_acls()) {
+            // An ACL that a later transaction has set can hide events too, and has no bit here.
+            Some(distinct) if acls_replaced <= zxid => {
+                let mut bits: u64 = 0;
+                for acl in distinct {
+                    bits = bits << 1 | u64::from(acl.allows(who, Rights::READ));
                 }
-                if distinct.len() > u64::BITS as usize {
-                    return None;
-                }
+                Sight::Readable { acls: bits, is_super: who.is_super() }
             }
-            Some(distinct)
-        });
-        // The ACLs of later transactions count too.
-        let Some(distinct) = distinct.as_ref().filter(|_| acls_replaced <= zxid) else {
-            return Sight::Exact(who.clone(), acls_replaced);
-        };
-        let add = |bits: u64, acl: &&Acl| bits << 1 | u64::from(acl.allows(who, Rights::READ));
-        Sight::Readable { acls: distinct.iter().fold(0, add), is_super: who.is_super() }
+            _ => Sight::Exact(who.clone(), acls_replaced),
+        }
+    }
+
+    /// Returns the distinct ACLs among the changes, or `None` if a `u64` has too few bits for them.
+    fn distinct_acls(&self) -> Option<Vec<&'a Acl>> {
+        let values = self.by_path.values().flatten().flat_map(|change| change.values());
+        let mut distinct = Vec::new();
+        for acl in values.filter_map(|value| value.acl()) {
+            if !distinct.contains(&acl) {
+                distinct.push(acl);
+            }
+            if distinct.len() > u64::BITS as usize {
+                return None;
+            }
+        }
+        Some(distinct)
     }
 
     /// Returns the last change to `path`, or `None` if the changes were not indexed.
@@ -87,8 +94,9 @@ impl<'a> Lists<'a> {
         self.by_path.get(path)?.last().copied()
     }
 
-    /// Returns the detail in which the transaction's ACLs let `who` see `change`.
-    pub(super) fn allow(&self, change: &Change, who: &Identities) -> Option<Detail> {
+    /// Returns the detail in which the transaction's ACLs let `who` see `change`, or `None` if they
+    /// hide the change.
+    pub(super) fn visible_detail(&self, change: &Change, who: &Identities) -> Option<Detail> {
         let may_read = |value: &Value| value.acl().is_none_or(|acl| acl.allows(who, Rights::READ));
         if Mutant::RightsOfToday.active() {
             return Some(Detail::BeforeAndAfter);
@@ -98,9 +106,9 @@ impl<'a> Lists<'a> {
         if !same.iter().all(|change| change.values().next().is_none_or(may_read)) {
             return None;
         }
-        let before = same.iter().all(|change| change.before.as_ref().is_none_or(may_read));
-        let last = same.last().is_none_or(|last| std::ptr::eq(*last, change));
-        Some(match (before, last) {
+        let may_read_before = same.iter().all(|change| change.before.as_ref().is_none_or(may_read));
+        let is_last = same.last().is_none_or(|last| std::ptr::eq(*last, change));
+        Some(match (may_read_before, is_last) {
             (true, _) => Detail::BeforeAndAfter,
             (false, true) => Detail::After,
             // An intermediate state includes parts of the earlier, unreadable one.
@@ -113,6 +121,11 @@ impl Change {
     /// Returns the znode's ACL after the change, or before a deletion. `None` means an open ACL.
     pub(crate) fn acl(&self) -> Option<&Acl> {
         self.values().next()?.acl()
+    }
+
+    /// Returns whether the znode has a restrictive ACL before or after the change.
+    fn involves_acl(&self) -> bool {
+        self.values().any(|value| value.acl().is_some())
     }
 
     /// Returns the value after the change, if any, then the value before it, if any.
@@ -150,7 +163,7 @@ impl KeptAcl {
     }
 
     /// Like `new`, but shares the parent's ACL if it is equal.
-    fn like(acl: Acl, parent: &Znode) -> Option<Self> {
+    fn shared_with_parent(acl: Acl, parent: &Znode) -> Option<Self> {
         let above = parent.kept_acl().filter(|above| above.acl == acl).cloned();
         above.or_else(|| Self::new(acl))
     }
@@ -215,7 +228,7 @@ impl Tree {
     }
 
     /// Returns whether `who` may currently read the changed znode, or it no longer exists.
-    pub(super) fn shows(&self, change: &Change, who: &Identities) -> bool {
+    pub(super) fn allows_reading_now(&self, change: &Change, who: &Identities) -> bool {
         let value = change.after.as_ref();
         let same = |znode: &&Znode| value.is_some_and(|value| value.czxid == znode.czxid);
         let now = self.get(change.path.as_str()).filter(same);
@@ -243,7 +256,7 @@ impl Tree {
     ) -> Result<(), OpError> {
         self.require_delete(path, who).map_err(|error| match error {
             OpError::NoAuth { path, right } => {
-                let known = self.known(top.as_str(), path.as_str(), who);
+                let known = self.discoverable_prefix(top.as_str(), path.as_str(), who);
                 // The space reserved for a reply only fits paths of this length or from the
                 // request.
                 let is_long = known.len() > Release::FIRST_PATH_BYTES_MAX;
@@ -255,7 +268,7 @@ impl Tree {
     }
 
     /// Returns the longest prefix of `path` that `who` could discover by listing from `top`.
-    fn known<'a>(&self, top: &str, path: &'a str, who: &Identities) -> &'a str {
+    fn discoverable_prefix<'a>(&self, top: &str, path: &'a str, who: &Identities) -> &'a str {
         let mut end = top.len();
         while end < path.len() {
             let reads = |znode: &Znode| znode.allows(who, Rights::READ);
@@ -342,7 +355,7 @@ pub(super) fn special_of(
         Some(acl) => {
             let resolved = acl.resolve(who);
             let acl = resolved.ok_or_else(|| OpError::InvalidAcl { path: path.clone() })?;
-            KeptAcl::like(acl, parent)
+            KeptAcl::shared_with_parent(acl, parent)
         }
     };
     let special = Special::new(acl, 0, lifetime, at.clock_us);

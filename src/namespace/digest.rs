@@ -74,14 +74,20 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     hash.bytes(head.lineage.as_bytes());
     let numbers =
         [head.zxid.as_u64(), head.clock_us, head.wall_ms, head.next_session, head.floor.as_u64()];
-    numbers.into_iter().chain(head.parameters.words()).for_each(|word| hash.word(word));
+    for word in numbers.into_iter().chain(head.parameters.words()) {
+        hash.word(word);
+    }
     // The first release does not hash these fields, and never sees a state under later rules.
     if head.release > Release::FIRST {
         hash.word(head.release.to_u32().into());
-        head.widest.words().for_each(|word| hash.word(word));
+        for word in head.widest.words() {
+            hash.word(word);
+        }
     }
     if head.ancestry.is_restored() {
-        head.ancestry.predecessors.iter().for_each(|lineage| hash.bytes(lineage.as_bytes()));
+        for lineage in head.ancestry.predecessors.iter() {
+            hash.bytes(lineage.as_bytes());
+        }
         hash.word(head.ancestry.awaited_voters.map_or(u64::MAX, u64::from));
     }
     if head.allows_short_sessions {
@@ -99,7 +105,9 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
 /// and is never stored.
 pub(super) fn mark(numbers: [u64; 4], parts: [Sum; 3]) -> u64 {
     let mut hash = Hash::new(Kind::Mark);
-    numbers.into_iter().for_each(|word| hash.word(word));
+    for word in numbers {
+        hash.word(word);
+    }
     parts.into_iter().map(Sum::value).fold(hash.end(), u64::wrapping_add)
 }
 
@@ -304,7 +312,9 @@ impl Hash {
                     lane.word(word_of(chunk));
                 }
             }
-            lanes.into_iter().for_each(|lane| self.word(lane.0));
+            for lane in lanes {
+                self.word(lane.0);
+            }
         }
         for chunk in blocks.remainder().chunks(8) {
             self.word(word_of(chunk));

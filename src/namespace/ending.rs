@@ -30,13 +30,15 @@ impl Namespace {
     /// Ends a session or a lease whose deadline has passed.
     pub(super) fn expire(&mut self, lease: LeaseId) -> Applied {
         let clock_us = self.state.clock_us;
-        let over = |deadline_us| clock_us >= deadline_us || Mutant::ExpiryUnchecked.active();
+        // A keep-alive may have extended the deadline since the leader proposed this command.
+        let is_due = |deadline_us| clock_us >= deadline_us || Mutant::ExpiryUnchecked.active();
         let id = lease.session();
-        if let Some(session) = self.session(id).filter(|session| over(session.deadline_us)) {
+        if let Some(session) = self.session(id).filter(|session| is_due(session.deadline_us)) {
             self.end_session(id);
             return Applied::Expired { session: id, epoch: session.epoch };
         }
-        let granted = self.state.sessions.lease(lease).filter(|granted| over(granted.deadline_us));
+        let granted =
+            self.state.sessions.lease(lease).filter(|granted| is_due(granted.deadline_us));
         let Some(session) = granted.map(|granted| granted.session) else {
             return Applied::NotExpired { lease };
         };

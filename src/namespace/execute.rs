@@ -20,7 +20,7 @@ use crate::{
     },
     op::{
         Acl, Body, Check, ChildRange, CreateMode, Field, Guard, Identities, Lifetime, LimitName,
-        Op, OpError, Outcome, Rights, Stat, Step, Txn, reserved,
+        List, Op, OpError, Outcome, Quota, Rights, Stat, Step, Txn, reserved,
     },
     path::{Path, PathPrefix},
     release::Release,
@@ -36,7 +36,9 @@ impl Namespace {
         let failed = failed_guard(&self.state.tree, txn, &actor.who)?;
         let (then, otherwise) = match txn.body() {
             Body::One(step) => {
-                failed.map_or(Ok(()), Err)?;
+                if let Some(error) = failed {
+                    return Err(error);
+                }
                 let run = |namespace: &mut Self| Run::new(namespace, actor, txn).one(step);
                 let may_fail_midway = match &step.op {
                     Op::PutLeased { .. } | Op::PutWithTtl { .. } => true,
@@ -55,9 +57,10 @@ impl Namespace {
             (Some(_), Some(otherwise)) => otherwise,
             (Some(error), None) => return Err(error),
         };
-        let all_powerful = || Actor { session: actor.session, who: Identities::superuser() };
-        let all_powerful = Mutant::RightsOnlyAlone.active().then(all_powerful);
-        let actor = all_powerful.as_ref().unwrap_or(actor);
+        if Mutant::RightsOnlyAlone.active() {
+            let actor = Actor { session: actor.session, who: Identities::superuser() };
+            return self.atomically(|namespace| Run::new(namespace, &actor, txn).all(steps, held));
+        }
         self.atomically(|namespace| Run::new(namespace, actor, txn).all(steps, held))
     }
 
@@ -85,11 +88,11 @@ impl Namespace {
 /// The reason for creating a znode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Creation {
+    /// The path was free.
     Addition,
-    /// It replaces one that was just deleted. Only its growth is checked against the quotas.
-    Move {
-        version: u64,
-    },
+    /// The znode replaces one that was just deleted, in order to change its owner. Only its growth
+    /// is checked against the quotas.
+    Move { version: u64 },
 }
 
 /// The execution state of one transaction.
@@ -109,7 +112,8 @@ struct Run<'a> {
     parent_path_bytes: usize,
     /// Whether the transaction has several operations. A single list is bounded by its page.
     is_one_of_many: bool,
-    /// The znodes that the lists so far count as, for those that they have skipped.
+    /// The charge for the znodes that this transaction's lists have skipped: each list is charged
+    /// one znode for every `SKIPS_PER_NODE` that it skips.
     skipped_nodes: u64,
     /// Whether anything was written.
     wrote: bool,
@@ -169,7 +173,7 @@ impl<'a> Run<'a> {
     /// Executes one operation. If it fails, it has changed nothing, unless it moves a znode or
     /// creates containers as parents.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
-        let version = self.version(&step.op);
+        let version = self.expected_version(&step.op);
         let state = &mut *self.state;
         let who = &self.actor.who;
         match &step.op {
@@ -184,7 +188,7 @@ impl<'a> Run<'a> {
                 let data = step.given(data).map(|data| &data[..]);
                 let set =
                     state.tree.set(path.clone(), data, Write::Set { version }, who, self.at)?;
-                Ok(self.changed(set))
+                Ok(self.record_write(set))
             }
             Op::Put { path, data } => self.put(path, data, CreateMode::Persistent),
             Op::PutLeased { path, data, lease } => self.put_leased(path, data, *lease),
@@ -202,22 +206,11 @@ impl<'a> Run<'a> {
             Op::SetAcl { path, acl, .. } => {
                 let set = state.tree.set_acl(path, acl, version, who, self.at)?;
                 *self.acls_replaced = self.at.zxid;
-                Ok(self.changed(set))
+                Ok(self.record_write(set))
             }
             Op::Grant { ttl } => self.grant(*ttl),
             Op::Revoke { lease } => self.revoke(*lease),
-            Op::SetQuota { path, quota } => {
-                let counts = quota.is_some() && state.tree.metered(path.as_str()).is_none();
-                let set = state.tree.set_quota(path, *quota, self.nodes_left, (who, self.at));
-                let set = set.map_err(|error| self.of_txn(error))?;
-                if let Some(metered) = self.state.tree.metered(path.as_str()).filter(|_| counts) {
-                    self.nodes_left = self.nodes_left.saturating_sub(metered.usage.nodes);
-                }
-                if let Some(change) = set {
-                    self.changed((Outcome::QuotaSet, change));
-                }
-                Ok(Outcome::QuotaSet)
-            }
+            Op::SetQuota { path, quota } => self.set_quota(path, *quota),
             Op::Check(guard) => {
                 if holds(&state.tree, guard, (who, self.zookeeper))? {
                     Ok(Outcome::Checked)
@@ -233,22 +226,7 @@ impl<'a> Run<'a> {
                 Ok(Outcome::Node { data: znode.shared_data(), stat: znode.stat() })
             }
             Op::Exists { path } => state.tree.stat(path, who).map(Outcome::Exists),
-            Op::List(list) => {
-                let parent = state.tree.readable(&list.path, who)?;
-                let may_read = |_: &str, znode: &Znode| znode.allows(who, Rights::READ);
-                let (page, skipped) = state.tree.list_counting(parent, list, &may_read);
-                let counts_skips = state.release >= Release::V0_5 && self.is_one_of_many;
-                let skipped = if counts_skips { skipped / SKIPS_PER_NODE } else { 0 };
-                let left = self.nodes_left.checked_sub(page.count.unwrap_or(0) + skipped);
-                self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
-                self.skipped_nodes += skipped;
-                super::put::check_limit(
-                    LimitName::SubtreeNodes,
-                    self.skipped_nodes,
-                    SKIPPED_NODES_MAX,
-                )?;
-                Ok(Outcome::Listed(page))
-            }
+            Op::List(list) => self.list(list),
             Op::GetAcl { path } => {
                 let (acl, stat) = state.tree.acl(path, who)?;
                 Ok(Outcome::Acl { acl, stat })
@@ -256,9 +234,44 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Sets or removes a quota. A new quota has to count its subtree, which is charged to
+    /// `nodes_left`.
+    fn set_quota(&mut self, path: &Path, quota: Option<Quota>) -> Result<Outcome, OpError> {
+        let tree = &mut self.state.tree;
+        let is_new = quota.is_some() && tree.metered(path.as_str()).is_none();
+        let set = tree.set_quota(path, quota, self.nodes_left, (&self.actor.who, self.at));
+        let set = set.map_err(|error| self.with_txn_limit(error))?;
+        if is_new {
+            if let Some(metered) = self.state.tree.metered(path.as_str()) {
+                self.nodes_left = self.nodes_left.saturating_sub(metered.usage.nodes);
+            }
+        }
+        if let Some(change) = set {
+            self.record_write((Outcome::QuotaSet, change));
+        }
+        Ok(Outcome::QuotaSet)
+    }
+
+    /// Reads one page of a list, and charges the znodes that it counts or skips to `nodes_left`.
+    fn list(&mut self, list: &List) -> Result<Outcome, OpError> {
+        let tree = &self.state.tree;
+        let who = &self.actor.who;
+        let parent = tree.readable(&list.path, who)?;
+        let may_read = |_: &str, znode: &Znode| znode.allows(who, Rights::READ);
+        let (page, skipped) = tree.list_counting(parent, list, &may_read);
+
+        let counts_skips = self.state.release >= Release::V0_5 && self.is_one_of_many;
+        let skipped = if counts_skips { skipped / SKIPS_PER_NODE } else { 0 };
+        let left = self.nodes_left.checked_sub(page.count.unwrap_or(0) + skipped);
+        self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
+        self.skipped_nodes += skipped;
+        super::put::check_limit(LimitName::SubtreeNodes, self.skipped_nodes, SKIPPED_NODES_MAX)?;
+        Ok(Outcome::Listed(page))
+    }
+
     /// Returns the expected version as 64 bits. For a ZooKeeper client, a match of the low 32 bits
     /// counts as a match of the whole version.
-    fn version(&self, op: &Op) -> Option<u64> {
+    fn expected_version(&self, op: &Op) -> Option<u64> {
         let (path, asked) = match op {
             Op::Set { path, version, .. }
             | Op::Delete { path, version }
@@ -273,11 +286,11 @@ impl<'a> Run<'a> {
             Op::SetAcl { .. } => znode.aversion(),
             _ => znode.version,
         });
-        own.filter(|&own| narrow(own) == narrow(asked)).or(Some(asked))
+        own.filter(|&own| low_32_bits(own) == low_32_bits(asked)).or(Some(asked))
     }
 
     /// Rewrites a subtree limit error to report the transaction's limit instead of its remainder.
-    fn of_txn(&self, error: OpError) -> OpError {
+    fn with_txn_limit(&self, error: OpError) -> OpError {
         match error {
             OpError::Limit { limit: LimitName::SubtreeNodes, .. } => self.too_many_nodes(),
             error => error,
@@ -341,7 +354,7 @@ impl<'a> Run<'a> {
         if let Some(owner) = owner {
             self.state.sessions.own(owner, created.1.path.shared());
         }
-        Ok(self.changed(created))
+        Ok(self.record_write(created))
     }
 
     /// Creates the missing parents of a new znode. After an error, the caller must undo the
@@ -371,19 +384,19 @@ impl<'a> Run<'a> {
             let mut write = Write::Put;
             if let lifetime @ Lifetime::Ttl(ttl) = mode.lifetime() {
                 write = Write::PutWithTtl(ttl);
-                // Otherwise the permission to write would be one to delete.
+                // A TTL deletes the znode, so the write permission alone must not set one.
                 if znode.lifetime() != lifetime {
                     tree.require_delete(path.as_str(), who)?;
                 }
             }
             let set = tree.set(path.clone(), Some(data), write, who, self.at)?;
-            return Ok(self.changed(set));
+            return Ok(self.record_write(set));
         }
         let budget =
             ParentBudget { nodes_left: self.nodes_left, path_bytes_used: self.parent_path_bytes };
         let parents = tree.plan_put(path, data.len(), budget, parameters, who);
         // The plan has made every check that a persistent create makes, so none fails midway.
-        for parent in parents.map_err(|error| self.of_txn(error))? {
+        for parent in parents.map_err(|error| self.with_txn_limit(error))? {
             self.nodes_left -= 1;
             self.parent_path_bytes += parent.as_str().len();
             self.create(
@@ -430,8 +443,10 @@ impl<'a> Run<'a> {
         tree.check_quotas(path.as_str(), quota::data(growth), who)?;
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
-        let counts_on = self.state.release >= Release::V0_5 && !Mutant::MoveResetsVersion.active();
-        let creation = Creation::Move { version: if counts_on { znode.version + 1 } else { 0 } };
+        let keeps_version =
+            self.state.release >= Release::V0_5 && !Mutant::MoveResetsVersion.active();
+        let creation =
+            Creation::Move { version: if keeps_version { znode.version + 1 } else { 0 } };
         self.delete(path, None)?;
         let created = self.create(&path.clone().into(), Some(data), mode, Some(&acl), creation)?;
         if quota.is_some() {
@@ -444,7 +459,7 @@ impl<'a> Run<'a> {
     fn delete(&mut self, path: &Path, version: Option<u64>) -> Result<Outcome, OpError> {
         let deleted = self.state.tree.delete(path, version, &self.actor.who, self.at)?;
         self.disown(&deleted.1);
-        Ok(self.changed(deleted))
+        Ok(self.record_write(deleted))
     }
 
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {
@@ -467,7 +482,7 @@ impl<'a> Run<'a> {
         let mut nodes = 0;
         for path in ended.into_iter().flat_map(|(_, ephemerals)| ephemerals) {
             let change = self.state.tree.remove_leaf(path, self.at);
-            self.changed((Outcome::Deleted, change));
+            self.record_write((Outcome::Deleted, change));
             nodes += 1;
         }
         self.wrote = true;
@@ -478,14 +493,14 @@ impl<'a> Run<'a> {
         let tree = &mut self.state.tree;
         let who = &self.actor.who;
         let deleted = tree.delete_tree(path, self.nodes_left, who, self.at);
-        let changes = deleted.map_err(|error| self.of_txn(error))?;
+        let changes = deleted.map_err(|error| self.with_txn_limit(error))?;
         let nodes = changes.len() as u64;
         self.nodes_left -= nodes;
         for change in changes {
             if !Mutant::TreeStaysOwned.active() {
                 self.disown(&change);
             }
-            self.changed((Outcome::Deleted, change));
+            self.record_write((Outcome::Deleted, change));
         }
         Ok(Outcome::DeletedTree { nodes })
     }
@@ -501,18 +516,20 @@ impl<'a> Run<'a> {
         for path in plan.paths {
             let change = self.state.tree.remove_leaf(path, self.at);
             self.disown(&change);
-            self.changed((Outcome::Deleted, change));
+            self.record_write((Outcome::Deleted, change));
         }
         Ok(Outcome::DeletedRange { nodes, more: plan.more })
     }
 
+    /// Removes a deleted ephemeral znode from the set of its session or lease.
     fn disown(&mut self, change: &Change) {
         if let Some(owner) = change.before.as_ref().and_then(|value| value.owner) {
             self.state.sessions.disown(owner, change.path.as_str());
         }
     }
 
-    fn changed(&mut self, (outcome, change): (Outcome, Change)) -> Outcome {
+    /// Records the change of a write, and passes its outcome through.
+    fn record_write(&mut self, (outcome, change): (Outcome, Change)) -> Outcome {
         self.wrote = true;
         self.changes.push(change);
         outcome
@@ -537,6 +554,7 @@ fn failed_guard(tree: &Tree, txn: &Txn, who: &Identities) -> Result<Option<OpErr
     Ok(None)
 }
 
+/// Returns whether `guard` is satisfied. Fails if `who` may not read the guarded znode.
 fn holds(
     tree: &Tree,
     guard: &Guard,
@@ -550,21 +568,21 @@ fn holds(
         Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => *exists,
         Check::Unwritten => znode.stat().is_unwritten(),
-        Check::Version(version) if zookeeper => narrow(znode.version) == narrow(*version),
+        Check::Version(version) if zookeeper => low_32_bits(znode.version) == low_32_bits(*version),
         Check::Version(version) => znode.version == *version,
         Check::Czxid(czxid) => znode.czxid == *czxid,
         Check::Owner(owner) => znode.owner == Some(*owner),
-        Check::Compare { field, is, to } => is.holds(&number(&znode.stat(), *field), to),
+        Check::Compare { field, is, to } => is.holds(&stat_field(&znode.stat(), *field), to),
         Check::Value { is, to } => is.holds(znode.data(), &to[..]),
     })
 }
 
 /// Truncates a counter to the 32 bits that ZooKeeper clients see.
-fn narrow(counter: u64) -> u32 {
+fn low_32_bits(counter: u64) -> u32 {
     counter as u32
 }
 
-fn number(stat: &Stat, field: Field) -> u64 {
+fn stat_field(stat: &Stat, field: Field) -> u64 {
     match field {
         Field::Version => stat.version,
         Field::Cversion => stat.cversion,
@@ -582,6 +600,7 @@ fn results_bytes_max(parameters: &Parameters) -> u64 {
     parameters.window_bytes_max / 2
 }
 
+/// Fails if the outcome of a single operation is too large for the session's reply window.
 fn check_results(parameters: &Parameters, outcome: &Outcome) -> Result<(), OpError> {
     let value = outcome_bytes(outcome);
     let max = results_bytes_max(parameters);

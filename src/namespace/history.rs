@@ -67,18 +67,18 @@ impl Change {
             let stat = value.stat(self.listing, self.children);
             Box::new(Content { data: value.shared_data(), stat })
         };
-        let [with_before, with_after] = match detail {
-            Detail::Path => [false, false],
-            Detail::After => [false, true],
-            Detail::BeforeAndAfter => [true, true],
+        let (before, after) = match detail {
+            Detail::Path => (None, None),
+            Detail::After => (None, self.after.as_ref()),
+            Detail::BeforeAndAfter => (self.before.as_ref(), self.after.as_ref()),
         };
         Some(Event {
             zxid: self.zxid,
             kind,
             path: self.path.clone(),
             czxid: value.czxid,
-            before: self.before.as_ref().filter(|_| with_before).map(content),
-            after: self.after.as_ref().filter(|_| with_after).map(content),
+            before: before.map(content),
+            after: after.map(content),
             acl: None,
             acl_above: None,
         })
@@ -158,6 +158,7 @@ impl History {
         }
     }
 
+    /// Subtracts a removed change from the size and the digest, and returns it.
     fn forget(&mut self, change: Change) -> Change {
         self.bytes -= change.weight();
         self.sum.remove(change.hash);
@@ -232,6 +233,7 @@ impl History {
         self.changes.front_mut().expect("the history is not empty").hash ^= 1;
     }
 
+    /// Returns the index of the first change after `zxid`, by binary search.
     fn first_after(&self, zxid: Zxid) -> usize {
         let mut low = 0;
         let mut high = self.changes.len();

@@ -105,11 +105,12 @@ impl Sessions {
     pub(super) fn keep_lease_alive(&mut self, id: LeaseId, item: &KeepAlive, base_us: u64) -> bool {
         let attached = self.get(item.session).is_some_and(|session| session.epoch == item.epoch);
         let newest = self.lease(id).is_some_and(|lease| {
-            let heard = (lease.epoch, lease.keep_alive);
-            lease.session == item.session && heard < (item.epoch, item.number)
+            let last_applied = (lease.epoch, lease.keep_alive);
+            lease.session == item.session && last_applied < (item.epoch, item.number)
         });
-        let Some(lease) = self.leases.get_mut(&id).filter(|_| attached && newest) else {
-            return false;
+        let lease = match self.leases.get_mut(&id) {
+            Some(lease) if attached && newest => lease,
+            _ => return false,
         };
         let lease = Arc::make_mut(lease);
         self.sum.remove(digest::of_lease(id, lease));
@@ -166,6 +167,8 @@ impl Sessions {
         });
     }
 
+    /// Passes the ephemeral znodes of the lease `id`, and its session's total count, to `change`.
+    /// The lease may be a session's own or an additional one.
     fn change_owner(&mut self, id: LeaseId, change: impl FnOnce(&mut OrdSet<Arc<str>>, &mut u64)) {
         let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
             if let Some(owner) = self.by_id.get_mut(&id.session()).map(triomphe::Arc::make_mut) {

@@ -54,8 +54,11 @@ impl Tree {
         progress: &mut PageProgress,
         add: &mut dyn FnMut(&ChildRef<'_>),
     ) -> Page {
-        let count = || parent.names().map_or(0, |names| names.count(list.bounds()) as u64);
-        let count = list.with_count.then(count);
+        let count = if list.with_count {
+            Some(parent.names().map_or(0, |names| names.count(list.bounds()) as u64))
+        } else {
+            None
+        };
         let mut cursor = Cursor::new(self, parent, list, may_read);
         let mut last = list.after.clone().unwrap_or_default();
         let has_next = loop {
@@ -80,15 +83,19 @@ impl Tree {
             cursor.name().clone_into(&mut last);
             progress.looks += 1;
         };
-        Page { children: Vec::new(), resume: has_next.then_some(last), stat: parent.stat(), count }
+        let resume = if has_next { Some(last) } else { None };
+        Page { children: Vec::new(), resume, stat: parent.stat(), count }
     }
 }
 
 /// The share of its bounds that a page has used.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct PageProgress {
+    /// The number of children in the page.
     added: usize,
+    /// The size of those children, which counts against [`List::BYTES_MAX`].
     bytes: usize,
+    /// The number of children that were examined, including those that the filter skipped.
     looks: usize,
     /// The value of `looks` at which the page pauses.
     pause_at: Option<usize>,
@@ -97,7 +104,8 @@ pub(super) struct PageProgress {
 }
 
 impl PageProgress {
-    /// Returns the size of a page without a filter that takes as long as this one has so far.
+    /// Returns the work done so far, in bytes: the size of an unfiltered page that would take as
+    /// long to read.
     pub(super) fn work(&self) -> usize {
         self.bytes + (self.looks - self.added) * CHILD_BYTES
     }
@@ -171,8 +179,10 @@ impl<'a> Cursor<'a> {
             paths: String::new(),
         };
         cursor.enter(parent, list.bounds());
-        if let Some(after) = list.after.as_deref().filter(|_| list.is_recursive) {
-            cursor.descend_to(after);
+        if list.is_recursive {
+            if let Some(after) = list.after.as_deref() {
+                cursor.descend_to(after);
+            }
         }
         cursor
     }
@@ -244,7 +254,10 @@ impl<'a> Cursor<'a> {
         if list.is_recursive && readable && znode.children() > 0 {
             self.enter(znode, NameBounds::default());
         }
-        wanted.then(|| ChildRef {
+        if !wanted {
+            return None;
+        }
+        Some(ChildRef {
             name: self.name(),
             stat: (list.with_stat && readable).then(|| znode.stat()),
             value: (list.with_data && readable).then_some(&znode.value),
@@ -278,7 +291,8 @@ fn needs_znodes(list: &List) -> bool {
     list.only != Children::All || list.with_stat || list.with_data || list.is_recursive
 }
 
-/// Returns the size of a page without a filter that takes at least as long as `page` has taken.
+/// Returns an upper bound on the work of reading `page`, in bytes: the size of an unfiltered page
+/// that would take at least as long.
 pub(crate) fn page_work(list: &List, page: &Page) -> usize {
     let skipped_max = match list.only {
         Children::All => 0,
@@ -308,9 +322,10 @@ const CHILD_BYTES: usize = 64;
 const STAT_BYTES: usize = 128;
 /// The maximum number of children that are examined for one page.
 pub(super) const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;
-/// The number of znodes that the lists of a transaction may skip for each one that it may delete.
-/// They take about as long.
+/// The number of skipped znodes that a list in a transaction is charged as one znode. Skipping that
+/// many takes about as long as deleting one.
 pub(super) const SKIPS_PER_NODE: u64 = 16;
-/// The most znodes that they count as. A cluster that allows larger deletions, as `quorate serve`
-/// does, must not thereby let one short transaction stall it for seconds.
+/// The limit on that charge for one transaction. It is separate from `subtree_nodes_max`, because a
+/// cluster that allows larger deletions, as `quorate serve` does, must not thereby let one short
+/// transaction stall it for seconds.
 pub(super) const SKIPPED_NODES_MAX: u64 = 10_000;

@@ -22,7 +22,11 @@ impl Namespace {
         });
         // More would be evicted from the CPU cache before they are used.
         let mut ahead = [""; PATHS_AHEAD];
-        let count = ahead.iter_mut().zip(paths).map(|(place, path)| *place = path).count();
+        let mut count = 0;
+        for (place, path) in ahead.iter_mut().zip(paths) {
+            *place = path;
+            count += 1;
+        }
         if count > 1 {
             self.state.tree.look_ahead(&ahead[..count]);
             self.state.history.look_ahead(count);

@@ -112,9 +112,11 @@ pub(crate) struct Namespace {
     state: Frozen,
     /// The changes of the command that is being applied.
     changes: Vec<Change>,
+    /// The changes that have left the history but are still kept for this member's watches.
     overflow: Overflow,
+    /// The changes that `apply` has recorded for the next call of `drain_changes`.
     #[cfg(any(test, fuzzing))]
-    told: Vec<Change>,
+    undrained_changes: Vec<Change>,
     /// No ACL was replaced after this zxid. It is not replicated, and may be later than necessary
     /// after a restart.
     acls_replaced: Zxid,
@@ -147,7 +149,7 @@ impl Namespace {
             changes: Vec::new(),
             overflow: Overflow::default(),
             #[cfg(any(test, fuzzing))]
-            told: Vec::new(),
+            undrained_changes: Vec::new(),
         }
     }
 
@@ -168,9 +170,10 @@ impl Namespace {
     /// Applies a command and records its changes for tests.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
-        let mut told = std::mem::take(&mut self.told);
-        let applied = self.apply_telling(&command, |changes, _| told.extend_from_slice(changes));
-        self.told = told;
+        let mut recorded = std::mem::take(&mut self.undrained_changes);
+        let applied =
+            self.apply_telling(&command, |changes, _| recorded.extend_from_slice(changes));
+        self.undrained_changes = recorded;
         applied
     }
 
@@ -260,7 +263,7 @@ impl Namespace {
     /// Returns the changes since the last call.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn drain_changes(&mut self) -> Vec<Change> {
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.undrained_changes)
     }
 
     /// Returns the detail in which `who` may see a change, or `None` if it is hidden
@@ -272,12 +275,16 @@ impl Namespace {
         change: &Change,
         who: &Identities,
     ) -> Option<Detail> {
-        let then = lists.allow(change, who)?;
+        let detail = lists.visible_detail(change, who)?;
         // Most changes are delivered before any ACL is replaced, so the lookup can be skipped.
-        (change.zxid > self.acls_replaced || self.state.tree.shows(change, who)).then_some(then)
+        if change.zxid <= self.acls_replaced && !self.state.tree.allows_reading_now(change, who) {
+            return None;
+        }
+        Some(detail)
     }
 
-    /// Returns what `who` may see of the transaction `zxid`, which has several changes.
+    /// Returns a key that is equal for watchers that may see the same events of the transaction
+    /// `zxid`, which has several changes.
     pub(crate) fn sight(&self, lists: &Lists<'_>, zxid: Zxid, who: &Identities) -> Sight {
         lists.sight(who, zxid, self.acls_replaced)
     }
@@ -359,7 +366,7 @@ impl Namespace {
         crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
     }
 
-    /// Returns whether the parent of the records of sessions exists, and is not open to all.
+    /// Returns whether the parent znode of the session records exists, and has a restrictive ACL.
     pub(crate) fn protects_session_records(&self) -> bool {
         let parent = self.state.tree.get(crate::op::reserved::SESSIONS);
         parent.is_some_and(|znode| znode.acl().is_some())
@@ -522,23 +529,32 @@ impl Namespace {
         let opener = (Opener { node: origin.node, boot_nonce: origin.boot_nonce }, identities);
         let base_us = self.deadline_base();
         let state = &mut self.state;
-        let known = state.sessions.with_secret(secret);
-        if let Some(id) = known.filter(|_| !Mutant::SecretIgnored.active()) {
-            return state.sessions.reopen(id, opener, base_us);
+        // A repeated request has the same secret, and must not open a second session.
+        if let Some(id) = state.sessions.with_secret(secret) {
+            if !Mutant::SecretIgnored.active() {
+                return state.sessions.reopen(id, opener, base_us);
+            }
         }
-        let at = (base_us, state.zxid.next());
-        let opened = state.sessions.open(secret, opener, ttl_us, at, &state.parameters)?;
-        state.zxid = at.1;
+        let zxid = state.zxid.next();
+        let opened =
+            state.sessions.open(secret, opener, ttl_us, (base_us, zxid), &state.parameters)?;
+        state.zxid = zxid;
         Ok((opened, None))
     }
 
     fn apply_keep_alives(&mut self, items: &[KeepAlive]) -> Applied {
         let base_us = self.deadline_base();
         let Frozen { sessions, parameters, allows_short_sessions, .. } = &mut self.state;
-        let (accepted, refused) = items.iter().copied().partition(|item| {
-            let short_us = item.short_ttl_us.filter(|_| *allows_short_sessions);
-            sessions.keep_alive(item, base_us, short_us.map(NonZeroU64::get), parameters)
-        });
+        let mut accepted = Vec::new();
+        let mut refused = Vec::new();
+        for item in items {
+            let short_us = if *allows_short_sessions { item.short_ttl_us } else { None };
+            if sessions.keep_alive(item, base_us, short_us.map(NonZeroU64::get), parameters) {
+                accepted.push(*item);
+            } else {
+                refused.push(*item);
+            }
+        }
         Applied::KeepAlives { accepted, refused }
     }
 

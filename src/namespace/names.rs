@@ -238,7 +238,9 @@ mod tests {
     #[test]
     fn names_in_order_take_little_more_than_their_text() {
         let mut names = Names::default();
-        (0..10_000).for_each(|number| names.insert(&format!("node-{number:05}")));
+        for number in 0..10_000 {
+            names.insert(&format!("node-{number:05}"));
+        }
         let runs = 1 + names.rest.len();
         assert!(runs <= 10_000 * 11 / (RUN_BYTES_MAX - 11) + 1, "{runs} runs");
     }

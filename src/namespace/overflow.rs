@@ -1,7 +1,7 @@
 //! The changes that a large transaction has pushed out of the history, which a member keeps for a
 //! short time for its watches (docs/design/watches.md, "Large transactions").
 //!
-//! They are not replicated, and in no snapshot.
+//! These changes are not replicated, and are not part of any snapshot.
 //!
 //! Invariants:
 //! - They are whole transactions in order, and end at the floor of the history.
@@ -20,7 +20,8 @@ pub(super) struct Overflow {
     floor: Zxid,
     /// For each tick in which large transactions were applied, the size of the largest.
     recent: VecDeque<(u64, Size)>,
-    /// The largest of those.
+    /// The amount by which the kept changes may exceed the limits of the history. It is the largest
+    /// size in `recent`.
     allowance: Size,
     tick: u64,
 }
@@ -58,16 +59,19 @@ impl Namespace {
         overflow.allowance = sizes.fold(Size::default(), Size::max);
         let mut dropped = Vec::new();
         overflow.trim(&self.state.history, &self.state.parameters, |change| dropped.push(change));
-        (!dropped.is_empty()).then_some(dropped)
+        if dropped.is_empty() { None } else { Some(dropped) }
     }
 
-    /// Moves the current command's changes to the history, and trims that.
+    /// Moves the current command's changes to the history, and trims the history to its limits.
+    /// After a large transaction, the trimmed changes move to the overflow.
     pub(super) fn keep_changes(&mut self) {
         let Frozen { history, parameters, .. } = &mut self.state;
         let overflow = &mut self.overflow;
         let changes = self.changes.len() as u64;
         let bytes_before = history.bytes();
-        self.changes.drain(..).for_each(|change| history.push(change));
+        for change in self.changes.drain(..) {
+            history.push(change);
+        }
         let size = Size { changes, bytes: history.bytes() - bytes_before };
         if size.changes > parameters.history_count_max / 2
             || size.bytes > parameters.history_bytes_max / 2
@@ -90,6 +94,7 @@ impl Namespace {
 }
 
 impl Overflow {
+    /// Records a large transaction of the current tick, and raises the allowance to its size.
     fn allow(&mut self, size: Size) {
         self.allowance = self.allowance.max(size);
         match self.recent.back_mut() {
@@ -105,12 +110,15 @@ impl Overflow {
             let fits = !self.recent.is_empty()
                 && changes <= limits.history_count_max + self.allowance.changes
                 && self.bytes + history.bytes() <= limits.history_bytes_max + self.allowance.bytes;
+            // A change at the floor belongs to a transaction that is already partly removed.
             if fits && oldest.zxid > self.floor {
                 return;
             }
             self.floor = oldest.zxid;
             self.bytes -= oldest.weight();
-            self.changes.pop_front().into_iter().for_each(&mut trimmed);
+            if let Some(change) = self.changes.pop_front() {
+                trimmed(change);
+            }
         }
         self.changes.shrink_to_fit();
     }

@@ -159,7 +159,7 @@ impl Tree {
                     next = parent(found);
                     return Some(found);
                 }
-                next = Some(common(at, nearest));
+                next = Some(common_ancestor(at, nearest));
             }
             None
         })
@@ -181,6 +181,7 @@ impl Tree {
         Ok(())
     }
 
+    /// Measures the subtree at `path`. Fails if it has more than `max` znodes.
     fn usage(&self, path: &Path, max: u64) -> Result<Usage, OpError> {
         let mut usage = Usage::default();
         let top = self.existing(path)?;
@@ -201,7 +202,7 @@ impl Tree {
 }
 
 /// Returns the deepest path at or above `path` that is a string prefix of `other`.
-fn common<'a>(path: &'a str, other: &str) -> &'a str {
+fn common_ancestor<'a>(path: &'a str, other: &str) -> &'a str {
     let path_bytes = path.as_bytes();
     let other = other.as_bytes();
     let same = path_bytes.iter().zip(other).take_while(|(one, two)| one == two).count();

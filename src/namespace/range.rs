@@ -34,9 +34,15 @@ impl Tree {
         top.require(range.path.as_str(), who, Rights::READ)?;
         top.require(range.path.as_str(), who, Rights::DELETE)?;
         let is_whole = range.limit.is_none();
-        let selected = top.names().filter(|_| is_whole).map(|names| names.count(range.bounds()));
+        let selected = match top.names() {
+            Some(names) if is_whole => names.count(range.bounds()) as u64,
+            _ => 0,
+        };
+
+        // The walk is depth-first. Each level has a znode, the names of its children that are still
+        // to be visited, and the number of its children that `found` does not include yet.
         let mut found = 0;
-        let mut levels = vec![(top, top.names_in(range.bounds()), selected.unwrap_or(0) as u64)];
+        let mut levels = vec![(top, top.names_in(range.bounds()), selected)];
         while let Some((znode, mut names, uncounted)) = levels.pop() {
             let name = names.next();
             if name.is_none() && levels.is_empty() {

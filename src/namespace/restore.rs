@@ -11,7 +11,7 @@ use crate::{
     release::Release,
 };
 
-/// The origin of a restored, rescued or anchored cluster. The default value is that of any other.
+/// The origin of a restored, rescued or anchored cluster. Any other cluster has the default value.
 ///
 /// Invariant: any other value exists only under the rules of 0.3 or later.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,7 +42,9 @@ impl Ancestry {
 
     /// Applies `Command::AwaitVoters`. A cluster that is in service stays in service.
     pub(super) fn await_voters(&mut self, count: u32) {
-        self.awaited_voters = self.awaited_voters.and(Some(count)).filter(|&count| count > 0);
+        if self.awaited_voters.is_some() {
+            self.awaited_voters = if count > 0 { Some(count) } else { None };
+        }
     }
 }
 

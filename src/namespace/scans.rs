@@ -31,7 +31,7 @@ struct Snapshot {
     /// An estimate of the scans that have neither read their last page nor ended early. A page
     /// does not name its scan, which may have begun on another member.
     readers: u64,
-    /// Whether that estimate is known to have missed a scan.
+    /// Whether `readers` is known to have missed a scan.
     has_uncounted: bool,
     /// Whether a page other than the first was read. Many scans are abandoned before that.
     is_continued: bool,
@@ -71,8 +71,8 @@ impl Scans {
         looks: usize,
         now: Duration,
     ) -> Result<Option<(ScanPage, SnapshotId)>, OpError> {
-        let at = reader.snapshot;
-        let (lineage, zxid) = at.unwrap_or((namespace.lineage(), namespace.zxid()));
+        let requested = reader.snapshot;
+        let (lineage, zxid) = requested.unwrap_or((namespace.lineage(), namespace.zxid()));
         if lineage != namespace.lineage() {
             return Err(OpError::ScanExpired { zxid });
         }
@@ -81,18 +81,15 @@ impl Scans {
         let mut snapshot = snapshot.ok_or(OpError::ScanExpired { zxid })?;
         let sees_writes = Mutant::ScanSeesWrites.active();
         let view = if sees_writes { namespace.view() } else { snapshot.view.clone() };
-        let today = (namespace.acls_replaced > zxid).then_some(&namespace.state.tree);
+        // If an ACL was replaced after the snapshot, the current ACLs must allow the read too.
+        let today = if namespace.acls_replaced > zxid { Some(&namespace.state.tree) } else { None };
         let earlier_work = reader.progress.work();
         let head = reader.read(&view.seen_today_by(who.clone(), today), looks);
         let count = head.as_ref().map_or(0, |head| head.count.unwrap_or(0));
         self.read_bytes += reader.progress.work() - earlier_work + count as usize;
+
         let has_next = head.as_ref().is_ok_and(|head| head.resume.is_some());
-        snapshot.has_uncounted |= at.is_some() && snapshot.readers == 0;
-        snapshot.readers = match (at, has_next) {
-            (None, _) => snapshot.readers + u64::from(has_next),
-            (Some(_), true) => snapshot.readers.max(1),
-            (Some(_), false) => snapshot.readers.saturating_sub(1),
-        };
+        snapshot.update_readers(requested.is_some(), has_next);
         snapshot.is_continued |= !reader.is_first_page;
         snapshot.read_at = now;
         if snapshot.readers > 0 || snapshot.is_continued {
@@ -119,7 +116,9 @@ impl Scans {
     /// Accounts for the memory that the snapshots no longer share with the tree after `changes`.
     pub(crate) fn record(&mut self, changes: &[Change]) {
         if let Some((zxid, mut newest)) = self.snapshots.pop_last() {
-            changes.iter().for_each(|change| newest.record(change, &self.snapshots));
+            for change in changes {
+                newest.record(change, &self.snapshots);
+            }
             self.snapshots.insert(zxid, newest);
         }
     }
@@ -168,7 +167,9 @@ impl Scans {
             replaced_bytes: 0,
             shared_bytes: BTreeMap::new(),
         };
-        later().for_each(|change| snapshot.record(change, &self.snapshots));
+        for change in later() {
+            snapshot.record(change, &self.snapshots);
+        }
         self.read_bytes += later().count() * UNDONE_BYTES;
         Some(snapshot)
     }
@@ -202,7 +203,8 @@ impl Scans {
                 previous.add_replaced(bytes, Some(earliest));
             }
         }
-        // Otherwise it shares everything with the next one, or with the tree.
+        // A snapshot without later changes shares everything with the next one, or with the tree,
+        // so it is cheap to drop here.
         if snapshot.changes > 0 {
             self.dropped.push(snapshot.view);
         }
@@ -235,7 +237,8 @@ impl PageReader {
                 let count = self.list.with_count.then_some(0);
                 Ok(Page { children: Vec::new(), resume: None, stat: Stat::default(), count })
             }
-            // The scan would return a part of that znode's descendants as if it were all of them.
+            // The scan stopped below a znode that is no longer readable. Continuing would return a
+            // part of that znode's descendants as if it were all of them.
             Ok(_) if view.has_lost_position(&self.list) => {
                 Err(OpError::ScanExpired { zxid: view.zxid() })
             }
@@ -243,7 +246,8 @@ impl PageReader {
         }
     }
 
-    /// Returns the page if the part with these fields was its last.
+    /// Returns the complete page if the part that was just read is its last, and otherwise prepares
+    /// the request for the next part. `head` is the result of [`read`](Self::read).
     fn end_part(&mut self, head: Page) -> Option<ScanPage> {
         self.count = self.count.or(head.count);
         if self.progress.is_paused {
@@ -257,6 +261,19 @@ impl PageReader {
 }
 
 impl Snapshot {
+    /// Updates the estimate of the scans in progress after a read. `continues_scan` is whether the
+    /// read named this snapshot, and `has_next` is whether another read will follow it.
+    fn update_readers(&mut self, continues_scan: bool, has_next: bool) {
+        if !continues_scan {
+            self.readers += u64::from(has_next);
+            return;
+        }
+        self.has_uncounted |= self.readers == 0;
+        self.readers = if has_next { self.readers.max(1) } else { self.readers.saturating_sub(1) };
+    }
+
+    /// Accounts for a later change. If it replaced a value of this snapshot, the tree no longer
+    /// shares that value.
     fn record(&mut self, change: &Change, others: &BTreeMap<Zxid, Self>) {
         self.changes += 1;
         if let Some(value) = change.before.as_ref().filter(|value| value.mzxid <= self.view.zxid())
@@ -304,7 +321,7 @@ const SPARE_BYTES: u64 = 64 << 20;
 /// The pause after which a scan that has read one page is presumed to be abandoned. It only decides
 /// which snapshot is dropped first when memory is short.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
-/// The same for a scan that has read several.
+/// The pause after which a scan that has read several pages is presumed to be abandoned.
 const LATER_PAUSE: Duration = Duration::from_secs(10);
 /// The number of changes that may be undone for one page, on the run loop.
 const UNDONE_MAX: usize = 10_000;

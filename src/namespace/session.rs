@@ -87,9 +87,11 @@ impl Session {
     }
 
     pub(super) fn set_identities(&mut self, identities: Identities) {
-        let has_identities = !identities.as_slice().is_empty();
-        let who = || Who { hash: digest::of_identities(&identities), identities };
-        self.who = has_identities.then(who).map(Arc::new);
+        self.who = if identities.as_slice().is_empty() {
+            None
+        } else {
+            Some(Arc::new(Who { hash: digest::of_identities(&identities), identities }))
+        };
     }
 
     /// Returns the identities' contribution to the digest.
@@ -177,6 +179,7 @@ impl Session {
         self.replies.get(usize::try_from(index).ok()?)
     }
 
+    /// Returns the digest of the cached replies.
     pub(super) fn kept(&self) -> Sum {
         self.kept
     }
@@ -203,6 +206,7 @@ impl Session {
         }
     }
 
+    /// Refuses a command unless the cache has room for one more reply of `room_bytes`.
     fn check_window(&self, room_bytes: u64, parameters: &Parameters) -> Admission {
         let count = self.window_count() + 1;
         if count > parameters.window_count_max {

@@ -106,15 +106,15 @@ impl Sessions {
     ) -> Result<(SessionState, Option<u64>), OpError> {
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
         let epoch = session.epoch;
-        let same = session.opener == Some(opener);
-        if !same && (session.opener.is_none() || epoch != FIRST_EPOCH) {
+        let is_same_origin = session.opener == Some(opener);
+        if !is_same_origin && (session.opener.is_none() || epoch != FIRST_EPOCH) {
             return Err(OpError::Moved { session: id, epoch });
         }
-        if same && session.identities() != &identities {
+        if is_same_origin && session.identities() != &identities {
             return Err(OpError::OtherIdentities { session: id });
         }
         self.renew(id, base_us, |session| {
-            if !same {
+            if !is_same_origin {
                 session.opener = Some(opener);
                 session.epoch += 1;
                 session.set_identities(identities);
@@ -122,7 +122,8 @@ impl Sessions {
             }
         });
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
-        Ok((session.state(id), (!same).then_some(epoch)))
+        let moved_from = if is_same_origin { None } else { Some(epoch) };
+        Ok((session.state(id), moved_from))
     }
 
     /// Attaches a session with a greater epoch and renews it. Also returns the previous epoch.
@@ -186,7 +187,8 @@ impl Sessions {
         newest
     }
 
-    /// Lowers the TTL of a session that has at most the minimum. Its deadline stays.
+    /// Lowers the TTL of a session, but only if that TTL is already at most `ttl_us_min`. The
+    /// deadline does not change.
     fn shorten(&mut self, id: SessionId, ttl_us: u64, parameters: &Parameters) {
         let ttl_us = ttl_us.max(parameters.short_ttl_us_min());
         let Some(before_us) = self.get(id).map(|session| session.ttl_us) else { return };
@@ -264,9 +266,14 @@ impl Sessions {
         self.by_deadline.remove(&(session.deadline_us, id.lease()));
         self.by_secret.remove(&session.secret);
         self.uncount_ttl(session.ttl_us);
-        let own = session.ephemerals.clone();
-        let leases = session.leases.iter().filter_map(|lease| self.take_lease(*lease));
-        leases.fold(own, |all, (_, ephemerals)| all.union(ephemerals))
+
+        let mut ephemerals = session.ephemerals.clone();
+        for lease in &session.leases {
+            if let Some((_, of_lease)) = self.take_lease(*lease) {
+                ephemerals = ephemerals.union(of_lease);
+            }
+        }
+        ephemerals
     }
 
     /// Inserts a session that does not exist yet.
@@ -317,6 +324,7 @@ impl Sessions {
         self.next
     }
 
+    /// Allocates the id of a new session or lease. Returns `None` if the ids are exhausted.
     pub(super) fn take_id(&mut self) -> Option<LeaseId> {
         let id = LeaseId::new(self.next)?;
         self.next += 1;
@@ -332,6 +340,7 @@ impl Sessions {
             .map(|(id, session)| (*id, &**session))
     }
 
+    /// Applies `change` to a session, and extends its deadline to one TTL after `base_us`.
     fn renew(&mut self, id: SessionId, base_us: u64, change: impl FnOnce(&mut Session)) {
         let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) else {
             return;

@@ -259,9 +259,13 @@ mod tests {
         let paths: Vec<String> = (0..2_000).map(|n| format!("/{n}")).collect();
         let (first, second) = paths.split_at(500);
         let mut table = Table::new();
-        first.iter().for_each(|path| table.insert(znode(path)));
+        for path in first {
+            table.insert(znode(path));
+        }
         let clone = table.clone();
-        second.iter().for_each(|path| table.insert(znode(path)));
+        for path in second {
+            table.insert(znode(path));
+        }
         assert!(paths.iter().all(|path| table.remove(path).is_some()));
         assert_eq!((table.len(), table.buckets.len()), (0, 1));
         assert!(first.iter().all(|path| clone.get(path).is_some()));

@@ -141,6 +141,7 @@ impl Tree {
         if !new.ignores_quotas {
             self.check_quotas(parent_path, usage, who)?;
         }
+
         let attributes = Attributes {
             czxid: if Mutant::TokenReused.active() { parent.czxid } else { at.zxid },
             mzxid: at.zxid,
@@ -194,8 +195,8 @@ impl Tree {
             znode.check_version(&path, version, who)?;
         }
         let bytes = data.map_or(0, <[u8]>::len);
-        let more = bytes.saturating_sub(znode.data().len());
-        self.check_quotas(path.as_str(), quota::data(more), who)?;
+        let growth = bytes.saturating_sub(znode.data().len());
+        self.check_quotas(path.as_str(), quota::data(growth), who)?;
         let hash = digest::of_path(path.as_str());
         let data_hash = digest::of_data(hash, znode.payload());
         let listing = znode.listing();
@@ -263,6 +264,8 @@ impl Tree {
         if max == 0 {
             return Err(OpError::Limit { limit: LimitName::SubtreeNodes, value: 1, max });
         }
+
+        // Check the whole subtree before removing anything, so that a failure changes nothing.
         let mut paths = vec![Arc::clone(path.shared())];
         let mut walk = Walk::below(top);
         while let Some(next) = walk.next(self) {
@@ -273,18 +276,19 @@ impl Tree {
             }
             paths.push(Arc::from(next.path()));
         }
+
         // Outside the subtree, only the parent of its root and the quota usage change.
-        let mut went = Usage::default();
-        let removed = |path: Arc<str>| {
+        let mut freed = Usage::default();
+        let mut changes = Vec::with_capacity(paths.len());
+        for path in paths.into_iter().rev() {
             let above = parent(&path).and_then(|parent| self.get(parent));
             let above = above.map(Znode::as_parent).unwrap_or_default();
             let change = self.take_out(path, above, at);
-            went.nodes += 1;
-            went.bytes += change.before.as_ref().map_or(0, |value| value.data().len() as u64);
-            change
-        };
-        let changes = paths.into_iter().rev().map(removed).collect();
-        self.count(path.as_str(), Usage::default(), went);
+            freed.nodes += 1;
+            freed.bytes += change.before.as_ref().map_or(0, |value| value.data().len() as u64);
+            changes.push(change);
+        }
+        self.count(path.as_str(), Usage::default(), freed);
         self.unlist(path.as_str(), at);
         Ok(changes)
     }
@@ -458,7 +462,9 @@ impl Tree {
         let hash = digest::of_path(&path);
         let data_hash = digest::of_data(hash, znode.payload());
         let hashes = [digest::of_znode(hash, &znode), data_hash];
-        hashes.into_iter().for_each(|hash| self.sum.remove(hash));
+        for hash in hashes {
+            self.sum.remove(hash);
+        }
         self.weight.change(None, Some(&znode.value));
         let metered = self.meter(&path, None);
         // Its descendants were removed first, so the usage is that of the znode alone.
@@ -528,17 +534,17 @@ pub(super) struct New<'a> {
     pub(super) prefix: &'a PathPrefix,
     /// The numbering of a sequential znode, or `None` if the prefix is the whole path.
     pub(super) numbering: Option<Numbering>,
-    /// Whether it advances the parent's counter.
+    /// Whether the creation advances the parent's sequence counter.
     pub(super) takes_number: bool,
     /// `None` for null data.
     pub(super) data: Option<&'a [u8]>,
-    /// 0, unless it continues the versions of a znode that it replaces.
+    /// The initial version. It is 0, unless the znode replaces one whose versions it continues.
     pub(super) version: u64,
     pub(super) owner: Option<LeaseId>,
     pub(super) lifetime: Lifetime,
     /// `None` to inherit the parent's ACL.
     pub(super) acl: Option<&'a Acl>,
-    /// Whether it is created even above a hard quota. It still counts towards the usage.
+    /// Whether the znode is created even above a hard quota. It still counts towards the usage.
     pub(super) ignores_quotas: bool,
 }
 

@@ -115,14 +115,18 @@ impl View {
     /// Returns this historical view with the permissions of `who`, who must also be able to read
     /// the znode that has the same path in `today`.
     pub(super) fn seen_today_by(self, who: Identities, today: Option<&Tree>) -> Self {
-        Self { today: today.filter(|_| !who.is_super()).cloned(), who, follows_paths: true, ..self }
+        let today = if who.is_super() { None } else { today.cloned() };
+        Self { today, who, follows_paths: true, ..self }
     }
 
     /// Returns whether a recursive list continues below a znode that was readable, and now is not.
     pub(super) fn has_lost_position(&self, list: &List) -> bool {
-        let after = list.after.as_deref().filter(|_| list.is_recursive && self.today.is_some());
+        if !list.is_recursive || self.today.is_none() {
+            return false;
+        }
+        let Some(after) = list.after.as_deref() else { return false };
         let mut path = list.path.as_str().trim_end_matches('/').to_owned();
-        for name in after.into_iter().flat_map(|after| after.split('/')) {
+        for name in after.split('/') {
             path.extend(["/", name]);
             let was_readable = |znode: &&Znode| znode.allows(&self.who, Rights::READ);
             let Some(znode) = self.tree.get(&path).filter(was_readable) else { return false };
@@ -325,7 +329,8 @@ impl View {
         let mut paths: Vec<Path> = rest.by_ref().take(Self::OWNED_MAX).map(path).collect();
         let last = paths.last().cloned();
         paths.retain(|path| self.allows(path, Rights::READ));
-        Ok(Owned { paths, resume: last.filter(|_| rest.next().is_some()) })
+        let resume = if last.is_some() && rest.next().is_some() { last } else { None };
+        Ok(Owned { paths, resume })
     }
 
     /// Returns `true` if the caller has all of `rights` on the znode, or the znode does not exist.

@@ -130,6 +130,7 @@ impl Znode {
         self.family_mut().names.remove(name);
     }
 
+    /// Records in the metadata that the transaction `at` has created or deleted a child.
     pub(super) fn children_changed(&mut self, at: Stamp) {
         let listing = self.listing_mut();
         listing.cversion += 1;
@@ -161,12 +162,12 @@ impl Znode {
             version: old.version + 1,
             ..Attributes::clone(old)
         };
-        let lasts = matches!(attributes.lifetime(), Lifetime::Ttl(_));
-        if lasts && !Mutant::RewriteForgotten.active() {
+        let has_ttl = matches!(attributes.lifetime(), Lifetime::Ttl(_));
+        if has_ttl && !Mutant::RewriteForgotten.active() {
             attributes.count_from(at.clock_us);
         }
-        let persists = write == Write::Put && attributes.lifetime() == Lifetime::Container;
-        if persists && !Mutant::PutKeepsContainer.active() {
+        let makes_persistent = write == Write::Put && attributes.lifetime() == Lifetime::Container;
+        if makes_persistent && !Mutant::PutKeepsContainer.active() {
             attributes.set_lifetime(Lifetime::Unlimited, 0);
         }
         if let Write::PutWithTtl(ttl) = write {
@@ -246,9 +247,9 @@ impl Value {
         let data = data.unwrap_or_default();
         let header = Header { attributes, path_bytes, null };
         // Concatenate them on the stack if they fit.
-        let mut few = [0; 512];
+        let mut buffer = [0; 512];
         let length = path.len() + data.len();
-        if let Some(bytes) = few.get_mut(..length) {
+        if let Some(bytes) = buffer.get_mut(..length) {
             let (front, back) = bytes.split_at_mut(path.len());
             front.copy_from_slice(path.as_bytes());
             back.copy_from_slice(data);
@@ -400,7 +401,7 @@ pub(super) enum Write {
     Set { version: Option<u64> },
     /// Makes a container persistent.
     Put,
-    /// Makes it a TTL znode.
+    /// Gives the znode this TTL.
     PutWithTtl(Duration),
 }
 

@@ -211,7 +211,9 @@ impl List {
     /// Returns the bounds on the names of the children.
     pub(crate) fn bounds(&self) -> NameBounds<'_> {
         let after = self.after.as_deref();
-        let child = after.filter(|_| self.is_recursive).and_then(|path| path.split('/').next());
+        // A recursive list resumes after a relative path, whose first name is that of a child.
+        let child =
+            if self.is_recursive { after.and_then(|path| path.split('/').next()) } else { None };
         NameBounds {
             prefix: &self.prefix,
             start: self.range.start(),

@@ -496,7 +496,7 @@ fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
         | Op::PutWithTtl { ttl, .. } => {
             let max = CreateMode::TTL_MAX.as_millis() as u64;
             let value = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            (!(1..=max).contains(&value)).then_some((LimitName::NodeTtl, value, max))
+            if (1..=max).contains(&value) { None } else { Some((LimitName::NodeTtl, value, max)) }
         }
         Op::List(_) | Op::DeleteRange(_) => {
             let longest = op.name_bytes().into_iter().max().unwrap_or(0);

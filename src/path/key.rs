@@ -62,7 +62,10 @@ impl Path {
                 [b'.', b'_', ..] => (b'/', 2),
                 [first @ (b'!' | b'~'), high, low, ..] => {
                     let byte = digit(high)? * 16 + digit(low)?;
-                    (escape(byte) == Some(first.into())).then_some((byte, 3))?
+                    if escape(byte) != Some(first.into()) {
+                        return None;
+                    }
+                    (byte, 3)
                 }
                 [byte, ..] if !b"./".contains(&byte) && escape(byte).is_none() => (byte, 1),
                 _ => return None,
@@ -70,7 +73,7 @@ impl Path {
             key.push(byte);
             rest = &rest[length..];
         }
-        (!name.is_empty()).then_some(key)
+        if name.is_empty() { None } else { Some(key) }
     }
 }
 

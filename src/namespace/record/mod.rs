@@ -133,14 +133,19 @@ fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
     Some(record)
 }
 
-/// Decodes a stored ACL, which must not be open or contain `Principal::Auth`. Empty means open.
+/// Decodes a stored ACL. Empty bytes stand for the open ACL, and decode to `Some(None)`.
+///
+/// Returns `None` if the bytes are malformed, spell out an open ACL, or contain `Principal::Auth`.
 pub(super) fn kept_acl(bytes: &Bytes) -> Option<Option<Acl>> {
     if bytes.is_empty() {
         return Some(None);
     }
     let acl = acl_from_bytes(bytes.clone()).ok()?;
-    let kept = acl.grants().iter().all(|grant| grant.principal != Principal::Auth);
-    (kept && !acl.is_open()).then_some(Some(acl))
+    let is_unresolved = acl.grants().iter().any(|grant| grant.principal == Principal::Auth);
+    if is_unresolved || acl.is_open() {
+        return None;
+    }
+    Some(Some(acl))
 }
 
 pub(crate) fn stat_to_record(stat: &Stat) -> proto::StatRecord {

@@ -110,7 +110,9 @@ pub(in crate::namespace) fn put_child(
     put_head(1, out);
     out.extend_from_slice(name.as_bytes());
     put_head(2, out);
-    stat.iter().for_each(|stat| stat.encode_raw(out));
+    if let Some(stat) = &stat {
+        stat.encode_raw(out);
+    }
     put_head(3, out);
     out.extend_from_slice(data.unwrap_or_default());
 }

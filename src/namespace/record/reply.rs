@@ -142,14 +142,17 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
         }),
         Record::Listed(page) => Outcome::Listed(ScanPage::from_record(page)?.decode()?),
         Record::Txn(mut record) => {
+            // Transactions do not nest.
+            if !alone {
+                return None;
+            }
             let mut results = Vec::new();
-            while alone && record.results.has_remaining() {
+            while record.results.has_remaining() {
                 let result =
                     proto::OutcomeRecord::decode_length_delimited(&mut record.results).ok()?;
                 results.push(outcome_from_record(result, false)?);
             }
-            // Transactions do not nest.
-            alone.then_some(Outcome::Txn { held: record.held, results })?
+            Outcome::Txn { held: record.held, results }
         }
     })
 }

@@ -126,7 +126,9 @@ impl Assembler {
             self.close();
         }
         let mut decoder = Decoder::new(cluster);
-        base.for_each(|chunk| decoder.feed(chunk).expect("a member's own image is valid"));
+        for chunk in base {
+            decoder.feed(chunk).expect("a member's own image is valid");
+        }
         let (base, members, removed) = decoder.finish().expect("a member's own image is complete");
         let mut state = base.freeze();
         assert!(state.zxid >= self.zxid, "the base must be newer than every znode");

@@ -219,11 +219,17 @@ fn parent(
 /// Sets the hash of a change that has already been undone in `past`.
 fn hashed(change: Change, past: &Tree) -> Change {
     let hash = digest::of_path(change.path.as_str());
-    let znode = past.get(change.path.as_str()).filter(|_| change.before.is_some());
-    let data = znode.filter(|_| change.kind != Some(EventKind::AclChanged));
-    let before = [
-        znode.map_or(0, |znode| digest::of_znode(hash, znode)),
-        data.map_or(0, |znode| digest::of_data(hash, znode.payload())),
-    ];
+    let before = match past.get(change.path.as_str()) {
+        Some(znode) if change.before.is_some() => {
+            let znode_hash = digest::of_znode(hash, znode);
+            let data_hash = if change.kind == Some(EventKind::AclChanged) {
+                0
+            } else {
+                digest::of_data(hash, znode.payload())
+            };
+            [znode_hash, data_hash]
+        }
+        _ => [0, 0],
+    };
     change.hashed(hash, before)
 }

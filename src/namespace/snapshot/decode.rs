@@ -114,8 +114,10 @@ impl Decoder {
                     what: "its encoding is not canonical",
                 });
             }
-            if let Some(body) = self.body.as_mut().filter(|_| self.record == 0) {
-                body.head_crc = crc32c::crc32c(&raw[start..]);
+            if self.record == 0 {
+                if let Some(body) = &mut self.body {
+                    body.head_crc = crc32c::crc32c(&raw[start..]);
+                }
             }
             self.record += 1;
         }
