@@ -38,20 +38,30 @@ pub(super) fn grant_of(entry: &AclEntry<'_>) -> Option<Grant> {
 
 fn principal(id: &Id<'_>) -> Option<Principal> {
     match id.scheme {
-        "world" => (id.id == "anyone").then_some(Principal::World),
+        "world" if id.id == "anyone" => Some(Principal::World),
         "auth" => Some(Principal::Auth),
         "digest" => {
             let (user, hash) = id.id.split_once(':')?;
-            (!hash.contains(':')).then_some(())?;
+            if hash.contains(':') {
+                return None;
+            }
             Some(Principal::Digest(DigestId::new(user, hash).ok()?))
         }
         "ip" => {
-            let (addr, bits) =
-                id.id.split_once('/').map_or((id.id, None), |(addr, bits)| (addr, Some(bits)));
+            let (addr, bits) = match id.id.split_once('/') {
+                Some((addr, bits)) => (addr, Some(bits)),
+                None => (id.id, None),
+            };
             let addr: std::net::IpAddr = addr.parse().ok()?;
-            let all = if addr.is_ipv4() { 32 } else { 128 };
-            let bits = bits.map_or(Some(all), |bits| bits.parse().ok())?;
-            (bits <= all).then_some(Principal::Ip { addr, bits })
+            let bits_max = if addr.is_ipv4() { 32 } else { 128 };
+            let bits = match bits {
+                Some(bits) => bits.parse().ok()?,
+                None => bits_max,
+            };
+            if bits > bits_max {
+                return None;
+            }
+            Some(Principal::Ip { addr, bits })
         }
         "x509" => Some(Principal::X509(Subject::new(id.id).ok()?)),
         _ => None,

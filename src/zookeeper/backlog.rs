@@ -1,8 +1,8 @@
 //! The notifications that do not fit into a turn (docs/design/zookeeper.md, "The backlog").
 //!
 //! A connection that gets many notifications in a busy turn begins to *lag*: its later changes and
-//! responses wait in one queue, in the member's order. All other connections get theirs as they
-//! arrive, however long that queue is.
+//! responses wait in one queue, in the member's order. All other connections are *current*: they
+//! get theirs as they arrive, however long that queue is.
 //!
 //! Invariant: each connection gets its notifications and responses in the member's order. Only the
 //! confirmation of a keep-alive, which the client does not see, passes them.
@@ -40,28 +40,31 @@ pub(crate) struct Backlog {
     queue: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
-    /// The notifications that make a turn busy, and that a writer may have in the queue. A turn has
-    /// time for twice as many.
-    busy: usize,
-    /// The notifications for current connections in this turn.
+    /// The number of notifications above which a turn is busy. A turn has time for twice as many.
+    /// It is also the number of queued notifications above which their writer is held.
+    busy_threshold: usize,
+    /// The number of notifications that connections without lag have received in this turn.
     notified: usize,
-    /// Those of each connection, counted from the moment at which this turn became busy.
+    /// The number of notifications for each connection since this turn became busy.
     notified_while_busy: BTreeMap<u64, usize>,
     /// The last transaction, and the notifications that it has left in the queue.
     last_transaction: (Zxid, usize),
     /// The notifications in the queue, by the connection whose writes have caused them.
     writers: BTreeMap<u64, usize>,
-    /// The time until which the writes of a connection are held at most.
+    /// The connections whose writes are held, each with the latest time at which it is released.
     held: BTreeMap<u64, Duration>,
 }
 
 #[derive(Debug)]
 enum Entry {
+    /// A change that the watches of the lagging connections have yet to see.
     Change(Event),
+    /// A response for the lagging connection with this id.
     Answer(u64, Box<GatewayAnswer>),
     /// The connection was notified of all earlier changes before it began to lag.
     Resume(u64),
-    /// The earlier changes include a write of this connection, with so many notifications.
+    /// The id of a connection that wrote earlier changes in the queue, and the number of
+    /// notifications that they cause. The connection is charged for them until this entry.
     Written(u64, usize),
 }
 
@@ -72,7 +75,7 @@ impl Backlog {
             queue: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            busy: BUSY_NOTIFICATIONS,
+            busy_threshold: BUSY_NOTIFICATIONS,
             notified: 0,
             notified_while_busy: BTreeMap::new(),
             last_transaction: (Zxid::ZERO, 0),
@@ -83,8 +86,8 @@ impl Backlog {
 
     /// Scales the turns down, so that a test needs few notifications.
     #[cfg(test)]
-    pub(super) fn busy_at(self, busy: usize) -> Self {
-        Self { busy, ..self }
+    pub(super) fn busy_at(self, busy_threshold: usize) -> Self {
+        Self { busy_threshold, ..self }
     }
 
     /// Notifies the current connections of a transaction, and queues it for the lagging ones.
@@ -103,7 +106,7 @@ impl Backlog {
                     connection.event((kind, path), &event);
                 }
                 self.notified += 1;
-                if self.notified > self.busy {
+                if self.notified > self.busy_threshold {
                     let count = self.notified_while_busy.entry(id).or_default();
                     *count += 1;
                     if *count == FEW_NOTIFICATIONS {
@@ -160,12 +163,12 @@ impl Backlog {
         now: Duration,
         has_time: impl Fn() -> bool,
     ) {
-        let mut work = mem::take(&mut self.notified).min(self.busy);
+        let mut work = mem::take(&mut self.notified).min(self.busy_threshold);
         self.notified_while_busy.clear();
         if self.queue.is_empty() {
             return;
         }
-        while work < 2 * self.busy && watches.has_lagging() {
+        while work < 2 * self.busy_threshold && watches.has_lagging() {
             let Some(entry) = self.queue.pop_front() else { break };
             self.bytes -= entry.bytes();
             let is_slow = matches!(&entry, Entry::Answer(_, answer) if reads_view(answer));
@@ -177,8 +180,20 @@ impl Backlog {
         if self.queue.is_empty() || !watches.has_lagging() || self.bytes > self.bytes_max {
             self.end_lag(connections, watches);
         }
+        self.release_writers(connections, watches, now);
+    }
+
+    /// Releases the held writers whose queued notifications are within the threshold again, or that
+    /// have been held for the longest time allowed.
+    fn release_writers(
+        &mut self,
+        connections: &mut impl Connections,
+        watches: &mut Watches,
+        now: Duration,
+    ) {
         self.held.retain(|&id, until| {
-            let has_backlog = self.writers.get(&id).is_some_and(|count| *count > self.busy);
+            let has_backlog =
+                self.writers.get(&id).is_some_and(|count| *count > self.busy_threshold);
             let stays_held = has_backlog && now < *until;
             if !stays_held {
                 if let Some(connection) = connections.open(id) {
@@ -215,7 +230,7 @@ impl Backlog {
         self.push(Entry::Written(id, notifications));
         let total = self.writers.entry(id).or_default();
         *total += notifications;
-        if *total > self.busy {
+        if *total > self.busy_threshold {
             let longest = connection.hold_writes();
             self.held.entry(id).or_insert(now.saturating_add(longest));
         }
@@ -274,7 +289,8 @@ impl Backlog {
 }
 
 impl Entry {
-    /// Returns about the memory of the entry. The requests in flight bound that of responses.
+    /// Estimates the memory of the entry. The content of a response is not counted, because the
+    /// limit on requests in flight already bounds it.
     fn bytes(&self) -> usize {
         match self {
             Self::Change(event) => size_of::<Self>() + event.path.as_str().len(),
@@ -290,6 +306,6 @@ pub(super) fn reads_view(answer: &GatewayAnswer) -> bool {
 
 /// Half of the notifications that the listener can queue in its time for responses in a turn.
 const BUSY_NOTIFICATIONS: usize = 1 << 16;
-/// The notifications in a busy turn at which a connection begins to lag. One that only waits for a
-/// lock or a setting stays below.
+/// The number of notifications in a busy turn at which a connection begins to lag. A client that
+/// only waits for a lock or a setting gets fewer.
 const FEW_NOTIFICATIONS: usize = 32;

@@ -52,8 +52,10 @@ pub struct Connection {
     phase: Phase,
     input: BytesMut,
     /// The length of the complete packets at the start of `input`.
-    whole: usize,
+    complete_bytes: usize,
+    /// The client's requests that await a response, in order.
     slots: Slots,
+    /// The requests for the member that the owner has yet to take.
     asks: Vec<GatewayRequest>,
     outbox: Outbox,
     secret: Secret,
@@ -61,12 +63,14 @@ pub struct Connection {
     identities: Identities,
     /// The latest zxid sent to the client.
     zxid: Zxid,
-    /// The times of the accept, the client's last activity, and the last keep-alive.
-    opened: Duration,
-    heard: Duration,
-    kept: Duration,
+    /// The time at which the connection was accepted.
+    accepted_at: Duration,
+    /// The time of the client's last activity.
+    last_activity: Duration,
+    /// The time at which the last keep-alive was submitted to the member.
+    last_keep_alive: Duration,
     /// The time of the oldest keep-alive that the member has not confirmed.
-    unrenewed: Option<Duration>,
+    unconfirmed_since: Option<Duration>,
     now: Duration,
     traffic: Traffic,
     /// The client has closed its session and will send nothing more.
@@ -79,9 +83,11 @@ pub struct Connection {
     holds_requests: bool,
     /// Whether the client has tried SASL since the owner last asked.
     has_tried_sasl: bool,
-    /// Whether the owner handles `reconfig` requests, and the request that it has yet to take.
+    /// Whether the owner handles `reconfig` requests.
     reconfigures: bool,
+    /// The `reconfig` request that the owner has yet to take.
     reconfig: Option<Reconfig>,
+    /// The number of listings that the connection may start without waiting for its turn.
     listings: Permit,
     /// Whether its responses and notifications wait in the listener's backlog.
     lags: bool,
@@ -129,7 +135,7 @@ impl Connection {
             id,
             phase: Phase::Handshake,
             input: BytesMut::new(),
-            whole: 0,
+            complete_bytes: 0,
             slots: Slots::default(),
             asks: Vec::new(),
             outbox: Outbox::default(),
@@ -137,10 +143,10 @@ impl Connection {
             session: None,
             identities,
             zxid: Zxid::ZERO,
-            opened: now,
-            heard: now,
-            kept: now,
-            unrenewed: None,
+            accepted_at: now,
+            last_activity: now,
+            last_keep_alive: now,
+            unconfirmed_since: None,
             now,
             traffic: Traffic::default(),
             parted: false,
@@ -176,9 +182,9 @@ impl Connection {
         self.traffic.received_bytes += bytes.len() as u64;
         self.input.extend_from_slice(bytes);
         // Every complete packet counts as activity, even if it cannot be processed yet.
-        while let Some(packet) = self.first_length(self.whole) {
-            self.whole += packet;
-            self.heard = now;
+        while let Some(packet) = self.complete_packet_length(self.complete_bytes) {
+            self.complete_bytes += packet;
+            self.last_activity = now;
         }
         self.advance(watches, now);
     }
@@ -189,20 +195,22 @@ impl Connection {
         match (self.phase, answer) {
             (Phase::Closing | Phase::Closed, _) => return,
             (Phase::Opening { says_read_only, .. }, GatewayAnswer::Session(result)) => {
-                self.opened(result, says_read_only, now);
+                self.finish_handshake(result, says_read_only, now);
             }
             (Phase::Identifying { xid }, GatewayAnswer::Session(Ok(attachment))) => {
                 self.session = Some(attachment);
                 self.phase = Phase::Serving;
-                self.kept = now;
-                self.unrenewed = None;
+                self.last_keep_alive = now;
+                self.unconfirmed_since = None;
                 self.identified(xid, ErrorCode::Ok);
             }
-            (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.over(cause),
+            (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.handle_detach(cause),
             (_, GatewayAnswer::Renewed(until)) => return self.renewed(until),
-            (Phase::Serving, GatewayAnswer::Reply { zxid, result }) => self.replied(zxid, result),
+            (Phase::Serving, GatewayAnswer::Reply { zxid, result }) => {
+                self.answer_write(zxid, result)
+            }
             (Phase::Serving, GatewayAnswer::Read { zxid, result }) => {
-                self.read(zxid, result, watches);
+                self.answer_read(zxid, result, watches);
             }
             _ => self.abort(),
         }
@@ -226,11 +234,11 @@ impl Connection {
     /// Advances time: sends keep-alives to the member and enforces timeouts.
     pub fn tick(&mut self, now: Duration) {
         self.now = now;
-        let silent = now.saturating_sub(self.heard);
+        let silent = now.saturating_sub(self.last_activity);
         let timeout = self.timeout();
         match self.phase {
             Phase::Handshake | Phase::Opening { .. } | Phase::Word => {
-                if now.saturating_sub(self.opened) > self.options.handshake_max {
+                if now.saturating_sub(self.accepted_at) > self.options.handshake_max {
                     self.abort();
                 }
             }
@@ -255,7 +263,7 @@ impl Connection {
             // and the writes behind the handshake would follow the client's later ones.
             self.asks.clear();
             self.abort();
-        } else if self.whole == 0 {
+        } else if self.complete_bytes == 0 {
             self.abort();
         }
     }
@@ -268,7 +276,7 @@ impl Connection {
     /// Discards unprocessed input. Requests already submitted are still answered.
     pub(super) fn stop_listening(&mut self) {
         self.input = BytesMut::new();
-        self.whole = 0;
+        self.complete_bytes = 0;
     }
 
     /// Restricts a new connection to four-letter words.
@@ -296,7 +304,7 @@ impl Connection {
     pub fn abort(&mut self) {
         let asked = matches!(self.phase, Phase::Opening { .. });
         let session = self.session.take();
-        if session.is_some() && self.heard > self.kept {
+        if session.is_some() && self.last_activity > self.last_keep_alive {
             self.asks.push(GatewayRequest::KeepAlive);
         }
         if session.is_some() || asked {
@@ -319,7 +327,7 @@ impl Connection {
         self.now = now;
         // While input is paused, consuming output counts as activity.
         if self.phase == Phase::Closing || !self.wants_input() {
-            self.heard = now;
+            self.last_activity = now;
         }
         let full = self.outbox.len() >= OUTPUT_BYTES_MAX;
         self.outbox.sent(bytes);
@@ -330,7 +338,9 @@ impl Connection {
 
     /// Passes the queued requests for the member to `take`. They must be submitted in this order.
     pub fn take_asks(&mut self, mut take: impl FnMut(GatewayRequest)) {
-        self.asks.drain(..).for_each(&mut take);
+        for ask in self.asks.drain(..) {
+            take(ask);
+        }
     }
 
     /// Returns the next bytes to send, which are empty if nothing is queued.
@@ -390,7 +400,7 @@ impl Connection {
         if self.phase == Phase::Word {
             // The timeout for reading the response starts now.
             self.phase = Phase::Closing;
-            self.heard = self.now;
+            self.last_activity = self.now;
             self.traffic.sent += 1;
             self.outbox.raw(text);
         }
@@ -423,11 +433,13 @@ impl Connection {
         self.input.capacity() + self.slots.kept_bytes + self.outbox.len()
     }
 
+    /// Returns the four-letter word with which the input starts, if there has been no handshake.
     fn word(&self) -> Option<[u8; 4]> {
         let word: [u8; 4] = self.input.get(..4)?.try_into().ok()?;
         (self.phase == Phase::Handshake && word.iter().all(u8::is_ascii_lowercase)).then_some(word)
     }
 
+    /// Returns whether the phase and the limits on buffering allow another packet to be processed.
     fn takes_requests(&self) -> bool {
         (self.phase == Phase::Handshake || self.phase == Phase::Serving && !self.holds_requests)
             && self.slots.len() < self.options.requests_max
@@ -438,7 +450,7 @@ impl Connection {
 
     /// Processes as much buffered input as possible.
     fn advance(&mut self, watches: &mut Watches, now: Duration) {
-        self.take_turns(watches);
+        self.answer_local_requests(watches);
         while self.takes_requests() && self.word().is_none() {
             let Some(packet) = self.next_packet() else {
                 break;
@@ -449,9 +461,9 @@ impl Connection {
                 Phase::Handshake => self.connect(&packet),
                 _ => self.request(packet),
             }
-            self.take_turns(watches);
+            self.answer_local_requests(watches);
         }
-        if self.hung_up && self.whole == 0 {
+        if self.hung_up && self.complete_bytes == 0 {
             return self.abort();
         }
         if self.phase == Phase::Serving {
@@ -460,13 +472,15 @@ impl Connection {
     }
 
     /// Returns the size, including its prefix, of the packet at offset `at` if it is complete.
-    fn first_length(&self, at: usize) -> Option<usize> {
+    fn complete_packet_length(&self, at: usize) -> Option<usize> {
         let rest = self.input.get(at..)?;
         let length: [u8; 4] = rest.get(..4)?.try_into().ok()?;
         let length = usize::try_from(i32::from_be_bytes(length)).ok()?.checked_add(4)?;
         (length <= rest.len()).then_some(length)
     }
 
+    /// Takes the next packet from the input, without its length prefix, if it is complete and does
+    /// not have to wait. An invalid length closes the connection.
     fn next_packet(&mut self) -> Option<Bytes> {
         let length: [u8; 4] = self.input.get(..4)?.try_into().ok()?;
         let length = usize::try_from(i32::from_be_bytes(length)).ok();
@@ -485,11 +499,12 @@ impl Connection {
         if self.listings == Permit::One {
             self.listings = Permit::None;
         }
-        self.whole = self.whole.saturating_sub(4 + length);
+        self.complete_bytes = self.complete_bytes.saturating_sub(4 + length);
         self.input.advance(4);
         Some(self.input.split_to(length).freeze())
     }
 
+    /// Returns the operation of the next packet, which follows the length prefix and the xid.
     fn next_op(&self) -> Option<OpCode> {
         OpCode::from_number(i32::from_be_bytes(self.input.get(8..12)?.try_into().ok()?))
     }
@@ -507,6 +522,7 @@ impl Connection {
         }
     }
 
+    /// Takes the oldest pending request, and records it as answered in the statistics.
     fn next_slot(&mut self) -> Option<Slot> {
         let slot = self.slots.pop()?;
         self.traffic.answered(&slot.header, (slot.since, self.now), self.wire_zxid());

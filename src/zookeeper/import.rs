@@ -343,8 +343,10 @@ fn convert(path: &Path, stat: &StatRecord) -> Result<Stat, ImportError> {
 }
 
 fn zxid_of(zxid: i64) -> Result<Zxid, ImportError> {
-    let valid = u64::try_from(zxid).ok().filter(|_| zxid <= ZXID_MAX);
-    valid.map(Zxid::new).ok_or(ImportError::Zxid(zxid))
+    match u64::try_from(zxid) {
+        Ok(number) if zxid <= ZXID_MAX => Ok(Zxid::new(number)),
+        _ => Err(ImportError::Zxid(zxid)),
+    }
 }
 
 fn unsupported(entry: &AclEntry<'_>) -> ImportError {
@@ -395,12 +397,9 @@ mod tests {
         let (_, restored) =
             Wal::open(Arc::new(OsFs), dir.path(), config.cluster(), config.id()).unwrap();
         let mut decoder = Decoder::of_backup();
-        restored
-            .snapshot
-            .unwrap()
-            .chunks
-            .into_iter()
-            .for_each(|chunk| decoder.feed(chunk).unwrap());
+        for chunk in restored.snapshot.unwrap().chunks {
+            decoder.feed(chunk).unwrap();
+        }
         decoder.finish().unwrap().0.view()
     }
 
@@ -409,9 +408,9 @@ mod tests {
         let all = ["/", "/a", "/a/b", "/a/b/c", "/a/c", "/a-", "/zookeeper-", "/zz", "/zz/a"];
         for count in [1, 5, 7, all.len()] {
             let mut builder = builder(Limits::default());
-            all[..count]
-                .iter()
-                .for_each(|path| add(&mut builder, path, &vec![7; 400_000]).unwrap());
+            for path in &all[..count] {
+                add(&mut builder, path, &vec![7; 400_000]).unwrap();
+            }
             let view = decode(builder);
             assert_eq!(view.descendants(&Path::root(), 100).unwrap().0, count as u64 + 2);
             let stat = view.stat(&Path::root()).unwrap().unwrap();

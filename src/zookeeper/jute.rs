@@ -189,7 +189,9 @@ impl<'a, T: Jute<'a>> Jute<'a> for Vec<T> {
 
     fn write(&self, out: &mut Vec<u8>) {
         write_length(self.len(), out);
-        self.iter().for_each(|item| item.write(out));
+        for item in self {
+            item.write(out);
+        }
     }
 }
 

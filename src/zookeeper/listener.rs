@@ -236,14 +236,17 @@ struct Server {
     client: Client,
     gateway: Gateway,
     stopping: Arc<AtomicBool>,
+    /// Dropping this sender tells [`Listener::stop`] that the server has ended.
     _ends: Sender<()>,
     options: ListenerOptions,
+    /// The options that all connections share.
     shared: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// The number of open connections from each IP address, without those in `overflow`.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
     overflow: Overflow,
+    /// The id of the next accepted connection.
     next: u64,
     watches: Watches,
     listings: Listings,
@@ -254,11 +257,14 @@ struct Server {
     word_connections: BTreeSet<u64>,
     /// Totals for all connections since startup or the last reset.
     traffic: Traffic,
+    /// The number of connections that were refused.
     rejected: u64,
     started: Duration,
     clock: SystemClock,
+    /// The responses and changes from the member that have yet to be dispatched.
     gateway_events: VecDeque<GatewayEvent>,
     backlog: Backlog,
+    /// The next batch of requests for the member, each with the id of its connection.
     asks: Vec<(u64, GatewayRequest)>,
     /// Connections that have input, requests or output to process.
     touched: Vec<u64>,
@@ -382,9 +388,9 @@ impl Server {
         self.draining = Some(self.clock.now().mono.saturating_add(self.options.drain_max));
         // Close the ports so that new clients try another server immediately.
         self.ports.clear();
-        self.client_sockets
-            .values_mut()
-            .for_each(|client_socket| client_socket.connection.stop_listening());
+        for client_socket in self.client_sockets.values_mut() {
+            client_socket.connection.stop_listening();
+        }
     }
 
     /// Closes the connections that use the most memory until the total is within the limit.
@@ -466,6 +472,6 @@ const READ_BYTES: usize = 64 << 10;
 const STAGE_TIME_MAX: Duration = Duration::from_millis(20);
 /// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);
-/// The interval between the steps that create the system znodes. With ticks, the first request of a
-/// new cluster would wait for a second.
+/// The interval between the steps that create the system znodes. At one step for each `TICK`, the
+/// first request to a new cluster would wait for a second.
 const SETUP_INTERVAL: Duration = Duration::from_millis(2);

@@ -1,17 +1,20 @@
 //! The turns in which connections start their listings (docs/design/flow-control.md, "The ZooKeeper
 //! port").
 //!
-//! The member's responses arrive in one line, and a listing can take long to build. Only a few may
-//! therefore be in that line at a time.
+//! The member's responses for all connections arrive in one queue, and the response to a listing
+//! can take long to build. Only a few listings may therefore be in flight at a time, so that they
+//! do not delay the responses behind them.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::zookeeper::Connection;
 
+/// Decides which connection of a listener starts the next listing.
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
-    /// The connections whose next request is a listing, in turn.
+    /// The connections whose next request is a listing, in the order in which they may start.
     waiting: VecDeque<u64>,
+    /// The same ids as in `waiting`, for lookup.
     is_waiting: BTreeSet<u64>,
     /// The connections that may have listings in flight.
     running: BTreeSet<u64>,
@@ -44,9 +47,10 @@ impl Listings {
         loop {
             let id = self.waiting.pop_front()?;
             self.is_waiting.remove(&id);
-            // One that waits for a commit must leave room for those that do not. If it is refused,
-            // the response to that commit brings it back. So does that to the one listing of a
-            // lagging connection.
+            // A connection that waits for a commit may only start while half of the places are
+            // free, to leave room for connections that do not. A lagging connection may only have
+            // one listing in flight. A connection that is skipped for either reason is queued again
+            // when the response that it waits for arrives.
             let may_start = |connection: &Connection| {
                 connection.awaits_listing()
                     && (count < IN_FLIGHT_MAX / 2 || !connection.awaits_quorum())

@@ -56,7 +56,7 @@ pub(super) struct Reconfigs {
     is_enabled: bool,
     /// Whether one of the requests is changing the membership.
     busy: Arc<AtomicBool>,
-    out: Vec<Running>,
+    running: Vec<Running>,
 }
 
 struct Running {
@@ -76,11 +76,10 @@ pub(super) enum Reconfigured {
 
 impl Reconfig {
     pub(super) fn new(asked: &ReconfigRequest<'_>, who: Identities, until: Duration) -> Self {
-        let text = |text: &str| text.to_owned();
         Self {
-            joining: text(asked.joining),
-            leaving: text(asked.leaving),
-            members: text(asked.members),
+            joining: asked.joining.to_owned(),
+            leaving: asked.leaving.to_owned(),
+            members: asked.members.to_owned(),
             config_id: asked.config_id,
             who,
             until,
@@ -91,7 +90,7 @@ impl Reconfig {
 impl Reconfigs {
     pub(super) fn new(client: &Client, waker: Waker, is_enabled: bool) -> Self {
         let client = client.with_identities(Identities::superuser());
-        Self { client, waker, is_enabled, busy: Arc::default(), out: Vec::new() }
+        Self { client, waker, is_enabled, busy: Arc::default(), running: Vec::new() }
     }
 
     pub(super) fn begin(&mut self, connection: u64, asked: Reconfig) {
@@ -108,14 +107,14 @@ impl Reconfigs {
                 Err(None) => Reconfigured::Unknown,
             }
         });
-        self.out.push(Running { connection, change });
+        self.running.push(Running { connection, change });
     }
 
     /// Polls all requests, and returns the completed ones with their connection ids.
     pub(super) fn poll(&mut self) -> Vec<(u64, Reconfigured)> {
         let mut context = Context::from_waker(&self.waker);
         let mut done = Vec::new();
-        self.out.retain_mut(|running| match running.change.as_mut().poll(&mut context) {
+        self.running.retain_mut(|running| match running.change.as_mut().poll(&mut context) {
             Poll::Ready(result) => {
                 done.push((running.connection, result));
                 false
@@ -197,7 +196,10 @@ impl Plan {
             .into_values()
             .flat_map(ServerAddress::places)
             .all(|place| places.insert(place));
-        (is_unique && has_voter).then_some(plan)
+        if !is_unique || !has_voter {
+            return None;
+        }
+        Some(plan)
     }
 
     /// Adds an observer. If the leader could take it for a voter that has lost its disk, a marker
@@ -249,7 +251,7 @@ async fn make_plan(
     config: &Path,
     asked: &Reconfig,
 ) -> Result<(Plan, Status), Option<ErrorCode>> {
-    let patience = client.now().saturating_add(CONNECTION_NEWS_MAX).min(asked.until);
+    let retry_until = client.now().saturating_add(DISCONNECT_NOTICE_MAX).min(asked.until);
     loop {
         let (data, _) = client.get(config, Consistency::Linearizable).await.map_err(refusal)?;
         let status = client.status().await.map_err(refusal)?;
@@ -264,13 +266,15 @@ async fn make_plan(
             return Ok((plan, status));
         }
         // The server may have stopped a moment ago.
-        if client.now() >= patience {
+        if client.now() >= retry_until {
             return Err(Some(ErrorCode::BadArguments));
         }
         pause(client).await;
     }
 }
 
+/// Validates, authorizes and applies a request. Returns the new data and stat of
+/// `/zookeeper/config`. The error is `None` if the outcome is unknown.
 async fn reconfigure(
     client: Client,
     asked: Reconfig,
@@ -334,6 +338,7 @@ enum Step {
 }
 
 impl Change {
+    /// Applies the steps of `plan`, in the order that the module's documentation describes.
     async fn make(mut self, plan: Plan) -> Result<(Bytes, Stat), Option<ErrorCode>> {
         for &id in &plan.add {
             self.step(Step::Add(id), &plan).await?;
@@ -347,7 +352,7 @@ impl Change {
         let own = self.client.status().await.map_err(refusal)?.id;
         self.remove(plan.remove.iter().copied().filter(|&id| id != own).collect(), &plan).await?;
         // A removed member cannot write, so write the configuration first.
-        let leaves = plan.remove.contains(&own).then_some(own);
+        let leaves = if plan.remove.contains(&own) { Some(own) } else { None };
         let written = self.write(&plan.addresses, leaves).await?;
         if leaves.is_some() {
             self.step(Step::Remove(own), &plan).await?;
@@ -362,12 +367,14 @@ impl Change {
         mut leaving: Vec<NodeId>,
         plan: &Plan,
     ) -> Result<(), Option<ErrorCode>> {
-        let mut first = BTreeSet::new();
+        // Each unresponsive voter is moved to the front at most once, so that the loop ends.
+        let mut moved_to_front = BTreeSet::new();
         while let Some(&id) = leaving.first() {
-            let refused = self.step(Step::Remove(id), plan).await;
+            let result = self.step(Step::Remove(id), plan).await;
             let silent = std::mem::take(&mut self.silent);
-            let next = leaving.iter().position(|id| silent.contains(id) && first.insert(*id));
-            match (refused, next) {
+            let next =
+                leaving.iter().position(|id| silent.contains(id) && moved_to_front.insert(*id));
+            match (result, next) {
                 (Ok(()), _) => drop(leaving.remove(0)),
                 (Err(_), Some(next)) if next > 0 => leaving[..=next].rotate_right(1),
                 (Err(why), _) => return Err(why),
@@ -401,10 +408,10 @@ impl Change {
                 }
                 Err(error) => return Err(refusal(error)),
             };
-            let late = self.client.now() >= self.until;
+            let is_late = self.client.now() >= self.until;
             match (why, step) {
-                // The server must take a new id. Until it has, an unused one holds its address.
-                (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !late => {
+                // The server must take a new id. Until it has, an unused id holds its address.
+                (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !is_late => {
                     let random = crate::random::bytes().map_err(|_| None)?;
                     let unused = numbered::replacement(id, u64::from_le_bytes(random));
                     step = Step::Add(plan.markers.get(&id).copied().unwrap_or(unused));
@@ -414,19 +421,19 @@ impl Change {
                 (
                     MembershipError::NotAMember(_) | MembershipError::NotALearner(_),
                     Step::Promote(_),
-                ) if !late => {}
+                ) if !is_late => {}
                 // A concurrent change has already applied this step.
                 (MembershipError::AlreadyMember(_), _)
                 | (MembershipError::NotAMember(_), Step::Remove(_)) => {
                     return Ok(());
                 }
-                (MembershipError::UnderWay, _) if !self.changed || late => {
+                (MembershipError::UnderWay, _) if !self.changed || is_late => {
                     return Err(Some(ErrorCode::ReconfigInProgress));
                 }
-                (MembershipError::NotCaughtUp { .. }, _) if late => {
+                (MembershipError::NotCaughtUp { .. }, _) if is_late => {
                     return Err(Some(ErrorCode::NewConfigNoQuorum));
                 }
-                (MembershipError::RemovesLeader, Step::Remove(id)) if !late => {
+                (MembershipError::RemovesLeader, Step::Remove(id)) if !is_late => {
                     self.replace_leader(id, plan).await?;
                 }
                 (MembershipError::UnderWay | MembershipError::NotCaughtUp { .. }, _) => {}
@@ -530,4 +537,4 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The time after which a transfer of the leadership counts as failed: four election timeouts.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 /// The time within which a member's status shows that a connection has closed.
-const CONNECTION_NEWS_MAX: Duration = Duration::from_secs(2);
+const DISCONNECT_NOTICE_MAX: Duration = Duration::from_secs(2);

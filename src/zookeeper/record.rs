@@ -336,7 +336,9 @@ impl<'a> Jute<'a> for ConnectRequest<'a> {
         self.timeout.write(out);
         self.session.write(out);
         self.password.write(out);
-        self.read_only.iter().for_each(|flag| flag.write(out));
+        if let Some(read_only) = self.read_only {
+            read_only.write(out);
+        }
     }
 }
 
@@ -358,6 +360,8 @@ impl<'a> Jute<'a> for ConnectResponse<'a> {
         self.timeout.write(out);
         self.session.write(out);
         self.password.write(out);
-        self.read_only.iter().for_each(|flag| flag.write(out));
+        if let Some(read_only) = self.read_only {
+            read_only.write(out);
+        }
     }
 }

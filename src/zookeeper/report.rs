@@ -395,30 +395,37 @@ enum Detail {
 fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     let traffic = &socket.traffic;
     // A connection that is waiting for a session or a word is not reported as throttled.
-    let free = socket.connection.session().is_none() || socket.connection.wants_input();
-    let interest = u8::from(free);
+    let is_unthrottled = socket.connection.session().is_none() || socket.connection.wants_input();
+    let interest = u8::from(is_unthrottled);
     let queued = socket.connection.pending();
     let received = traffic.received;
     let sent = traffic.sent;
     let _ =
         write!(out, " /{}[{interest}](queued={queued},recved={received},sent={sent}", socket.peer);
-    if let Some(session) = socket.connection.session().filter(|_| detail == Detail::Whole) {
-        let last = traffic.last;
-        let op = last.map_or("NA", |last| last.op);
-        let _ = write!(out, ",sid={:#x},lop={op}", session.session.as_u64());
-        let _ = write!(out, ",est={},to={}", socket.since_ms, session.ttl.as_millis());
-        if let Some(xid) = last.and_then(|last| last.xid) {
-            let _ = write!(out, ",lcxid={xid:#x}");
-        }
-        let zxid = last.map_or(-1, |last| last.zxid);
-        let at_ms = last.map_or(0, |last| last.at.as_millis());
-        let Latency { min_ms, max_ms, count, sum_ms } = traffic.latency;
-        let latency_ms = last.map_or(0, |last| last.latency_ms);
-        let average_ms = sum_ms.checked_div(count).unwrap_or(0);
-        let _ = write!(out, ",lzxid={zxid:#x},lresp={at_ms},llat={latency_ms}");
-        let _ = write!(out, ",minlat={min_ms},avglat={average_ms},maxlat={max_ms}");
+    if detail == Detail::Whole {
+        session_details(socket, out);
     }
     *out += ")\n";
+}
+
+/// Appends the session and the latencies of a connection, if it has a session.
+fn session_details(socket: &ClientSocket, out: &mut String) {
+    let Some(session) = socket.connection.session() else { return };
+    let traffic = &socket.traffic;
+    let last = traffic.last;
+    let op = last.map_or("NA", |last| last.op);
+    let _ = write!(out, ",sid={:#x},lop={op}", session.session.as_u64());
+    let _ = write!(out, ",est={},to={}", socket.since_ms, session.ttl.as_millis());
+    if let Some(xid) = last.and_then(|last| last.xid) {
+        let _ = write!(out, ",lcxid={xid:#x}");
+    }
+    let zxid = last.map_or(-1, |last| last.zxid);
+    let at_ms = last.map_or(0, |last| last.at.as_millis());
+    let Latency { min_ms, max_ms, count, sum_ms } = traffic.latency;
+    let latency_ms = last.map_or(0, |last| last.latency_ms);
+    let average_ms = sum_ms.checked_div(count).unwrap_or(0);
+    let _ = write!(out, ",lzxid={zxid:#x},lresp={at_ms},llat={latency_ms}");
+    let _ = write!(out, ",minlat={min_ms},avglat={average_ms},maxlat={max_ms}");
 }
 
 /// Truncates an oversized response after its last complete line. Returns whether it did so.

@@ -120,7 +120,9 @@ impl<'a> Response<'a> {
             Self::Children(children) => children.write(out),
             Self::Number(number) => number.write(out),
             Self::Multi(parts) => {
-                parts.iter().for_each(|part| part.write(out));
+                for part in parts {
+                    part.write(out);
+                }
                 end_parts(out);
             }
             Self::Sasl(sasl) => sasl.write(out),

@@ -51,9 +51,10 @@ impl ServerAddress {
     pub(super) fn places(&self) -> impl Iterator<Item = String> + '_ {
         let host = self.peer.rsplit_once(':').map_or("", |(host, _)| host);
         let election = (self.election != 0).then(|| format!("{host}:{}", self.election));
-        let for_members = [Some(self.peer.clone()), election].into_iter().flatten();
+        let for_members =
+            if self.is_wildcard() { [None, None] } else { [Some(self.peer.clone()), election] };
         let client = self.client.clone().filter(|client| !is_on_every_host(client));
-        for_members.filter(|_| !self.is_wildcard()).chain(client)
+        for_members.into_iter().flatten().chain(client)
     }
 
     /// Returns whether the host is `0.0.0.0` or `[::]`, at which no other machine finds the member.

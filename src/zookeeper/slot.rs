@@ -30,7 +30,7 @@ pub(super) struct Slots {
     pub(super) writes: usize,
     /// The number of pending view reads.
     pub(super) views: usize,
-    /// The number of those that have waited for their turn.
+    /// The number of pending view reads that are listings, which have to wait for their turn.
     pub(super) listings: usize,
     /// The size of the packets that pending requests retain, here or in the member.
     pub(super) kept_bytes: usize,
@@ -101,9 +101,9 @@ pub(super) enum Waits {
     Multi(Box<Plan>),
     /// The end of the session.
     Close,
-    /// A read of one znode, and whether to set a watch.
+    /// A read of one znode's stat, and whether to set a watch.
     Exists(Path, bool),
-    /// As [`Waits::Exists`].
+    /// A read of one znode's data, and whether to set a watch.
     Data(Path, bool),
     /// A read barrier for the `sync` in this packet.
     Sync(Bytes),
@@ -293,7 +293,10 @@ fn mode_of(flags: i32, ttl_ms: Option<i64>) -> Option<CreateMode> {
         _ => return None,
     };
     // Only TTL modes may have a TTL.
-    ttl_ms.is_none_or(|ttl| ttl < 0).then_some(mode)
+    if ttl_ms.is_some_and(|ttl| ttl >= 0) {
+        return None;
+    }
+    Some(mode)
 }
 
 pub(super) fn checked(path: &str) -> Result<Path, ErrorCode> {

@@ -23,7 +23,7 @@ pub(super) struct SystemZnodes {
     client: Client,
     servers: Arc<Mutex<Servers>>,
     /// The znodes still to be created, in reverse order.
-    left: Vec<Op>,
+    to_create: Vec<Op>,
     step: Step,
     /// The inputs that the configuration is known to reflect.
     published: Option<Published>,
@@ -31,10 +31,12 @@ pub(super) struct SystemZnodes {
     config: String,
     /// Whether the configuration may have changed since it was read.
     unread: bool,
-    reads: Option<Completion<(Bytes, Stat)>>,
-    /// A configuration that has been read, until a later status shows who has written it.
+    /// The local read of the configuration that `refresh_config` has in flight.
+    config_read: Option<Completion<(Bytes, Stat)>>,
+    /// A configuration that has been read, its `mzxid`, and the request for the status that will
+    /// show whether this cluster wrote it or inherited it from a backup.
     undated: Option<(Bytes, Zxid, Box<Completion<Status>>)>,
-    /// The last change of the configuration that was dated, and whether it is from a backup.
+    /// The `mzxid` of the last configuration for which that is known, and whether it is inherited.
     dated: Option<(Zxid, bool)>,
     next_check: Duration,
     setup: Setup,
@@ -72,14 +74,16 @@ struct Published {
 #[derive(Debug)]
 enum Step {
     Nothing,
-    Makes(Completion<Written>),
+    /// Creating the next system znode.
+    Creating(Completion<Written>),
     /// Fetching the status to detect a membership change.
-    Asks(Box<Completion<Status>>),
+    CheckingMembers(Box<Completion<Status>>),
     /// Reading the configuration.
-    Reads(Completion<(Bytes, Stat)>),
+    Reading(Completion<(Bytes, Stat)>),
     /// Fetching the status again, so that it is at least as recent as the configuration.
-    Compares(Bytes, Stat, Box<Completion<Status>>),
-    Writes(Completion<Written>),
+    Comparing(Bytes, Stat, Box<Completion<Status>>),
+    /// Writing the updated configuration.
+    Writing(Completion<Written>),
 }
 
 impl SystemZnodes {
@@ -88,12 +92,12 @@ impl SystemZnodes {
         let mut znodes = Self {
             client,
             servers: Arc::new(Mutex::new(Servers { known: servers.clone(), ..Servers::default() })),
-            left: nodes(),
+            to_create: nodes(),
             step: Step::Nothing,
             published: None,
             config: String::new(),
             unread: true,
-            reads: None,
+            config_read: None,
             undated: None,
             dated: None,
             next_check: Duration::ZERO,
@@ -108,12 +112,12 @@ impl SystemZnodes {
         &self.config
     }
 
-    /// Returns whether clients may be served. Before, a `reconfig` would omit servers.
+    /// Returns whether clients may be served. An earlier `reconfig` would omit servers.
     pub(super) fn is_established(&self) -> bool {
         self.setup == Setup::Over
     }
 
-    /// Returns whether only a few quick steps remain until then.
+    /// Returns whether only a few quick steps remain until clients may be served.
     pub(super) fn is_being_established(&self) -> bool {
         self.setup == Setup::UnderWay
     }
@@ -133,14 +137,14 @@ impl SystemZnodes {
 
     /// Starts the next step if the previous one has completed.
     pub(super) fn tick(&mut self, now: Duration) {
-        self.read_on();
+        self.refresh_config();
         self.step = match std::mem::replace(&mut self.step, Step::Nothing) {
             Step::Nothing => self.begin(now),
-            Step::Makes(mut asked) => match asked.try_take() {
-                None => Step::Makes(asked),
-                Some(Ok(_)) => self.made(now),
+            Step::Creating(mut request) => match request.try_take() {
+                None => Step::Creating(request),
+                Some(Ok(_)) => self.znode_created(now),
                 Some(Err(Error::Request(RequestError::Op(OpError::NodeExists { .. })))) => {
-                    self.made(now)
+                    self.znode_created(now)
                 }
                 // There is no leader yet: retry.
                 Some(Err(error)) => {
@@ -148,31 +152,31 @@ impl SystemZnodes {
                     self.begin(now)
                 }
             },
-            Step::Asks(mut asked) => match asked.try_take() {
-                None => Step::Asks(asked),
+            Step::CheckingMembers(mut request) => match request.try_take() {
+                None => Step::CheckingMembers(request),
                 Some(Ok(status)) if self.has_changed_since(&status) => match Path::new(CONFIG) {
-                    Ok(path) => Step::Reads(self.client.get(&path, Consistency::Local)),
+                    Ok(path) => Step::Reading(self.client.get(&path, Consistency::Local)),
                     Err(_) => Step::Nothing,
                 },
                 Some(_) => Step::Nothing,
             },
-            Step::Reads(mut asked) => match asked.try_take() {
-                None => Step::Reads(asked),
+            Step::Reading(mut request) => match request.try_take() {
+                None => Step::Reading(request),
                 Some(Ok((data, stat))) => {
-                    Step::Compares(data, stat, Box::new(self.client.status()))
+                    Step::Comparing(data, stat, Box::new(self.client.status()))
                 }
                 Some(Err(_)) => {
-                    self.left = nodes();
+                    self.to_create = nodes();
                     Step::Nothing
                 }
             },
-            Step::Compares(data, stat, mut asked) => match asked.try_take() {
-                None => Step::Compares(data, stat, asked),
+            Step::Comparing(data, stat, mut request) => match request.try_take() {
+                None => Step::Comparing(data, stat, request),
                 Some(Ok(status)) if serves(&status) => self.compare(status, &data, &stat),
                 Some(_) => Step::Nothing,
             },
-            Step::Writes(mut asked) => match asked.try_take() {
-                None => Step::Writes(asked),
+            Step::Writing(mut request) => match request.try_take() {
+                None => Step::Writing(request),
                 // Whether the write succeeded or lost a race, the znode is read again.
                 Some(written) => {
                     if let Err(error) = written {
@@ -185,24 +189,25 @@ impl SystemZnodes {
         };
     }
 
+    /// Creates the next missing system znode, or else checks the membership if a check is due.
     fn begin(&mut self, now: Duration) -> Step {
-        if let Some(op) = self.left.last() {
-            return Step::Makes(self.client.txn(Txn::new(op.clone())));
+        if let Some(op) = self.to_create.last() {
+            return Step::Creating(self.client.txn(Txn::new(op.clone())));
         }
         if now < self.next_check && self.is_established() {
             return Step::Nothing;
         }
         self.next_check = now.saturating_add(CHECK_INTERVAL);
         self.unread = true;
-        Step::Asks(Box::new(self.client.status()))
+        Step::CheckingMembers(Box::new(self.client.status()))
     }
 
     /// Refreshes the configuration with a local read. This must work without a leader, because
     /// members need the addresses to elect one.
-    fn read_on(&mut self) {
-        if let Some((data, written, mut asked)) = self.undated.take() {
-            match asked.try_take() {
-                None => self.undated = Some((data, written, asked)),
+    fn refresh_config(&mut self) {
+        if let Some((data, written, mut request)) = self.undated.take() {
+            match request.try_take() {
+                None => self.undated = Some((data, written, request)),
                 Some(Ok(status)) => {
                     let is_inherited = is_inherited(written, &status);
                     self.dated = Some((written, is_inherited));
@@ -212,15 +217,15 @@ impl SystemZnodes {
             }
             return;
         }
-        let asked = self.reads.as_mut().map(Completion::try_take);
-        match (asked, Path::new(CONFIG)) {
+        let request = self.config_read.as_mut().map(Completion::try_take);
+        match (request, Path::new(CONFIG)) {
             (None, Ok(path)) if self.unread => {
                 self.unread = false;
-                self.reads = Some(self.client.get(&path, Consistency::Local));
+                self.config_read = Some(self.client.get(&path, Consistency::Local));
             }
-            (Some(Some(said)), _) => {
-                self.reads = None;
-                let Ok((data, stat)) = said else { return };
+            (Some(Some(result)), _) => {
+                self.config_read = None;
+                let Ok((data, stat)) = result else { return };
                 match self.dated {
                     Some((written, is_inherited)) if written == stat.mzxid => {
                         self.take_config(&data, is_inherited);
@@ -232,6 +237,7 @@ impl SystemZnodes {
         }
     }
 
+    /// Adopts the contents of the configuration, unless they are inherited from a backup.
     fn take_config(&mut self, data: &[u8], is_inherited: bool) {
         // The servers of a backup may still run, and must not be dialed or named to clients.
         let data = if is_inherited { &[] } else { data };
@@ -243,8 +249,9 @@ impl SystemZnodes {
         }
     }
 
-    fn made(&mut self, now: Duration) -> Step {
-        self.left.pop();
+    /// Records that the next system znode exists, and starts the following step.
+    fn znode_created(&mut self, now: Duration) -> Step {
+        self.to_create.pop();
         self.setup = self.setup.max(Setup::UnderWay);
         self.begin(now)
     }
@@ -284,11 +291,12 @@ impl SystemZnodes {
         };
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {
-                Step::Writes(self.client.set(&path, text, Some(stat.version)))
+                Step::Writing(self.client.set(&path, text, Some(stat.version)))
             }
             _ => {
                 self.published = Some(inputs);
-                // Other text is first read by `read_on`, which the four-letter words rely on.
+                // A configuration that is not empty ends the setup only once `refresh_config` has
+                // read it, because the four-letter words rely on that copy.
                 if data.is_empty() {
                     self.setup = Setup::Over;
                 }

@@ -34,7 +34,7 @@ pub(super) fn look(
 ) -> Result<(), ErrorCode> {
     match request {
         Request::GetAcl(request) => {
-            let (acl, stat) = view.acl(&named(request.path)?).map_err(code)?;
+            let (acl, stat) = view.acl(&parse_path(request.path)?).map_err(code)?;
             let texts: Vec<_> =
                 acl.grants().iter().map(|grant| scheme_of(&grant.principal)).collect();
             let acl = acl.grants().iter().zip(&texts).map(|(grant, (scheme, id))| AclEntry {
@@ -44,7 +44,7 @@ pub(super) fn look(
             GetAclResponse { acl: acl.collect(), stat: stat_of(&stat) }.write(out);
         }
         Request::GetChildren(asked) | Request::GetChildren2(asked) => {
-            let path = named(asked.path)?;
+            let path = parse_path(asked.path)?;
             let stat = children(view, &path, out)?;
             if matches!(request, Request::GetChildren2(_)) {
                 stat_of(&stat).write(out);
@@ -56,7 +56,7 @@ pub(super) fn look(
         // A single znode is read through a view if it holds the statistics of a quota, which are
         // computed, or if its ACL is not skipped.
         Request::Exists(request) => {
-            let path = named(request.path)?;
+            let path = parse_path(request.path)?;
             let found = content(view, &path);
             if request.watch && matches!(found, Ok(_) | Err(ErrorCode::NoNode)) {
                 watch(Kind::Data, path)?;
@@ -64,7 +64,7 @@ pub(super) fn look(
             stat_of(&found?.1).write(out);
         }
         Request::GetData(request) => {
-            let path = named(request.path)?;
+            let path = parse_path(request.path)?;
             let (data, stat) = content(view, &path)?;
             GetDataResponse { data: data.as_deref(), stat: stat_of(&stat) }.write(out);
             if request.watch {
@@ -73,7 +73,7 @@ pub(super) fn look(
         }
         Request::GetEphemerals(request) => owned(view, session, request.path, out),
         Request::GetAllChildrenNumber(request) => {
-            let path = named(request.path)?;
+            let path = parse_path(request.path)?;
             view.stat(&path).map_err(code)?.ok_or(ErrorCode::NoNode)?;
             let (count, _) = view.descendants(&path, i32::MAX as u64).map_err(code)?;
             NumberResponse { number: i32::try_from(count).unwrap_or(i32::MAX) }.write(out);
@@ -95,27 +95,29 @@ pub(super) fn set_watches(
     request: &SetWatches2Request<'_>,
     view: &View,
     mut watch: impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
-    mut tell: impl FnMut(EventType, &Path),
+    mut notify: impl FnMut(EventType, &Path),
 ) -> Result<(), ErrorCode> {
-    let since =
+    let is_missed =
         |zxid: Zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX) > request.relative_zxid;
     for path in paths(&request.data) {
         match view.stat(&path) {
-            Ok(None) => tell(EventType::NodeDeleted, &path),
-            Ok(Some(stat)) if since(stat.mzxid) => tell(EventType::NodeDataChanged, &path),
+            Ok(None) => notify(EventType::NodeDeleted, &path),
+            Ok(Some(stat)) if is_missed(stat.mzxid) => notify(EventType::NodeDataChanged, &path),
             _ => watch(Kind::Data, path)?,
         }
     }
     for path in paths(&request.exist) {
         match view.stat(&path) {
-            Ok(Some(_)) => tell(EventType::NodeCreated, &path),
+            Ok(Some(_)) => notify(EventType::NodeCreated, &path),
             _ => watch(Kind::Data, path)?,
         }
     }
     for path in paths(&request.child) {
         match view.stat(&path) {
-            Ok(None) => tell(EventType::NodeDeleted, &path),
-            Ok(Some(stat)) if since(stat.pzxid) => tell(EventType::NodeChildrenChanged, &path),
+            Ok(None) => notify(EventType::NodeDeleted, &path),
+            Ok(Some(stat)) if is_missed(stat.pzxid) => {
+                notify(EventType::NodeChildrenChanged, &path)
+            }
             _ => watch(Kind::Children, path)?,
         }
     }
@@ -153,7 +155,7 @@ fn read_part(
 ) -> Result<(), ErrorCode> {
     let start = out.len();
     let read = match part {
-        Request::GetData(request) => named(request.path).and_then(|path| {
+        Request::GetData(request) => parse_path(request.path).and_then(|path| {
             let (data, stat) = content(view, &path)?;
             MultiHeader { op: OpCode::GetData.number(), done: false, err: 0 }.write(out);
             GetDataResponse { data: data.as_deref(), stat: stat_of(&stat) }.write(out);
@@ -162,7 +164,7 @@ fn read_part(
             }
             Ok(())
         }),
-        Request::GetChildren(request) => named(request.path).and_then(|path| {
+        Request::GetChildren(request) => parse_path(request.path).and_then(|path| {
             MultiHeader { op: OpCode::GetChildren.number(), done: false, err: 0 }.write(out);
             children(view, &path, out)?;
             if request.watch {
@@ -246,7 +248,8 @@ fn paths(list: &[&str]) -> Vec<Path> {
     list.iter().filter_map(|path| Path::new(path).ok()).collect()
 }
 
-fn named(path: &str) -> Result<Path, ErrorCode> {
+/// Parses the path of a read. An invalid path is reported as a missing znode.
+fn parse_path(path: &str) -> Result<Path, ErrorCode> {
     Path::new(path).map_err(|_| ErrorCode::NoNode)
 }
 

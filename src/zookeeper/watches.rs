@@ -28,7 +28,7 @@ pub struct Watches {
     persistent: Index,
     recursive: Index,
     /// The same watches, indexed by connection.
-    of: HashMap<u64, Own, FixedState>,
+    by_connection: HashMap<u64, Own, FixedState>,
     count: usize,
     /// The memory used by the watches of all connections.
     held_bytes: usize,
@@ -36,7 +36,8 @@ pub struct Watches {
     in_table: [usize; 2],
     /// The connections in [`Lane::Lagging`].
     lagging: BTreeSet<u64>,
-    /// Those of them that were already notified of the changes at the front of the backlog.
+    /// The lagging connections that were already notified of the changes at the front of the
+    /// backlog.
     ahead: BTreeSet<u64>,
 }
 
@@ -68,16 +69,17 @@ pub(super) enum Kind {
 }
 
 impl Watches {
-    /// Sets a watch for a connection that may have at most `most`. Duplicates have no effect.
+    /// Sets a watch for a connection that may have at most `watches_max` of them. Duplicates have
+    /// no effect.
     pub(super) fn add(
         &mut self,
-        (connection, most): (u64, usize),
+        (connection, watches_max): (u64, usize),
         kind: Kind,
         path: Path,
     ) -> Result<(), ErrorCode> {
-        let own = self.of.entry(connection).or_default();
+        let own = self.by_connection.entry(connection).or_default();
         let key = (kind, path.clone());
-        if own.all.len() >= most {
+        if own.all.len() >= watches_max {
             return if own.all.contains(&key) { Ok(()) } else { Err(ErrorCode::QuotaExceeded) };
         }
         if own.all.insert(key) {
@@ -92,24 +94,29 @@ impl Watches {
     }
 
     /// Removes a connection's matching watches on `path`. Returns whether there were any.
-    pub(super) fn remove(&mut self, connection: u64, meant: WatcherType, path: &Path) -> bool {
+    pub(super) fn remove(
+        &mut self,
+        connection: u64,
+        watcher_type: WatcherType,
+        path: &Path,
+    ) -> bool {
         let mut removed = false;
-        for kind in meant_by(meant) {
+        for kind in kinds_of(watcher_type) {
             removed |= self.remove_one(connection, *kind, path);
         }
         removed
     }
 
     /// Returns whether a connection has a matching watch on `path`.
-    pub(super) fn has(&self, connection: u64, meant: WatcherType, path: &Path) -> bool {
-        let own = self.of.get(&connection);
+    pub(super) fn has(&self, connection: u64, watcher_type: WatcherType, path: &Path) -> bool {
+        let own = self.by_connection.get(&connection);
         let has = |kind: &Kind| own.is_some_and(|own| own.all.contains(&(*kind, path.clone())));
-        meant_by(meant).iter().any(has)
+        kinds_of(watcher_type).iter().any(has)
     }
 
     /// Returns whether a connection has only one-shot watches, and not many of them.
     pub(super) fn can_fire_only_a_few_times(&self, connection: u64) -> bool {
-        let Some(own) = self.of.get(&connection) else { return true };
+        let Some(own) = self.by_connection.get(&connection) else { return true };
         // The kinds that stay after they have fired sort last.
         let has_lasting = own.all.last().is_some_and(|(kind, _)| *kind >= Kind::Persistent);
         !has_lasting && own.all.len() <= FEW_ONE_SHOT_WATCHES
@@ -164,12 +171,12 @@ impl Watches {
 
     /// Removes all watches of a closed connection.
     pub fn leave(&mut self, connection: u64) {
-        let own = self.of.get(&connection);
+        let own = self.by_connection.get(&connection);
         let all: Vec<(Kind, Path)> = own.into_iter().flat_map(|own| &own.all).cloned().collect();
         for (kind, path) in all {
             self.remove_one(connection, kind, &path);
         }
-        self.of.remove(&connection);
+        self.by_connection.remove(&connection);
         self.lagging.remove(&connection);
         self.ahead.remove(&connection);
     }
@@ -206,16 +213,21 @@ impl Watches {
         if kind == EventKind::Deleted {
             recipients.extend(self.take(lane, Kind::Children, path));
         }
-        recipients.iter().for_each(|&connection| notify(connection, own, path));
+        for &connection in &recipients {
+            notify(connection, own, path);
+        }
         if kind == EventKind::DataChanged {
             return;
         }
-        let listed = !(self.children.is_empty() && self.persistent.is_empty());
-        if let Some(parent) = listed.then(|| path.parent()).flatten() {
+        if self.children.is_empty() && self.persistent.is_empty() {
+            return;
+        }
+        if let Some(parent) = path.parent() {
             let mut recipients = self.take(lane, Kind::Children, &parent);
             recipients.extend(self.due(lane, &self.persistent, parent.as_str()));
-            let changed = EventType::NodeChildrenChanged;
-            recipients.iter().for_each(|&connection| notify(connection, changed, &parent));
+            for &connection in &recipients {
+                notify(connection, EventType::NodeChildrenChanged, &parent);
+            }
         }
     }
 
@@ -224,7 +236,7 @@ impl Watches {
         self.count
     }
 
-    /// Returns whether the connection has no watches.
+    /// Returns whether no connection has a watch.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -236,7 +248,7 @@ impl Watches {
 
     /// Returns the bytes used by the watches of one connection.
     pub(super) fn held_bytes_of(&self, connection: u64) -> usize {
-        self.of.get(&connection).map_or(0, |own| own.held_bytes)
+        self.by_connection.get(&connection).map_or(0, |own| own.held_bytes)
     }
 
     /// Returns the number of watches as ZooKeeper counts them, summed over both tables.
@@ -250,14 +262,14 @@ impl Watches {
             let ends = [own.all.first(), own.all.last()];
             ends.into_iter().flatten().any(|(kind, _)| *kind != Kind::Children)
         };
-        let connections = self.of.values().filter(of_data).count();
+        let connections = self.by_connection.values().filter(of_data).count();
         let paths = self.paths_of_data().count();
         (connections, paths, self.in_table[0])
     }
 
     /// Returns each connection with the paths of its data and persistent watches.
     pub(super) fn by_connection(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = &Path>)> {
-        self.of.iter().map(|(&connection, own)| {
+        self.by_connection.iter().map(|(&connection, own)| {
             let of_data = own.all.iter().filter(|(kind, _)| *kind != Kind::Children);
             // The same path may be watched in several ways.
             let has = |kind, path: &Path| own.all.contains(&(kind, path.clone()));
@@ -301,13 +313,13 @@ impl Watches {
     }
 
     fn move_watches(&mut self, connection: u64, from: Lane, to: Lane) {
-        let Some(own) = self.of.remove(&connection) else { return };
+        let Some(own) = self.by_connection.remove(&connection) else { return };
         for (kind, path) in &own.all {
             let lanes = self.index(*kind).get_mut(path).expect("each watch is in its index");
             lanes[from as usize].remove(&connection);
             lanes[to as usize].insert(connection);
         }
-        self.of.insert(connection, own);
+        self.by_connection.insert(connection, own);
     }
 
     /// Removes the one-shot watches on `path` that a change triggers in `lane`, and returns their
@@ -340,7 +352,7 @@ impl Watches {
 
     /// Removes a watch from the index by connection.
     fn remove_entry(&mut self, connection: u64, kind: Kind, path: &Path) -> bool {
-        let Some(own) = self.of.get_mut(&connection) else {
+        let Some(own) = self.by_connection.get_mut(&connection) else {
             return false;
         };
         if !own.all.remove(&(kind, path.clone())) {
@@ -357,8 +369,9 @@ impl Watches {
     /// Counts an added or removed watch in each table where the connection has no other watch on
     /// the same path.
     fn tally(&mut self, connection: u64, kind: Kind, path: &Path, count: impl Fn(&mut usize)) {
-        let stay = !(self.persistent.is_empty() && self.recursive.is_empty());
-        let own = self.of.get(&connection).filter(|_| stay || kind > Kind::Children);
+        let involves_persistent =
+            !self.persistent.is_empty() || !self.recursive.is_empty() || kind > Kind::Children;
+        let own = if involves_persistent { self.by_connection.get(&connection) } else { None };
         for (table, in_table) in TABLES.iter().zip(&mut self.in_table) {
             let mut others = table.iter().filter(|other| **other != kind);
             let has =
@@ -395,8 +408,8 @@ fn held_by(path: &Path) -> usize {
     INDEX_ENTRIES_BYTES + path.as_str().len()
 }
 
-fn meant_by(meant: WatcherType) -> &'static [Kind] {
-    match meant {
+fn kinds_of(watcher_type: WatcherType) -> &'static [Kind] {
+    match watcher_type {
         WatcherType::Children => &[Kind::Children],
         WatcherType::Data => &[Kind::Data],
         WatcherType::Persistent => &[Kind::Persistent],
@@ -413,8 +426,8 @@ const TABLES: [[Kind; 3]; 2] = [
     [Kind::Children, Kind::Persistent, Kind::Recursive],
 ];
 
-/// The one-shot watches with which a connection never lags. Each has needed a request of its own,
-/// which took longer than its notification will.
+/// A connection that has at most this many watches, all of them one-shot, never lags. Setting each
+/// watch needed a request, which took longer than its notification will.
 const FEW_ONE_SHOT_WATCHES: usize = 1_024;
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use crate::{
 
 impl Connection {
     /// Answers the requests at the front of the queue that need no result from the member.
-    pub(super) fn take_turns(&mut self, watches: &mut Watches) {
+    pub(super) fn answer_local_requests(&mut self, watches: &mut Watches) {
         while matches!(self.slots.first(), Some(Slot { waits: Waits::Turn(_), .. })) {
             let Some(Slot { header, waits: Waits::Turn(turn), .. }) = self.next_slot() else {
                 return;
@@ -47,10 +47,10 @@ impl Connection {
                 }
                 Turn::Nothing => Response::Multi(Vec::new()),
                 Turn::Watch(packet) => {
-                    let adds = Request::header(&packet).map(|header| header.op);
-                    code = self.watch(&packet, watches);
+                    let op = Request::header(&packet).map(|header| header.op);
+                    code = self.execute_watch_request(&packet, watches);
                     match code {
-                        ErrorCode::Ok if adds == Ok(OpCode::AddWatch.number()) => {
+                        ErrorCode::Ok if op == Ok(OpCode::AddWatch.number()) => {
                             Response::Number(NumberResponse { number: 0 })
                         }
                         _ => Response::Empty,
@@ -71,7 +71,8 @@ impl Connection {
         self.outbox.reply(at, ErrorCode::Ok, |out| WhoAmIResponse { clients }.write(out));
     }
 
-    fn watch(&self, packet: &[u8], watches: &mut Watches) -> ErrorCode {
+    /// Executes an `addWatch`, `checkWatches` or `removeWatches` request.
+    fn execute_watch_request(&self, packet: &[u8], watches: &mut Watches) -> ErrorCode {
         let Ok((_, request)) = Request::decode(packet) else {
             return ErrorCode::MarshallingError;
         };
@@ -106,15 +107,16 @@ impl Connection {
         (self.id, self.options.watches_max)
     }
 
-    pub(super) fn replied(&mut self, zxid: Zxid, result: Result<Outcome, Error>) {
+    /// Answers the oldest pending request with the result of its write or close.
+    pub(super) fn answer_write(&mut self, zxid: Zxid, result: Result<Outcome, Error>) {
         self.zxid = self.zxid.max(zxid);
         let Some(Slot { header, waits, .. }) = self.next_slot() else {
             return self.abort();
         };
         let at = (header.xid, self.wire_zxid());
         match waits {
-            Waits::Write(op) => self.written(at, op, result),
-            Waits::Multi(plan) => self.multi(at, &plan, result),
+            Waits::Write(op) => self.respond_to_write(at, op, result),
+            Waits::Multi(plan) => self.respond_to_multi(at, &plan, result),
             // The ephemeral znodes may still exist. The client must retry or wait for expiry.
             Waits::Close if !has_ended(&result) => self.abort(),
             Waits::Close => {
@@ -130,7 +132,8 @@ impl Connection {
         }
     }
 
-    fn written(&mut self, at: (i32, i64), op: OpCode, result: Result<Outcome, Error>) {
+    /// Responds to a write other than `multi`. `at` is the xid and the zxid of the response.
+    fn respond_to_write(&mut self, at: (i32, i64), op: OpCode, result: Result<Outcome, Error>) {
         let outcome = match result {
             Ok(outcome) => outcome,
             Err(error) => {
@@ -149,15 +152,12 @@ impl Connection {
             Outcome::Txn { results, .. } => results.last().unwrap_or(&outcome),
             one => one,
         };
-        let body = match (outcome, op) {
-            (Outcome::Created { path, .. }, OpCode::Create) => {
-                Response::Path(PathRecord { path: path.as_str() })
-            }
-            (outcome, _) => done(outcome),
-        };
+        let body = response_of(op, outcome);
         self.outbox.reply(at, ErrorCode::Ok, |out| body.write(out));
     }
 
+    /// Responds with an error code. `None` means that the outcome of the request or the state of
+    /// the session is unknown, and closes the connection.
     pub(super) fn refuse(&mut self, at: (i32, i64), code: Option<ErrorCode>) {
         match code {
             Some(code) => self.outbox.reply(at, code, |_| {}),
@@ -165,28 +165,10 @@ impl Connection {
         }
     }
 
-    fn multi(&mut self, at: (i32, i64), plan: &Plan, result: Result<Outcome, Error>) {
+    /// Responds to a `multi` with one result for each of its parts.
+    fn respond_to_multi(&mut self, at: (i32, i64), plan: &Plan, result: Result<Outcome, Error>) {
         let parts: Vec<PartResponse<'_>> = match &result {
-            Ok(Outcome::Txn { results, .. }) => {
-                let mut part_done = plan.ops.iter().zip(results).peekable();
-                let mut parts = Vec::with_capacity(plan.parts.len());
-                for (at, &op) in plan.parts.iter().enumerate() {
-                    let mut last = None;
-                    while let Some(((_, _), outcome)) =
-                        part_done.next_if(|((part, _), _)| *part == at)
-                    {
-                        last = Some(outcome);
-                    }
-                    let response = match (last, op) {
-                        (Some(Outcome::Created { path, .. }), OpCode::Create) => {
-                            Response::Path(PathRecord { path: path.as_str() })
-                        }
-                        (last, _) => last.map_or(Response::Empty, done),
-                    };
-                    parts.push(PartResponse::Done(op, response));
-                }
-                parts
-            }
+            Ok(Outcome::Txn { results, .. }) => successful_parts(plan, results),
             Err(Error::Request(RequestError::Op(OpError::InTxn { index, cause }))) => {
                 let at_op = usize::try_from(*index).ok().and_then(|index| plan.ops.get(index));
                 let Some(&(failed, guarded)) = at_op else {
@@ -213,7 +195,9 @@ impl Connection {
         self.outbox.reply(at, ErrorCode::Ok, |out| Response::Multi(parts).write(out));
     }
 
-    pub(super) fn read(
+    /// Answers the oldest pending request with the result of its read, and sets the watch that it
+    /// asked for.
+    pub(super) fn answer_read(
         &mut self,
         zxid: Zxid,
         result: Result<ReadOutcome, Error>,
@@ -255,13 +239,20 @@ impl Connection {
                 _ => self.abort(),
             },
             (Waits::View(packet), ReadOutcome::View(view)) => {
-                self.look(at, &packet, *view, watches);
+                self.respond_from_view(at, &packet, *view, watches);
             }
             _ => self.abort(),
         }
     }
 
-    fn look(&mut self, at: (i32, i64), packet: &[u8], tree: View, watches: &mut Watches) {
+    /// Responds to a request that is evaluated on a view of the tree.
+    fn respond_from_view(
+        &mut self,
+        at: (i32, i64),
+        packet: &[u8],
+        tree: View,
+        watches: &mut Watches,
+    ) {
         let (Ok((_, request)), Some(session)) = (Request::decode(packet), self.session) else {
             return self.abort();
         };
@@ -295,17 +286,35 @@ impl Connection {
 
 /// Returns whether the result of a close shows that the session has ended.
 fn has_ended(closed: &Result<Outcome, Error>) -> bool {
-    let over = |error: &OpError| matches!(error, OpError::SessionEnded { .. });
-    match closed {
-        Ok(_) => true,
-        Err(Error::Request(RequestError::Op(error))) => over(error),
-        Err(_) => false,
-    }
+    matches!(closed, Ok(_) | Err(Error::Request(RequestError::Op(OpError::SessionEnded { .. }))))
 }
 
-/// Converts an outcome into a response. Callers handle plain `create`, which returns no stat.
-fn done(outcome: &Outcome) -> Response<'_> {
+/// Returns the response to each part of a successful `multi`. A part may have been translated
+/// into several operations, of which the last is the one that the client requested.
+fn successful_parts<'a>(plan: &Plan, results: &'a [Outcome]) -> Vec<PartResponse<'a>> {
+    let mut outcomes = plan.ops.iter().zip(results).peekable();
+    let mut parts = Vec::with_capacity(plan.parts.len());
+    for (index, &op) in plan.parts.iter().enumerate() {
+        let mut last = None;
+        while let Some((_, outcome)) = outcomes.next_if(|((part, _), _)| *part == index) {
+            last = Some(outcome);
+        }
+        let response = match last {
+            Some(outcome) => response_of(op, outcome),
+            None => Response::Empty,
+        };
+        parts.push(PartResponse::Done(op, response));
+    }
+    parts
+}
+
+/// Converts the outcome of the write `op` into a response.
+fn response_of(op: OpCode, outcome: &Outcome) -> Response<'_> {
     match outcome {
+        // Unlike the other create operations, plain `create` returns no stat.
+        Outcome::Created { path, .. } if op == OpCode::Create => {
+            Response::Path(PathRecord { path: path.as_str() })
+        }
         Outcome::Created { path, stat } => {
             Response::Created(Create2Response { path: path.as_str(), stat: stat_of(stat) })
         }

@@ -36,14 +36,15 @@ impl Connection {
         let session = u64::try_from(request.session).ok().and_then(SessionId::new);
         let password = request.password.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
         let Some((session, password)) = session.zip(password) else {
-            return self.expired(says_read_only);
+            return self.respond_expired(says_read_only);
         };
         self.secret = Secret::from_bytes(password);
         let secret = self.secret;
         self.asks.push(GatewayRequest::Attach { session, secret, identities, seen });
     }
 
-    pub(super) fn opened(
+    /// Responds to the handshake once the member has opened or resumed the session, or failed to.
+    pub(super) fn finish_handshake(
         &mut self,
         result: Result<Attachment, Error>,
         says_read_only: bool,
@@ -53,7 +54,7 @@ impl Connection {
             Ok(attachment) => attachment,
             Err(Error::Request(RequestError::Op(
                 OpError::SessionEnded { .. } | OpError::BadSecret { .. },
-            ))) => return self.expired(says_read_only),
+            ))) => return self.respond_expired(says_read_only),
             // The client will try another server.
             Err(_) => return self.abort(),
         };
@@ -61,11 +62,11 @@ impl Connection {
         let timeout = i32::try_from(attachment.ttl.as_millis()).unwrap_or(i32::MAX);
         self.session = Some(attachment);
         self.phase = Phase::Serving;
-        self.unrenewed = None;
+        self.unconfirmed_since = None;
         let header = RequestHeader { xid: 0, op: OpCode::CreateSession.number() };
-        self.traffic.answered(&header, (self.heard, now), self.wire_zxid());
-        self.kept = now;
-        self.heard = now;
+        self.traffic.answered(&header, (self.last_activity, now), self.wire_zxid());
+        self.last_keep_alive = now;
+        self.last_activity = now;
         let secret = self.secret.to_bytes();
         let response = ConnectResponse {
             protocol_version: 0,
@@ -78,7 +79,7 @@ impl Connection {
     }
 
     /// Responds to the handshake with "session expired".
-    fn expired(&mut self, says_read_only: bool) {
+    fn respond_expired(&mut self, says_read_only: bool) {
         let response = ConnectResponse {
             protocol_version: 0,
             timeout: 0,
@@ -94,16 +95,17 @@ impl Connection {
     /// Sends a keep-alive soon after client activity, at most once per interval.
     pub(super) fn keep_alive(&mut self, now: Duration) {
         let interval = (self.timeout() / KEEP_ALIVES).min(KEEP_ALIVE_INTERVAL_MAX);
-        let due = now.saturating_sub(self.kept) >= interval;
-        if self.heard > self.kept && due && self.session.is_some() {
-            self.kept = now;
-            self.unrenewed.get_or_insert(now);
+        let due = now.saturating_sub(self.last_keep_alive) >= interval;
+        if self.last_activity > self.last_keep_alive && due && self.session.is_some() {
+            self.last_keep_alive = now;
+            self.unconfirmed_since.get_or_insert(now);
             self.asks.push(GatewayRequest::KeepAlive);
         }
     }
 
+    /// Records that the cluster has renewed the session, which now lasts at least to `until`.
     pub(super) fn renewed(&mut self, until: Duration) {
-        self.unrenewed = None;
+        self.unconfirmed_since = None;
         if let Some(session) = &mut self.session {
             session.until = session.until.max(until);
         }
@@ -112,13 +114,16 @@ impl Connection {
     /// Returns whether the client is active but the member cannot renew its session. The client
     /// must be disconnected before the session expires in the cluster.
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
-        let soon = self.timeout() / KEEP_ALIVES;
-        let unheard = self.unrenewed.is_some_and(|since| now.saturating_sub(since) >= soon);
-        unheard && self.session.is_some_and(|attached| now.saturating_add(soon) >= attached.until)
+        let margin = self.timeout() / KEEP_ALIVES;
+        let is_overdue =
+            self.unconfirmed_since.is_some_and(|since| now.saturating_sub(since) >= margin);
+        let expires_soon =
+            self.session.is_some_and(|attached| now.saturating_add(margin) >= attached.until);
+        is_overdue && expires_soon
     }
 
     /// Handles a session that has ended or moved to another connection.
-    pub(super) fn over(&mut self, cause: Detach) {
+    pub(super) fn handle_detach(&mut self, cause: Detach) {
         self.session = None;
         self.asks.push(GatewayRequest::Leave);
         match cause {
@@ -130,6 +135,7 @@ impl Connection {
         }
     }
 
+    /// Returns the session timeout, or the minimum timeout if there is no session.
     pub(super) fn timeout(&self) -> Duration {
         self.session.map_or(self.options.timeout_min, |attached| attached.ttl)
     }

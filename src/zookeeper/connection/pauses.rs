@@ -42,6 +42,7 @@ impl Connection {
         });
     }
 
+    /// Queues the response to the `auth` request `xid`.
     pub(super) fn identified(&mut self, xid: i32, code: ErrorCode) {
         self.traffic.sent += 1;
         self.outbox.reply((xid, 0), code, |_| {});
@@ -57,6 +58,7 @@ impl Connection {
         self.reconfig.take()
     }
 
+    /// Pauses the connection, and keeps a `reconfig` request for the owner to take.
     pub(super) fn reconfigure(&mut self, header: RequestHeader, asked: &ReconfigRequest<'_>) {
         self.wait(header, Waits::Reconfig);
         self.phase = Phase::Reconfiguring;

@@ -16,6 +16,7 @@ use crate::{
 };
 
 impl Connection {
+    /// Decodes and dispatches a packet that follows the handshake.
     pub(super) fn request(&mut self, packet: Bytes) {
         let Ok(header) = Request::header(&packet) else {
             return self.abort();
@@ -45,6 +46,8 @@ impl Connection {
         }
     }
 
+    /// Reserves the slot for a request's response, and queues a request for the member if the
+    /// connection cannot answer by itself.
     fn submit(&mut self, header: RequestHeader, request: &Request<'_>, packet: &Bytes) {
         let waits = match request {
             Request::Ping => Ok(Waits::Turn(Turn::Ping)),
@@ -70,27 +73,8 @@ impl Connection {
                 self.asks.push(GatewayRequest::Txn(txn));
                 Ok(Waits::Multi(Box::new(plan)))
             }
-            request if request.op().is_write() => {
-                txn_of(request, (packet, &self.identities)).map(|txn| {
-                    self.asks.push(GatewayRequest::Txn(txn));
-                    Waits::Write(request.op())
-                })
-            }
-            request => {
-                // A read after a pending sync shares the sync's read round.
-                let fresh = self.slots.syncs > 0;
-                let consistency =
-                    if fresh { Consistency::Linearizable } else { Consistency::Local };
-                let read = if self.is_protected(request) {
-                    Ok(view_of(packet, consistency))
-                } else {
-                    read_of(request, packet, consistency)
-                };
-                read.map(|(ask, waits)| {
-                    self.asks.push(ask);
-                    waits
-                })
-            }
+            request if request.op().is_write() => self.submit_write(request, packet),
+            request => self.submit_read(request, packet),
         };
         match waits {
             Ok(waits) => self.wait_with(packet.len(), header, waits),
@@ -98,6 +82,28 @@ impl Connection {
         }
     }
 
+    /// Queues a single write for the member. Returns what its slot waits for.
+    fn submit_write(&mut self, request: &Request<'_>, packet: &Bytes) -> Result<Waits, ErrorCode> {
+        let txn = txn_of(request, (packet, &self.identities))?;
+        self.asks.push(GatewayRequest::Txn(txn));
+        Ok(Waits::Write(request.op()))
+    }
+
+    /// Queues a read for the member. Returns what its slot waits for.
+    fn submit_read(&mut self, request: &Request<'_>, packet: &Bytes) -> Result<Waits, ErrorCode> {
+        // A read after a pending sync shares the sync's read round.
+        let follows_sync = self.slots.syncs > 0;
+        let consistency = if follows_sync { Consistency::Linearizable } else { Consistency::Local };
+        let (ask, waits) = if self.is_protected(request) {
+            view_of(packet, consistency)
+        } else {
+            read_of(request, packet, consistency)?
+        };
+        self.asks.push(ask);
+        Ok(waits)
+    }
+
+    /// Appends a slot that does not count towards the limit on the bytes of pending requests.
     pub(super) fn wait(&mut self, header: RequestHeader, waits: Waits) {
         self.wait_with(0, header, waits);
     }

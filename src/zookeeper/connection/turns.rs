@@ -27,7 +27,7 @@ impl Connection {
     /// Returns whether the next request is a listing that only waits for its turn.
     pub(crate) fn awaits_listing(&self) -> bool {
         self.listings == Permit::None
-            && self.whole > 0
+            && self.complete_bytes > 0
             && self.phase == Phase::Serving
             && self.takes_requests()
             && self.next_op().is_some_and(OpCode::is_listing)

@@ -55,7 +55,9 @@ impl Server {
         if gone {
             // Flush responses first, so that a client that removed this member gets its result.
             self.answer_reconfigs(now);
-            mem::take(&mut self.touched).into_iter().for_each(|id| self.write(id, now));
+            for id in mem::take(&mut self.touched) {
+                self.write(id, now);
+            }
             self.gone = true;
             self.close_all();
         }

@@ -57,8 +57,10 @@ impl Server {
             Some(Limit::Connections)
         } else if of_address >= self.options.connections_of_address_max {
             Some(Limit::ConnectionsOfAddress)
+        } else if !has_descriptor {
+            Some(Limit::Descriptors)
         } else {
-            (!has_descriptor).then_some(Limit::Descriptors)
+            None
         }
     }
 

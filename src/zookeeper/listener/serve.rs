@@ -33,6 +33,7 @@ impl Server {
         self.gateway.send(mem::take(&mut self.asks));
     }
 
+    /// Starts the listings whose turn has come.
     fn start_listings(&mut self, now: Duration) {
         while let Some(id) =
             self.listings.next(|id| self.client_sockets.get(&id).map(|socket| &socket.connection))
@@ -45,6 +46,7 @@ impl Server {
         }
     }
 
+    /// Passes a socket's input to its connection, and collects the resulting requests.
     pub(super) fn read(&mut self, id: u64, now: Duration) {
         let Some(client_socket) = self.client_sockets.get_mut(&id) else {
             return;
@@ -59,12 +61,12 @@ impl Server {
             return;
         }
         #[cfg(feature = "tls-no-provider")]
-        if let Some(secure) =
-            self.options.secure.as_ref().filter(|_| client_socket.tls == ClientTls::Undecided)
-        {
-            match ClientTls::detect(&mut client_socket.stream, secure) {
-                Ok(tls) => client_socket.tls = tls,
-                Err(_) => client_socket.connection.abort(),
+        if client_socket.tls == ClientTls::Undecided {
+            if let Some(secure) = &self.options.secure {
+                match ClientTls::detect(&mut client_socket.stream, secure) {
+                    Ok(tls) => client_socket.tls = tls,
+                    Err(_) => client_socket.connection.abort(),
+                }
             }
         }
         let mut left = READS_PER_TURN;
@@ -93,10 +95,11 @@ impl Server {
                     client_socket.connection.abort();
                     let peer = client_socket.peer;
                     let why = crate::tls::explain(error);
-                    let is_due = self.log_limiter.is_due(peer.ip(), why.clone(), now);
-                    if let Some(secure) = self.options.secure.as_ref().filter(|_| is_due) {
-                        slog::warn!(secure.logger, "the TLS handshake or connection of a client \
-                            failed"; "address" => %peer, "why" => why);
+                    if self.log_limiter.is_due(peer.ip(), why.clone(), now) {
+                        if let Some(secure) = &self.options.secure {
+                            slog::warn!(secure.logger, "the TLS handshake or connection of a \
+                                client failed"; "address" => %peer, "why" => why);
+                        }
                     }
                 }
                 Err(_) => client_socket.connection.abort(),
@@ -118,20 +121,22 @@ impl Server {
             }
             if client_socket.connection.take_sasl_attempt() {
                 let peer = client_socket.peer;
-                let is_due = self.log_limiter.is_due(peer.ip(), "sasl".into(), self.client.now());
-                if let Some(logger) = self.client.mailbox().logger().filter(|_| is_due) {
-                    slog::warn!(logger, "a client has tried SASL, which is not supported: use a \
-                        certificate or the scheme `digest`, and remove the client's JAAS \
-                        configuration"; "address" => %peer);
+                if self.log_limiter.is_due(peer.ip(), "sasl".into(), self.client.now()) {
+                    if let Some(logger) = self.client.mailbox().logger() {
+                        slog::warn!(logger, "a client has tried SASL, which is not supported: use \
+                            a certificate or the scheme `digest`, and remove the client's JAAS \
+                            configuration"; "address" => %peer);
+                    }
                 }
             }
             self.listings.notice(id, &client_socket.connection);
-            let news = client_socket.connection.take_traffic();
-            client_socket.traffic.absorb(&news);
-            self.traffic.absorb(&news);
+            let recent = client_socket.connection.take_traffic();
+            client_socket.traffic.absorb(&recent);
+            self.traffic.absorb(&recent);
         }
     }
 
+    /// Sends a connection's output, and closes the socket if the connection has ended.
     pub(super) fn write(&mut self, id: u64, now: Duration) {
         let Some(client_socket) = self.client_sockets.get_mut(&id) else {
             return;
@@ -174,6 +179,7 @@ impl Server {
         }
     }
 
+    /// Closes a socket at once, and removes its watches. The session survives until it times out.
     pub(super) fn close(&mut self, id: u64) {
         let Some(mut client_socket) = self.client_sockets.remove(&id) else {
             return;
@@ -196,7 +202,9 @@ impl Server {
 
     pub(super) fn close_all(&mut self) {
         let all: Vec<u64> = self.client_sockets.keys().copied().collect();
-        all.into_iter().for_each(|id| self.close(id));
+        for id in all {
+            self.close(id);
+        }
         self.gateway.send(mem::take(&mut self.asks));
     }
 }

@@ -25,8 +25,10 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
             continue;
         }
         let mut address = *address;
-        if let Some(first) = sockets.first().filter(|_| address.port() == 0) {
-            address.set_port(first.local_addr()?.port());
+        if address.port() == 0 {
+            if let Some(first) = sockets.first() {
+                address.set_port(first.local_addr()?.port());
+            }
         }
         if sockets.iter().any(|socket| covers(socket, address)) {
             continue;

@@ -79,10 +79,11 @@ impl Server {
     fn reset_stats(&mut self, word: Word) {
         match word {
             Word::Srst => self.traffic = Traffic::default(),
-            _ => self
-                .client_sockets
-                .values_mut()
-                .for_each(|client_socket| client_socket.traffic = Traffic::default()),
+            _ => {
+                for client_socket in self.client_sockets.values_mut() {
+                    client_socket.traffic = Traffic::default();
+                }
+            }
         }
     }
 
