@@ -226,12 +226,12 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
         read_snapshot(snapshot_of(&namespace))
     };
     let nodes = of(|namespace, number| {
-        namespace.apply_telling(&create(&format!("/b/{number}"), 10 + number), |_, _| {});
+        namespace.apply_and_notify(&create(&format!("/b/{number}"), 10 + number), |_, _| {});
     });
     let sessions = of(|namespace, number| {
         let origin = Origin { node: NODE, boot_nonce: 5, counter: number };
         let (secret, identities) = (Secret::from_bytes(seeded(number)).hash(), Identities::none());
-        namespace.apply_telling(
+        namespace.apply_and_notify(
             &Command::OpenSession { origin, secret, ttl_us: 1_000_000, identities },
             |_, _| {},
         );
@@ -241,7 +241,7 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
         let (mode, data) = (CreateMode::Persistent, Bytes::new());
         let txn = Op::Create { path, data, mode, acl: None }.into();
         let origin = Origin { node: NODE, boot_nonce: 5, counter: number };
-        namespace.apply_telling(
+        namespace.apply_and_notify(
             &Command::PlainTxn { origin, identities: Identities::none(), txn },
             |_, _| {},
         );

@@ -172,17 +172,17 @@ fn populate() -> Namespace {
     namespace.begin_entry(10_000, 1_000);
     let secret = Secret::from_bytes([7; 16]).hash();
     let (origin, identities) = (origin(1), Identities::none());
-    namespace.apply_telling(
+    namespace.apply_and_notify(
         &Command::OpenSession { origin, secret, ttl_us: 1_000_000, identities },
         |_, _| {},
     );
     for (counter, name) in (2..).zip(["/a", "/a/x", "/b", "/b/y", "/b/y/z"]) {
-        namespace.apply_telling(&create(name, counter), |_, _| {});
+        namespace.apply_and_notify(&create(name, counter), |_, _| {});
     }
     if let (Some(session), Some(path)) = (SessionId::new(1), some_path()) {
         let (mode, data) = (CreateMode::EphemeralSequential, Bytes::from_static(b"mine"));
         let txn = Op::Create { path: path.into(), data, mode, acl: None }.into();
-        namespace.apply_telling(
+        namespace.apply_and_notify(
             &Command::SessionTxn { session, epoch: 1, seq: 1, acked: 0, txn },
             |_, _| {},
         );

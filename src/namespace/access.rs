@@ -29,7 +29,7 @@ pub(super) struct Actor {
 /// Intermediate states of a transaction are never visible, so a client may only see a change if it
 /// can read the znode under every ACL that the znode had in the transaction.
 #[derive(Debug)]
-pub(crate) struct Lists<'a> {
+pub(crate) struct TxnAcls<'a> {
     /// Empty unless there are several changes and at least one involves an ACL.
     by_path: BTreeMap<&'a str, Vec<&'a Change>>,
     /// The distinct ACLs among the changes, or `None` if there are too many.
@@ -38,14 +38,14 @@ pub(crate) struct Lists<'a> {
 
 /// The part of a watcher's identities that decides which events it gets of one transaction.
 #[derive(PartialEq, Debug)]
-pub(crate) enum Sight {
+pub(crate) enum VisibilityKey {
     /// One bit for each distinct ACL of the transaction, which is set if the watcher may read.
     Readable { acls: u64, is_super: bool },
     /// All identities, and the zxid of the last change to any ACL.
     Exact(Identities, Zxid),
 }
 
-impl<'a> Lists<'a> {
+impl<'a> TxnAcls<'a> {
     /// Indexes all changes of one transaction.
     pub(crate) fn new(changes: impl IntoIterator<Item = &'a Change> + Clone) -> Self {
         let mut by_path = BTreeMap::new();
@@ -60,7 +60,12 @@ impl<'a> Lists<'a> {
 
     /// Returns a key that is equal for watchers that may see the same events of the transaction
     /// `zxid`. No ACL was replaced after `acls_replaced`.
-    pub(super) fn sight(&self, who: &Identities, zxid: Zxid, acls_replaced: Zxid) -> Sight {
+    pub(super) fn visibility_key(
+        &self,
+        who: &Identities,
+        zxid: Zxid,
+        acls_replaced: Zxid,
+    ) -> VisibilityKey {
         match self.distinct.get_or_init(|| self.distinct_acls()) {
             // An ACL that a later transaction has set can hide events too, and has no bit here.
             Some(distinct) if acls_replaced <= zxid => {
@@ -68,9 +73,9 @@ impl<'a> Lists<'a> {
                 for acl in distinct {
                     bits = bits << 1 | u64::from(acl.allows(who, Rights::READ));
                 }
-                Sight::Readable { acls: bits, is_super: who.is_super() }
+                VisibilityKey::Readable { acls: bits, is_super: who.is_super() }
             }
-            _ => Sight::Exact(who.clone(), acls_replaced),
+            _ => VisibilityKey::Exact(who.clone(), acls_replaced),
         }
     }
 

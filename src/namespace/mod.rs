@@ -60,7 +60,7 @@ pub(crate) use self::record::{
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::snapshot::{Assembler, ForeignZnode};
 pub(crate) use self::{
-    access::{Lists, Sight},
+    access::{TxnAcls, VisibilityKey},
     digest::Digest,
     frozen::Frozen,
     history::Change,
@@ -107,7 +107,7 @@ use self::{
 /// The state of one replica.
 ///
 /// Entries are applied in log order: call [`begin_entry`](Self::begin_entry), then
-/// [`apply_telling`](Self::apply_telling) for each command.
+/// [`apply_and_notify`](Self::apply_and_notify) for each command.
 pub(crate) struct Namespace {
     state: Frozen,
     /// The changes of the command that is being applied.
@@ -172,14 +172,14 @@ impl Namespace {
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
         let mut recorded = std::mem::take(&mut self.undrained_changes);
         let applied =
-            self.apply_telling(&command, |changes, _| recorded.extend_from_slice(changes));
+            self.apply_and_notify(&command, |changes, _| recorded.extend_from_slice(changes));
         self.undrained_changes = recorded;
         applied
     }
 
     /// Validates and applies one command. Its changes, if any, are passed to `notify` before they
     /// move to the history.
-    pub(crate) fn apply_telling(
+    pub(crate) fn apply_and_notify(
         &mut self,
         command: &Command,
         notify: impl FnOnce(&[Change], &Self),
@@ -269,9 +269,9 @@ impl Namespace {
     /// Returns the detail in which `who` may see a change, or `None` if it is hidden
     /// (docs/design/watches.md, "Who may learn of a change"). `who` must be able to read the znode
     /// under every ACL that it had in the transaction and, if the same znode still exists, now.
-    pub(crate) fn learns(
+    pub(crate) fn visible_detail(
         &self,
-        lists: &Lists<'_>,
+        lists: &TxnAcls<'_>,
         change: &Change,
         who: &Identities,
     ) -> Option<Detail> {
@@ -285,13 +285,18 @@ impl Namespace {
 
     /// Returns a key that is equal for watchers that may see the same events of the transaction
     /// `zxid`, which has several changes.
-    pub(crate) fn sight(&self, lists: &Lists<'_>, zxid: Zxid, who: &Identities) -> Sight {
-        lists.sight(who, zxid, self.acls_replaced)
+    pub(crate) fn visibility_key(
+        &self,
+        lists: &TxnAcls<'_>,
+        zxid: Zxid,
+        who: &Identities,
+    ) -> VisibilityKey {
+        lists.visibility_key(who, zxid, self.acls_replaced)
     }
 
     /// Returns the ACL of the changed znode's parent, or its last ACL if the same transaction
     /// deleted it. `None` means an open ACL.
-    pub(crate) fn acl_above<'a>(&'a self, lists: &Lists<'a>, change: &Change) -> Option<&'a Acl> {
+    pub(crate) fn acl_above<'a>(&'a self, lists: &TxnAcls<'a>, change: &Change) -> Option<&'a Acl> {
         let above = change.path.parent_str()?;
         match self.state.tree.get(above) {
             Some(znode) => znode.acl(),

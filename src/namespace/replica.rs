@@ -103,7 +103,7 @@ impl Replica {
     }
 
     fn apply_command(&mut self, command: &Command) -> Applied {
-        self.namespace.apply_telling(command, |_, _| {})
+        self.namespace.apply_and_notify(command, |_, _| {})
     }
 }
 

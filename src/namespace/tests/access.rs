@@ -381,7 +381,7 @@ fn an_event_is_delivered_to_callers_that_could_read_the_znode() {
         let changes: Vec<_> = ns.history_after(Zxid::ZERO).unwrap().cloned().collect();
         let learns = |change: &&Change| {
             let same = |it: &&Change| it.zxid == change.zxid;
-            ns.learns(&Lists::new(changes.iter().filter(same)), change, who).is_some()
+            ns.visible_detail(&TxnAcls::new(changes.iter().filter(same)), change, who).is_some()
         };
         let told = changes.iter().filter(learns);
         told.map(|event| event.zxid.as_u64()).collect::<Vec<_>>()

@@ -149,7 +149,7 @@ impl Node {
         }
 
         let before = self.namespace.zxid();
-        let applied = self.namespace.apply_telling(command, |changes, namespace| {
+        let applied = self.namespace.apply_and_notify(command, |changes, namespace| {
             self.watches.fire(changes, namespace, &mut self.drain.outputs);
             self.claims.record(changes, namespace);
             self.scans.record(changes);

@@ -138,7 +138,7 @@ impl Node {
                 if let Command::PinStore { node, store } = command {
                     source.membership.pin(node, store);
                 }
-                namespace.apply_telling(&command, |_, _| {});
+                namespace.apply_and_notify(&command, |_, _| {});
             }
             source.frozen = namespace.freeze();
         }

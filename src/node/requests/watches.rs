@@ -26,7 +26,7 @@ use crate::{
     flow::{Budget, Flow, Stage},
     id::{SessionId, Zxid},
     mutant::Mutant,
-    namespace::{Change, Lists, Namespace},
+    namespace::{Change, Namespace, TxnAcls},
     op::{EventKind, EventList, Filter, Identities, Op, Txn},
     path::Path,
     request::{Output, Watch, WatchEnd, WatchId},
@@ -211,7 +211,7 @@ impl Watches {
 
         // Sorting groups the changes by filter, and keeps those of each filter in their order.
         matches.sort_unstable();
-        let txn = Transaction { zxid, lists: Lists::new(changes), namespace };
+        let txn = Transaction { zxid, lists: TxnAcls::new(changes), namespace };
         for matched in matches.chunk_by(|one, next| one.0 == next.0) {
             let selected = matched.iter().map(|&(_, at)| &changes[at]);
             self.fire_filter(matched[0].0, &txn, &selected, out);
@@ -506,7 +506,7 @@ impl Cursor {
         sharing: &mut Sharing,
     ) -> EventList {
         cost::count(Unit::Visit, changes.len());
-        let txn = Transaction { zxid, lists: Lists::new(changes.iter().copied()), namespace };
+        let txn = Transaction { zxid, lists: TxnAcls::new(changes.iter().copied()), namespace };
         changes.retain(|change| self.watch.sees(change));
         sharing.events(&txn, changes.into_iter(), &self.watch, &self.who)
     }

@@ -19,7 +19,7 @@ use crate::{
     flow::{Budget, Stage},
     id::Zxid,
     mutant::Mutant,
-    namespace::{Change, Lists, Namespace, Sight},
+    namespace::{Change, Namespace, TxnAcls, VisibilityKey},
     op::{Detail, Event, EventKind, EventList, Filter, Identities, SharedEvents},
     path::Path,
     request::{Output, Watch, WatchId},
@@ -48,13 +48,13 @@ struct Selection {
     kinds: Vec<EventKind>,
     detail: Detail,
     /// The effect of the ACLs on the watch's caller.
-    sight: Sight,
+    sight: VisibilityKey,
 }
 
 /// A transaction whose events are being built.
 pub(super) struct Transaction<'a> {
     pub(super) zxid: Zxid,
-    pub(super) lists: Lists<'a>,
+    pub(super) lists: TxnAcls<'a>,
     pub(super) namespace: &'a Namespace,
 }
 
@@ -79,7 +79,7 @@ impl Sharing {
             filter: watch.filter.clone(),
             kinds: watch.kinds.clone(),
             detail: watch.detail,
-            sight: txn.namespace.sight(&txn.lists, txn.zxid, who),
+            sight: txn.namespace.visibility_key(&txn.lists, txn.zxid, who),
         };
         let known = self.lists.entry((txn.zxid, watch.filter.path().clone())).or_default();
         let mut same = known.iter().filter(|(other, _)| *other == selection);
@@ -170,7 +170,7 @@ impl Transaction<'_> {
     /// Returns the event for a change, if the ACLs allow `who` to see it.
     fn event(&self, change: &Change, detail: Detail, who: &Identities) -> Option<Event> {
         cost::count(Unit::Event, 1);
-        let allowed = self.namespace.learns(&self.lists, change, who)?;
+        let allowed = self.namespace.visible_detail(&self.lists, change, who)?;
         let mut event = change.event(detail.min(allowed))?;
         if who.is_super() {
             event.acl = change.acl().cloned();
