@@ -258,8 +258,8 @@ impl Recipes {
         for id in ids {
             if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                 let error = session_over_error(contention.session.cell());
-                // A pending release counts as done, because the znode is ephemeral and ends with
-                // its session.
+                // A pending release counts as done: this host can no longer write in the session,
+                // and the znode lasts at most as long as the session.
                 contention.end(&error, Ok(()));
             }
         }

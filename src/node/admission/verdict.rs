@@ -36,7 +36,8 @@ pub(in crate::node) enum Verdict {
 }
 
 /// The number of refused frames, and the limit on the responses to unverified senders: each gets at
-/// most one rejection and one request per tick.
+/// most one rejection and one request per tick. The responses in `numbered`, to a removed member or
+/// to a frame for another id, are not limited.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     frames: u64,

@@ -48,7 +48,7 @@ struct Selection {
     kinds: Vec<EventKind>,
     detail: Detail,
     /// The effect of the ACLs on the watch's caller.
-    sight: VisibilityKey,
+    visibility: VisibilityKey,
 }
 
 /// A transaction whose events are being built.
@@ -79,7 +79,7 @@ impl Sharing {
             filter: watch.filter.clone(),
             kinds: watch.kinds.clone(),
             detail: watch.detail,
-            sight: txn.namespace.visibility_key(&txn.lists, txn.zxid, who),
+            visibility: txn.namespace.visibility_key(&txn.lists, txn.zxid, who),
         };
         let known = self.lists.entry((txn.zxid, watch.filter.path().clone())).or_default();
         let mut same = known.iter().filter(|(other, _)| *other == selection);
