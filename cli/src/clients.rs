@@ -101,7 +101,8 @@ pub(crate) fn rates(before: &Loads, after: &Loads, elapsed: Duration) -> Vec<Rat
         for client in open {
             add(client, minus(client.load, earlier.remove(&key(client)).unwrap_or_default()));
         }
-        // What remains are the earlier sum, and the connections that have joined it since.
+        // `earlier` now has only the previous total of the closed connections, and the connections
+        // that have closed since. The new total includes both, so both are subtracted.
         for client in closed {
             let load = earlier.values().fold(client.load, |load, earlier| minus(load, *earlier));
             add(client, load);

@@ -1,4 +1,5 @@
-//! The recent elections, from the accounts of all members.
+//! The recent elections. Each member reports its own *account* of how it lost a leader, and this
+//! module merges them.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::{fleet::Statuses, format};
 
 /// The loss of one leader, with the account of each member that has seen it.
 pub(crate) struct Merged<'a> {
-    /// Never empty. The most telling one is first.
+    /// Never empty. The accounts that name a specific cause come first, earliest first.
     accounts: Vec<(NodeId, Election)>,
     statuses: &'a Statuses,
 }

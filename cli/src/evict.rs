@@ -176,7 +176,7 @@ impl Evict {
             Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
             None => Eviction::Place(claim.path.clone(), claim.czxid),
         };
-        // The plan would otherwise give the partitions back to the same member.
+        // The group's assignment would otherwise give the partitions back to the same member.
         let members = job.members.iter().filter(is_selected);
         let members = members.map(|claim| Eviction::Membership(claim.path.clone(), claim.czxid));
         members.chain(job.holders.iter().chain(waiters).filter(is_selected).map(replace)).collect()

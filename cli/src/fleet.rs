@@ -1,4 +1,4 @@
-//! Requests to each member, for what only that member knows.
+//! Requests to each member for the facts that only that member knows, such as its status and load.
 
 use std::{
     collections::BTreeMap,
@@ -150,7 +150,8 @@ impl<'a> Fleet<'a> {
         for (id, address, request) in requests {
             let left = deadline.saturating_duration_since(Instant::now());
             let mut answer = request.and_then(|mut request| request.wait_timeout(left));
-            // A client moves to another member when its own fails.
+            // A client fails over to another member, so the answer may not come from the member
+            // that was asked. Such an answer is discarded together with its client.
             if answer
                 .take_if(|answer| answer.as_ref().is_ok_and(|found| sender(found) != id))
                 .is_some()

@@ -266,7 +266,7 @@ fn transfer(client: &Client, to: NodeId, names: &MemberNames) -> Result<(), Fail
     retry(TIMEOUT, || client.transfer_leader(to).wait()).map_err(|error| {
         Failure::of_superuser("a leadership transfer", error).reworded(|why| names.annotate(why))
     })?;
-    // It is not repeated: the leader accepts no writes while it waits for `to`.
+    // The request is not repeated: the leader accepts no writes while it waits for `to`.
     let start = Instant::now();
     while client.status().wait()?.leader != Some(to) {
         if start.elapsed() >= TRANSFER_TIMEOUT {
@@ -341,6 +341,7 @@ fn config_path() -> Path {
 
 const CONFIG: &str = "/zookeeper/config";
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// The leader abandons a transfer after one election timeout.
+/// The time to wait for a transfer. The leader abandons one after an election timeout, plus up to
+/// four more if the target lags.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);

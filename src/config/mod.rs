@@ -499,7 +499,8 @@ impl ConfigBuilder {
         self.found_at_once(true)
     }
 
-    /// Makes the node refuse the promotions and demotions that its owner has not announced.
+    /// Makes the node refuse the promotions and demotions that its owner, the code that runs the
+    /// node, has not announced.
     #[cfg(feature = "tcp")]
     pub(crate) fn voters_chosen_by_owner(mut self) -> Self {
         self.config.owner_chooses_voters = true;
@@ -667,7 +668,8 @@ pub(crate) const SIZE_BYTES_MAX: usize = 64 << 20;
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
 /// An upper bound for every configurable interval.
 const INTERVAL_US_MAX: u64 = 1 << 52;
-/// The default tick interval, for which the times of a repair were chosen.
+/// The shortest link tick. It is the default tick interval, for which the timeouts that repair lost
+/// pieces of frames were chosen.
 const LINK_TICK_MIN: Duration = Duration::from_millis(50);
 /// The size allowance for an operation or its reply in addition to the data: paths, stats, an ACL.
 const OP_OVERHEAD_BYTES: u64 = 8 << 10;

@@ -22,7 +22,8 @@ impl Retention {
         if limits.snapshot_log_bytes == Limits::default().snapshot_log_bytes {
             return Self { tail_bytes, snapshot_bytes: SNAPSHOT_BYTES, snapshot_gap: SNAPSHOT_GAP };
         }
-        // The configured growth decides, except in a log that is mostly overhead for a long time.
+        // `snapshot_log_bytes` counts only the data of entries. A log that is mostly overhead grows
+        // faster on disk, and is compacted by that growth, but only after a long gap.
         let snapshot_bytes = SNAPSHOT_BYTES.max(limits.snapshot_log_bytes);
         Self { tail_bytes, snapshot_bytes, snapshot_gap: CONFIGURED_SNAPSHOT_GAP }
     }

@@ -1,4 +1,7 @@
 //! The state that outlives the individual hosts of a member.
+//!
+//! A `Member` replaces its host when it starts a new node, for example after a rescue. A remote
+//! client has a context too.
 
 use std::{fmt, sync::Arc};
 
@@ -13,10 +16,14 @@ use crate::{
 /// The state that the successive hosts of a member share, so that handles work across them.
 #[derive(Clone)]
 pub(crate) struct HostContext {
+    /// The queue through which input reaches the host.
     pub(crate) inbox: Inbox,
+    /// The state that the handles share with the host.
     pub(crate) shared: Arc<Shared>,
+    /// The system's clock, even in a simulation. The simulated clock is in `shared`.
     pub(crate) clock: SystemClock,
-    /// This process's knowledge of its permission to stop.
+    /// This process's record of whether it has the cluster's permission to stop, which `may_stop`
+    /// requests.
     pub(crate) permission: Arc<Permission>,
 }
 

@@ -116,7 +116,8 @@ impl<'a> TxnAcls<'a> {
         Some(match (may_read_before, is_last) {
             (true, _) => Detail::BeforeAndAfter,
             (false, true) => Detail::After,
-            // An intermediate state includes parts of the earlier, unreadable one.
+            // A state in the middle of the transaction can include parts of the state before the
+            // transaction, which `who` may not read.
             (false, false) => Detail::Path,
         })
     }

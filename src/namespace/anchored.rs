@@ -38,12 +38,14 @@ impl Namespace {
         Ok(Self::thaw(self.state))
     }
 
-    /// Deletes the description of the founding, in a backup that is restored without an anchor.
+    /// Deletes the znode that describes the founding, in a backup that is restored without an
+    /// anchor.
     pub(super) fn forget_founding(&mut self) -> Result<(), OpError> {
         self.change_initial_state(Op::DeleteIfPresent { path: founded() })
     }
 
-    /// Lowers the limits of a TTL to what the successor of a cluster with an anchor waits for.
+    /// Lowers the limits on TTLs in a cluster with an anchor. A cluster that replaces this one
+    /// waits only that long for the leases to expire.
     pub(super) fn limit_ttls(&mut self) {
         if !self.state.ancestry.is_anchored || Mutant::LeaseOutlastsWait.active() {
             return;

@@ -74,5 +74,6 @@ impl Namespace {
     }
 }
 
-/// The most znodes that are counted for one operation. A larger subtree counts as the largest.
+/// The most znodes that are counted for one operation. A larger subtree is assumed to have
+/// `subtree_nodes_max` znodes.
 const FEW: u64 = 128;

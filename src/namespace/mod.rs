@@ -414,7 +414,7 @@ impl Namespace {
     /// Returns the longest TTL of any session or lease.
     #[cfg(feature = "tcp")]
     pub(crate) fn longest_ttl(&self) -> std::time::Duration {
-        // A session that was shortened may still have the promise of its earlier TTL.
+        // A session that was shortened may still have the deadline of its earlier TTL.
         let base_us = self.deadline_base();
         let sessions = self.state.sessions.by_id.values();
         let sessions =

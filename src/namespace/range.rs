@@ -59,7 +59,7 @@ impl Tree {
             };
             let path = [znode.path().trim_end_matches('/'), "/", name].concat();
             self.require_delete_below(&range.path, &path, who)?;
-            // Counting before that check would reveal the size of a protected znode.
+            // Counting before the permission is checked would reveal the size of a protected znode.
             found += uncounted;
             if is_whole && found > max {
                 plan.more = true;

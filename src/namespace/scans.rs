@@ -1,7 +1,8 @@
 //! The snapshots that a member keeps for scans (docs/design/watches.md, "Scans").
 //!
-//! They are not replicated, and belong to no client: each page names its snapshot by zxid. They
-//! are only a cache, so dropping one fails a scan at worst.
+//! A *snapshot* here is an in-memory view of the tree, and not a snapshot of the Raft log.
+//! Snapshots are not replicated, and belong to no client: each page names its snapshot by zxid.
+//! They are only a cache, so dropping one fails a scan at worst.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -194,7 +195,8 @@ impl Scans {
         }
     }
 
-    /// Drops a snapshot that is not in the map. The previous one may hold the same old values.
+    /// Drops a snapshot that has been removed from `snapshots`. The next older snapshot is charged
+    /// for the old values that both held.
     fn discard(&mut self, snapshot: Snapshot) {
         if let Some((_, previous)) = self.snapshots.range_mut(..snapshot.view.zxid()).next_back() {
             previous.changes += snapshot.changes;

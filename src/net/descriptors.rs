@@ -64,8 +64,9 @@ impl DescriptorBudget {
         self.limit - 2 * self.reserve()
     }
 
-    /// Leaves room for the probes, for remote clients such as an operator's commands, and for the
-    /// members and files that move up here when they are reopened while the port is full.
+    /// Returns the ceiling for ZooKeeper clients. It leaves room for four-letter words, for remote
+    /// clients such as an operator's commands, and for the connections of members and the files
+    /// that get a higher number when they are reopened while the ZooKeeper port is full.
     fn zookeeper_ceiling(self) -> usize {
         self.client_ceiling()
             .saturating_sub((self.limit / 16).clamp(2 * PROBES_MIN, 4 * PROBES_MAX))

@@ -290,7 +290,7 @@ impl Child {
     ///
     /// # Errors
     ///
-    /// Fails if the result is too long, which takes another `parent` than that.
+    /// Fails if the result is too long. That cannot happen if `parent` is the path that was listed.
     pub fn path(&self, parent: &Path) -> Result<Path, PathError> {
         Path::new(&format!("{}/{}", parent.as_str().trim_end_matches('/'), self.name))
     }

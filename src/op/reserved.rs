@@ -23,7 +23,7 @@ pub(crate) fn contains(path: &str) -> bool {
     [STOPPING, SUCCEEDED, FOUNDED].into_iter().any(|top| path == top || is_below(top))
 }
 
-/// Returns the path of `op` if it changes a reserved znode or could keep members from doing so.
+/// Returns the path of `op` if it changes a reserved znode or could keep members from changing one.
 ///
 /// Clients may create [`ROOT`] as a persistent znode, and change its data and ACL. Members write as
 /// superusers, so ACLs do not affect them.

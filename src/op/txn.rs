@@ -377,7 +377,8 @@ impl Txn {
 
     /// Makes a deletion of the subtree `/quorate` fail while members have znodes in it.
     ///
-    /// A program that deletes each child of the root meets that subtree as soon as a job has run.
+    /// That subtree exists as soon as a job has run, so a program that deletes each child of the
+    /// root tries to delete it too.
     pub(crate) fn sparing_reserved(mut self) -> Self {
         if self.ops().any(reserved::deletes_root) {
             self.guards.extend(reserved::absence_guards());

@@ -2,6 +2,9 @@
 //! queues").
 //!
 //! Without it, each contender lists the whole queue when it joins and when its predecessor leaves.
+//!
+//! The copy may contain contenders that have left, but must never miss one. `QueueFollower` decides
+//! what each event means for the copy.
 
 use std::{collections::VecDeque, mem};
 
@@ -23,7 +26,7 @@ use crate::{
 pub(crate) struct SharedQueue {
     follower: QueueFollower,
     phase: Phase,
-    /// Sorted by number.
+    /// All contenders, sorted by sequence number once the listing is complete.
     entries: VecDeque<Entry>,
     /// The entries that are not readers.
     exclusive: VecDeque<Entry>,
@@ -44,6 +47,7 @@ enum Phase {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Entry {
+    /// The sequence number in the name. It is negative if ZooKeeper's counter has wrapped.
     number: i128,
     name: String,
 }
@@ -108,8 +112,10 @@ impl SharedQueue {
         let ignores_readers = is_reader(name) || (Mutant::WriterJoinsReaders.active() && is_writer);
         let rivals = if ignores_readers { &self.exclusive } else { &self.entries };
         let ahead = rivals.partition_point(|other| other.number < entry.number);
-        // Pages from before and after a downgrade may show neither of its znodes, and its events
-        // may not have arrived yet (docs/design/recipes.md, "Read-write lock").
+        // A writer of Curator downgrades by creating a reader with its own number, and then
+        // deleting its writer's znode. A listing of several pages can miss both znodes. A writer
+        // that sees no contender ahead must therefore wait for the events up to the last page
+        // (docs/design/recipes.md, "Read-write lock").
         if is_writer && ahead == 0 && as_of < self.listed_until {
             return None;
         }
@@ -173,7 +179,9 @@ impl SharedQueue {
             return;
         }
         match (self.follower.follow(&event), Entry::new(event.path.name().to_owned())) {
+            // The event is about the queue's own znode, which has been deleted.
             (Change::Parent, _) => self.phase = Phase::Failed,
+            // An ACL may have hidden the creation of a contender, so the queue is listed again.
             (Change::JoinedAfterGap, _) => self.load(event.zxid),
             (Change::Joined, Some(entry)) => {
                 if !is_reader(&entry.name) {

@@ -49,8 +49,8 @@ pub(crate) trait Endpoint {
     /// reported. The caller must therefore take all updates before it acts on a renewal.
     fn next_claim_update(&mut self) -> Option<(WatchId, ClaimStatus)>;
 
-    /// Returns the events of an [`Output::Events`](super::Output::Events) that has none, because
-    /// several watches share them. Call this once for each such output, in order.
+    /// Returns the events for an [`Output::Events`](super::Output::Events) whose own list is empty
+    /// because several watches share the events. Call this once for each such output, in order.
     fn take_shared_events(&mut self) -> EventList;
 
     /// Registers a watch, and returns the tree at that moment if it is available locally.
@@ -77,7 +77,8 @@ pub(crate) trait Endpoint {
     /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum.
     fn shorten_session(&mut self, session: SessionId, ttl: Duration);
 
-    /// Returns the TTL of a session, which can only fall. No renewal so far has had a shorter one.
+    /// Returns the current TTL of a session. A TTL can only fall, so every renewal so far was for
+    /// at least this long.
     fn session_ttl(&self, session: SessionId) -> Option<Duration>;
 
     /// Stops serving a session without closing it.

@@ -9,7 +9,7 @@ use crate::{
     op::Outcome,
 };
 
-/// The totals of one client since it has connected. Refused requests count too.
+/// The totals of one client since it connected. Refused requests count too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
     /// Reads, pages and new watches.

@@ -1,4 +1,8 @@
-//! The handshake of an outgoing connection, and the ways in which a dial fails.
+//! The handshake of an outgoing connection, and the ways in which such a connection fails.
+//!
+//! This side sends a hello. If the peer requires a secret, it sends a challenge, which this side
+//! answers with a proof. The peer then accepts or refuses the connection in a welcome. The modules
+//! `hello` and `secret` have the formats.
 
 use std::{
     io::{self, Read, Write},
@@ -28,7 +32,7 @@ pub(crate) struct OutboundHandshake {
 
 impl OutboundHandshake {
     /// Sends the hello on an established connection. TLS is started first if there are
-    /// certificates, unless `omits_tls` is set.
+    /// certificates, unless `omits_tls` is set to reach a peer that may have no certificates yet.
     pub(crate) fn new(
         mut stream: Stream,
         hello: &Hello,
@@ -46,11 +50,11 @@ impl OutboundHandshake {
         #[cfg(not(feature = "tls-no-provider"))]
         let _ = omits_tls;
         let hello = hello.encode();
-        // The send buffer of a new socket has room for it.
+        // This cannot block, because the send buffer of a new socket has room for the hello.
         stream.write_all(&hello).map_err(|error| DialFault::before_response(error, options))?;
 
-        // With the application's streams, only the local socket is connected so far, and the
-        // application may still be dialing the peer.
+        // With `TcpOptions::streams`, `stream` is one of a pair of local sockets. The application
+        // may still be dialing the peer, so the timeout includes the time for that.
         let dialing =
             if options.streams.is_some() { options.connect_timeout } else { Duration::ZERO };
         let until = now.saturating_add(options.handshake_timeout + dialing);
@@ -113,6 +117,7 @@ impl OutboundHandshake {
                     return Err(DialFault::Unproven);
                 }
             }
+            // The peer sent no challenge, which is allowed only during a migration to a secret.
             (Some(_), None) if !options.accept_unproven => return Err(DialFault::Unproven),
             _ => {}
         }
@@ -135,7 +140,7 @@ pub(super) fn fill(stream: &mut Stream, bytes: &mut Vec<u8>, length: usize) -> i
     Ok(true)
 }
 
-/// The reason for which an outgoing connection failed.
+/// The reason for which an outgoing connection could not be established, or has ended.
 #[derive(Debug, Error)]
 pub(crate) enum DialFault {
     #[error("failed to resolve the address: {0}")]
@@ -171,6 +176,7 @@ pub(crate) enum DialFault {
 
 impl DialFault {
     /// Returns whether a process of the same cluster has responded, and authentication has failed.
+    /// That includes `Clear`, the refusal of a connection without TLS.
     pub(super) fn is_authentication(&self) -> bool {
         use TcpRefusal::{Clear, Unproven};
         matches!(self, Self::NoSecret | Self::Unproven | Self::Refused(Unproven | Clear))

@@ -1,4 +1,5 @@
-//! Discovery requests (probes), with which members find each other before they know any ids.
+//! Discovery requests (probes), with which members find each other before they know any ids. They
+//! are unrelated to liveness probes, the empty frames on an open connection.
 //!
 //! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`] or
 //! [`ANY_HOST`]. The response returns on the same connection. Both are opaque to this module.

@@ -19,7 +19,7 @@ pub(super) struct Fallback {
     untried: Option<SocketAddr>,
     /// The address that has connected last.
     connected: Option<SocketAddr>,
-    /// The addresses that could still have connected when `connected` did.
+    /// The other addresses of the dial that had not failed when `connected` was established.
     others: Vec<SocketAddr>,
     /// The error of the configured address.
     first_fault: Option<DialFault>,

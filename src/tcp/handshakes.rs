@@ -37,7 +37,7 @@ pub(super) struct Handshakes {
     /// The time of the next `accept`. The event loop reports new connections, but not that file
     /// descriptors have become available again.
     accepts_at: Duration,
-    /// The budget when a connection last arrived.
+    /// The budget of file descriptors, as it was when a connection last arrived.
     budget: DescriptorBudget,
     /// The handshakes, other than those of members, that use a descriptor from the reserve for the
     /// store and the members.
@@ -112,8 +112,9 @@ impl Handshakes {
             log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
-        // With a backlog no longer than the limit, a connection waits for about one handshake. In a
-        // longer one, every initiator could time out before its turn.
+        // If the kernel's accept queue (the backlog) is no longer than the limit on handshakes, a
+        // connection waits for about one handshake. In a longer queue, every initiator could time
+        // out before its turn.
         let backlog = i32::try_from(this.shared_max(options)).unwrap_or(i32::MAX);
         this.listener.set_backlog(backlog.clamp(BACKLOG_MIN, BACKLOG_MAX))?;
         Ok(this)
@@ -203,7 +204,8 @@ impl Handshakes {
         let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
         if !claimed.is_empty() || protocol_refusals.contains(&refusal) {
             let welcome = Welcome { from: local.id, verdict: Err(refusal) };
-            // The send buffer of a new socket has room for it, so this fails only if it is closed.
+            // The send buffer of a new socket has room for the welcome, so this fails only if the
+            // socket is closed.
             let _ = stream.write(&welcome.encode());
             // If the connection must be closed early, an unread hello would reset it.
             let _ = stream.read(&mut [0; HELLO_BYTES]);
@@ -248,8 +250,9 @@ impl Handshakes {
         options.handshakes_max.min(self.budget.handshakes_max().div_ceil(descriptors))
     }
 
-    /// Returns whether a new connection must wait or replace another. In the reserve, connections
-    /// are identified one at a time, so that members can still connect.
+    /// Returns whether a new connection must wait or replace another. Once new sockets take their
+    /// descriptors from the reserve, connections are identified one at a time, so that members can
+    /// still connect.
     fn is_full(&self, options: &TcpOptions) -> bool {
         !self.reserved.is_empty()
             || self.pending.len() - self.stage(Stage::Member).len() >= self.shared_max(options)

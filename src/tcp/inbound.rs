@@ -1,7 +1,8 @@
 //! Incoming connections after their handshake: frames from members, and discovery requests.
 //!
 //! Invariants: the number of connections is bounded, and each member id has at most two. A newer
-//! one never closes one that is alive, because it may come from a copy or from another cluster.
+//! one never closes one that is alive, because it may come from another cluster, or from a *copy*:
+//! a process that runs on a copy of the member's store.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -40,7 +41,7 @@ pub(super) struct Inbound {
     members: BTreeMap<NodeId, Vec<usize>>,
     /// The remote clients that have just completed their handshake.
     clients: Vec<AcceptedClient>,
-    /// The members that have just completed theirs.
+    /// The members that have just completed their handshake.
     contacts: Vec<Contact>,
     status: InboundStatus,
 }
@@ -184,9 +185,11 @@ impl Inbound {
         }
     }
 
-    /// Drops the frames that wait for a caller with the id `to`, which is dialed from now on.
+    /// Drops the frames that wait to be returned on the incoming connections of `to`, because that
+    /// member is dialed from now on.
     ///
-    /// The caller may be a copy. Its reply to a late `Hello` would pass for that of the original.
+    /// Such a connection may come from a copy of the member. The copy's reply to a `Hello` that was
+    /// still queued would pass for that of the original.
     pub(super) fn drop_answers(&mut self, to: NodeId) {
         for number in self.members.get(&to).into_iter().flatten() {
             if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) =
@@ -356,7 +359,8 @@ impl Connection {
                 peer_connection.write(&mut self.stream)?;
                 let mut silence_max = local.options.silence_max;
                 if peer_connection.is_superseded {
-                    // The peer has usually restarted or reconnected without closing it.
+                    // The peer has usually restarted or reconnected without closing this
+                    // connection.
                     silence_max = silence_max.min(local.options.probe_interval.saturating_mul(2));
                 }
                 let silent_at = peer_connection.last_received.saturating_add(silence_max);

@@ -2,7 +2,8 @@
 //! bootstrap check").
 //!
 //! A connection reaches one address of a name, and outlives a change of that name. These requests
-//! reach all of its present addresses. They carry the presence of a node in both directions.
+//! reach all of its present addresses. Each request and each response carries the sender's
+//! *presence*: the encoded `PeerProbe` in which a node describes itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,8 +38,9 @@ struct State {
 #[derive(Debug)]
 struct Member {
     address: String,
-    /// The socket addresses of the member's name that have answered or were silent. It becomes
-    /// `None` once that is true of all of them, and the member is then no longer pending.
+    /// The socket addresses of the member's name that have answered or were silent. This becomes
+    /// `None` once every address has answered or was silent, and the member is then no longer
+    /// pending.
     finished: Option<BTreeSet<Option<SocketAddr>>>,
     /// Whether the last request was refused by a release that does not support these requests. Such
     /// a member logs each refusal, so it is asked less often.

@@ -232,7 +232,8 @@ impl Network {
     pub(super) fn send(&mut self, message: Message) {
         match (self.peers.get_mut(&message.to), &mut self.inbound) {
             (Some(peer), _) => peer.offer(message.bytes, &self.local.options),
-            // A caller with that id may be a copy, which must not get a `Hello` to answer.
+            // An incoming connection with a parked peer's id may come from a process that runs on a
+            // copy of that peer's store. Such a process must not get a `Hello` to answer.
             (None, _) if self.parked.contains_key(&message.to) => {}
             (None, Some(inbound)) => inbound.answer(message.to, message.bytes),
             (None, None) => {}

@@ -210,10 +210,11 @@ impl Peer {
     }
 
     /// Handles a new connection from the peer, which proves that it is running. `has_moved` is
-    /// whether it has left a connection from another IP address open.
+    /// whether the peer has left a connection from another IP address open.
     pub(super) fn contacted(&mut self, has_moved: bool, local: &LocalContext, now: Duration) {
         match &mut self.state {
-            // The backoff is kept, so that a peer that cannot be dialed does not speed it up.
+            // The count of failures is kept, so that a peer that connects but cannot be dialed does
+            // not reset the backoff.
             State::Pausing { .. } => self.state = State::Due,
             State::Connected(_) if has_moved => self.restart(local, now),
             State::Connected(connection) => connection.is_suspect = true,

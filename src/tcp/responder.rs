@@ -88,7 +88,8 @@ impl Responder {
             Some(challenge) => challenge,
             None => {
                 let challenge = challenge()?;
-                // The send buffer of a new socket has room for it.
+                // This cannot block, because the send buffer of a new socket has room for the
+                // challenge.
                 stream.write_all(&challenge)?;
                 *self.challenge.insert(challenge)
             }

@@ -11,7 +11,7 @@ use crate::{
     wire::LogEntry,
 };
 
-/// The end of the log during recovery.
+/// The newest entries of the log, which recovery keeps in memory.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) entries: VecDeque<LogEntry>,
@@ -19,7 +19,7 @@ pub(super) struct Window {
     bytes: usize,
     /// The size above which committed entries leave the window.
     bytes_max: usize,
-    /// The index of the last entry that has left, or 0.
+    /// The index of the last entry that has left the window, or 0.
     pub(super) released: u64,
 }
 

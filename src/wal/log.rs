@@ -52,7 +52,8 @@ pub struct Wal {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     options: WalOptions,
-    /// The directory lock, held while the log is open. The file contains the watermark.
+    /// The directory lock, held while the log is open. The file contains the watermark, the LSN of
+    /// the last synced batch.
     lock: Box<dyn FsFile>,
     manifest: Manifest,
     /// The space for the next manifest.
@@ -316,7 +317,7 @@ impl Wal {
     /// task.
     pub fn chore_done(&mut self, done: ChoreDone) -> Result<(), WalError> {
         if done.store != self.manifest.store {
-            // It is from a store that this one has replaced in the same directory.
+            // The task is from a store that this one has replaced in the same directory.
             return Ok(());
         }
         self.run_or_poison(|log| {
@@ -521,7 +522,8 @@ impl Wal {
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let fits = |spare: &Spare| spare.length >= bytes;
         if !self.spares.iter().any(fits) {
-            // The write waits for this, so it takes a segment that needs only one sync.
+            // The write waits while the spare is created, so choose a length that needs only one
+            // sync.
             self.make_spare(bytes.max(self.next_length().min(chore::SYNCED_BYTES)))?;
         }
         let sequence = self.manifest.active_segment + 1;

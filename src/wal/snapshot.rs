@@ -59,7 +59,8 @@ impl Staging {
         if self.unsynced_bytes >= SYNC_BYTES {
             return self.sync();
         }
-        // Log writes wait for that sync, so it should find little left to write.
+        // Log writes wait for the next periodic sync of this file, so that sync should find little
+        // left to write.
         self.file.start_writeback();
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The notifications that do not fit into a turn (docs/design/zookeeper.md, "The backlog").
+//! The notifications that do not fit into one turn of the listener's event loop
+//! (docs/design/zookeeper.md, "The backlog").
 //!
 //! A connection that gets many notifications in a busy turn begins to *lag*: its later changes and
 //! responses wait in one queue, in the member's order. All other connections are *current*: they
@@ -40,8 +41,9 @@ pub(crate) struct Backlog {
     queue: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
-    /// The number of notifications above which a turn is busy. A turn has time for twice as many.
-    /// It is also the number of queued notifications above which their writer is held.
+    /// The number of notifications above which a turn is busy. A turn has time for twice as many. A
+    /// connection whose writes have more notifications than this in the queue is *held*: its next
+    /// write waits.
     busy_threshold: usize,
     /// The number of notifications that connections without lag have received in this turn.
     notified: usize,
@@ -119,7 +121,8 @@ impl Backlog {
                 self.push(Entry::Change(event));
             }
             for id in overloaded {
-                // Lagging would save little work, and its reads would wait for the whole queue.
+                // Making such a connection lag would save little work, and its reads would wait for
+                // the whole queue.
                 if watches.can_fire_only_a_few_times(id) {
                     continue;
                 }
@@ -218,8 +221,9 @@ impl Backlog {
         self.queue.push_back(entry);
     }
 
-    /// Attributes the queued notifications of the transaction `zxid` to its writer. Results do not
-    /// wait for the queue, so nothing else would keep a writer from outrunning it.
+    /// Attributes the queued notifications of the transaction `zxid` to its writer. The responses
+    /// to a current writer do not wait for the queue, so nothing else would keep that writer from
+    /// filling the queue faster than it drains.
     fn charge_writer(&mut self, id: u64, zxid: Zxid, connection: &mut Connection, now: Duration) {
         let (last, notifications) = self.last_transaction;
         if zxid != last || notifications == 0 {

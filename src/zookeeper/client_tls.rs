@@ -8,7 +8,7 @@ use crate::{net::Stream, zookeeper::SecurePort};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ClientTls {
     Plain,
-    /// The port takes both kinds of client, and this one has sent nothing yet.
+    /// The port takes both TLS and plaintext clients, and this one has sent nothing yet.
     Undecided,
     /// The client's certificate has not been examined yet.
     Uncertified,
@@ -31,7 +31,7 @@ impl ClientTls {
         Ok(Self::Uncertified)
     }
 
-    /// Tells the two kinds of client apart, once the first byte has arrived.
+    /// Tells a TLS client from a plaintext one, once the first byte has arrived.
     pub(super) fn detect(stream: &mut Stream, port: &SecurePort) -> io::Result<Self> {
         match stream.first_byte()? {
             None => Ok(Self::Undecided),

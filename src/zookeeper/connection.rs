@@ -1,7 +1,8 @@
 //! The sans-IO state machine for one client connection.
 //!
 //! **Feed it bytes, responses and time, then drain its requests and its output.** It owns no
-//! socket, clock or thread, and is independent of other connections.
+//! socket, clock or thread, and is independent of other connections. Its *owner* is the code that
+//! does this, usually the listener. A *listing* is a read that may visit many znodes.
 //!
 //! Invariants:
 //! - Responses are sent in request order. An event is queued as soon as it is delivered.
@@ -89,7 +90,7 @@ pub struct Connection {
     reconfig: Option<Reconfig>,
     /// The number of listings that the connection may start without waiting for its turn.
     listings: Permit,
-    /// Whether its responses and notifications wait in the listener's backlog.
+    /// Whether this connection's responses and notifications wait in the listener's backlog.
     lags: bool,
     /// Whether the next write waits until the notifications of earlier ones have been queued.
     holds_writes: bool,
@@ -529,8 +530,9 @@ impl Connection {
         Some(slot)
     }
 
-    /// Queues an event. Missed events are sent without a zxid: a client that recorded it and then
-    /// disconnected before receiving the rest would not request them again.
+    /// Queues an event. The events that a client missed while it was disconnected are sent without
+    /// a zxid: a client that recorded it and then disconnected before receiving the rest would not
+    /// request them again.
     fn send_event(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
         // A ping may be answered before the other events of this transaction.
         self.zxid = self.zxid.max(zxid.map_or(Zxid::ZERO, Zxid::before));

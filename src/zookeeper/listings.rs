@@ -1,9 +1,10 @@
-//! The turns in which connections start their listings (docs/design/flow-control.md, "The ZooKeeper
-//! port").
+//! The order in which connections start their listings, the reads that may visit many znodes
+//! (docs/design/flow-control.md, "The ZooKeeper port").
 //!
 //! The member's responses for all connections arrive in one queue, and the response to a listing
 //! can take long to build. Only a few listings may therefore be in flight at a time, so that they
-//! do not delay the responses behind them.
+//! do not delay the responses behind them. Each connection with such a listing takes one of a few
+//! *places*.
 
 use std::collections::{BTreeSet, VecDeque};
 

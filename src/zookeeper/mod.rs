@@ -9,7 +9,8 @@
 //!
 //! - `deleteContainer` and unknown operations return Unimplemented and close the connection. So
 //!   does an `auth` scheme other than `digest` and `ip`, with AuthFailed. A request that cannot be
-//!   decoded fails with MarshallingError.
+//!   decoded fails with MarshallingError, except that a malformed header or `auth` closes the
+//!   connection.
 //! - Over TLS, each packet ends a record.
 //! - The response to `sasl` has no token, as from a ZooKeeper server without SASL, and a listener
 //!   logs a warning. ZooKeeper's mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made

@@ -34,7 +34,7 @@ impl Monitor {
     ///
     /// # Errors
     ///
-    /// Returns the reason why it holds requests back.
+    /// Returns the reason why the listener holds requests back.
     pub fn check_ready(&self) -> Result<(), &'static str> {
         if self.is_established.load(Ordering::Acquire) { Ok(()) } else { Err(NOT_ESTABLISHED) }
     }
@@ -73,7 +73,8 @@ impl Scrapes {
         self.is_established.store(true, Ordering::Release);
     }
 
-    /// Returns whether new requests need a status query, which [`answer`](Self::answer) must end.
+    /// Takes the monitors' new requests, unless earlier ones are still waiting. If this returns
+    /// `true`, the caller must query the status, and then call [`answer`](Self::answer).
     pub(super) fn take_requests(&mut self) -> bool {
         if !self.waiting.is_empty() || self.requests.is_empty() {
             return false;

@@ -129,9 +129,11 @@ impl Reconfigs {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
     add: Vec<NodeId>,
-    /// The marker for each observer in `add`, if its server can take new ids.
+    /// The marker for each observer in `add`, if its server can take new ids. A *marker* is a
+    /// member id that holds the server's place until the server's real id replaces it.
     markers: BTreeMap<NodeId, NodeId>,
-    /// Server numbers, because a server may take a new member id meanwhile.
+    /// The servers to promote. These are server numbers, because a server may take a new member id
+    /// meanwhile.
     promote: Vec<NodeId>,
     remove: Vec<NodeId>,
     /// The members for which the request lists other addresses than the published ones.
@@ -482,7 +484,8 @@ impl Change {
         self.tried_leaders.insert(next);
         // A failed transfer is detected by the next attempt to remove the leader.
         let _ = self.client.transfer_leader(next).await;
-        // Each request would make the leader reject writes for another election timeout.
+        // Wait instead of asking again, because each request for a transfer would make the leader
+        // reject writes for another election timeout.
         let until = self.client.now().saturating_add(TRANSFER_MAX).min(self.until);
         while self.client.now() < until
             && self.client.status().await.map_err(refusal)?.leader == Some(leader)

@@ -113,7 +113,7 @@ pub(super) enum Waits {
     Reconfig,
 }
 
-/// A request that the connection answers itself when it reaches the front of the queue.
+/// A request that the connection answers itself, once the request is at the front of the queue.
 #[derive(Debug)]
 pub(super) enum Turn {
     Ping,

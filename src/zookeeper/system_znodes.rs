@@ -36,7 +36,8 @@ pub(super) struct SystemZnodes {
     /// A configuration that has been read, its `mzxid`, and the request for the status that will
     /// show whether this cluster wrote it or inherited it from a backup.
     undated: Option<(Bytes, Zxid, Box<Completion<Status>>)>,
-    /// The `mzxid` of the last configuration for which that is known, and whether it is inherited.
+    /// The `mzxid` of the last configuration whose origin is known, and whether it was inherited
+    /// from a backup.
     dated: Option<(Zxid, bool)>,
     next_check: Duration,
     setup: Setup,
@@ -65,8 +66,8 @@ pub(super) struct Servers {
 struct Published {
     members: BTreeMap<NodeId, MemberEntry>,
     known: BTreeMap<NodeId, ServerAddress>,
-    /// Members of release 0.2 insist on their own wildcard address, so it is replaced only once
-    /// they are gone.
+    /// Whether entries with a wildcard host are replaced. A member of release 0.2 insists on its
+    /// own wildcard address, so this is set only once no such member is left.
     replaces_wildcards: bool,
 }
 
@@ -112,7 +113,8 @@ impl SystemZnodes {
         &self.config
     }
 
-    /// Returns whether clients may be served. An earlier `reconfig` would omit servers.
+    /// Returns whether clients may be served. Until then, the configuration may be incomplete, and
+    /// a `reconfig` would omit servers.
     pub(super) fn is_established(&self) -> bool {
         self.setup == Setup::Over
     }

@@ -54,7 +54,8 @@ pub(super) fn look(
             }
         }
         // A single znode is read through a view if it holds the statistics of a quota, which are
-        // computed, or if its ACL is not skipped.
+        // computed, or if it is one of quorate's own znodes, whose ACLs apply in spite of
+        // `skips_acls`.
         Request::Exists(request) => {
             let path = parse_path(request.path)?;
             let found = content(view, &path);

@@ -54,7 +54,8 @@ impl Drain {
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let mut survey = Survey::settled(&mut fleet, &self.path)?;
         print::warn_of_unreadable(survey.hidden.count);
-        // Without the names, the command would see neither what to drain nor when that has moved.
+        // The records of sessions name the instances. Without them, the command could tell neither
+        // which jobs to drain nor when they have moved.
         let movable = survey.jobs.iter().filter(|job| job.can_move());
         survey.instances.require_readable(movable.flat_map(Job::claims))?;
         if !self.force {
@@ -179,8 +180,8 @@ impl Drain {
         )))
     }
 
-    /// Returns the jobs that the instance holds, of those that can move or of the others. A
-    /// candidate of the first kind counts too, because it may be next.
+    /// Returns the jobs that the instance holds, among those whose ability to move equals
+    /// `can_move`. For a job that can move, a waiting claim counts too, because it may be next.
     fn held<'a>(&self, survey: &'a Survey, can_move: bool) -> Vec<&'a str> {
         let is_held = |job: &&Job| {
             let count = if can_move { usize::MAX } else { job.holders.len() };

@@ -1,4 +1,5 @@
-//! The state of all jobs, as the tree shows it (docs/design/operating.md, "Discovery").
+//! A *survey* is one reading of the state of all jobs, as the tree shows it
+//! (docs/design/operating.md, "Discovery").
 
 mod assemble;
 mod drains;

@@ -10,7 +10,8 @@ use crate::{driver::Link, id::NodeId, node::MemberEntry};
 
 type Members = BTreeMap<NodeId, MemberEntry>;
 
-/// Publishes the lag of each voter, and the largest lag among the learners.
+/// Publishes the lag of each voter, and the largest lag among the learners. A lag is the number of
+/// log entries that the peer has not acknowledged to the leader.
 pub(super) fn publish_lags(
     series: &mut Series,
     members: &Members,

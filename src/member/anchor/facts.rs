@@ -1,4 +1,8 @@
 //! The inputs and the outputs of a turn of the [`Protocol`](super::Protocol).
+//!
+//! In each turn, the controller passes in the `Facts`, and carries out the resulting `Decision`. A
+//! cluster has *ended* once it has a successor or is *closed*, which means that its last member has
+//! stopped in an orderly way.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -17,7 +21,8 @@ pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) address: String,
     /// The other instances with an anchor that were heard recently. They may use another anchor.
     pub(in crate::member) peers: Vec<&'a Introduction>,
-    /// A seed at which a member of any cluster with this name answers.
+    /// A seed at which a member answers. That member has the same cluster name as this instance,
+    /// but may have any lineage.
     pub(in crate::member) seed_with_data: Option<&'a str>,
     pub(in crate::member) now: Duration,
 }
@@ -45,9 +50,11 @@ pub(in crate::member) struct MemberFacts<'a> {
     pub(in crate::member) addresses: Vec<String>,
     /// Whether the member has been without a quorum for much longer than an election takes.
     pub(in crate::member) is_isolated: bool,
-    /// Whether the member is the only voter, and no change of the membership is in progress.
+    /// Whether the member is the leader and the only voter, and no change of the membership is in
+    /// progress.
     pub(in crate::member) is_last_voter: bool,
-    /// Whether another instance that is not leaving has joined or applied, and so could take over.
+    /// Whether another instance could take over: it is not leaving, and has either joined this
+    /// cluster or entered itself among the applicants in its anchor.
     pub(in crate::member) expects_successor: bool,
 }
 
@@ -68,7 +75,8 @@ pub(in crate::member) enum Step {
     Retire,
     /// Delete the kept data, because its cluster has closed.
     DiscardData,
-    /// Record durably that this instance is the one to found the cluster with this lineage.
+    /// Record durably that this instance tries to found the cluster with this lineage. The write to
+    /// the anchor follows, and may take effect even if the instance crashes before the response.
     SaveIntent(Lineage),
     /// Start the first node of the cluster that this record describes.
     Found(Record),
@@ -82,7 +90,7 @@ pub(in crate::member) enum Step {
 #[derive(Debug, Default)]
 pub(in crate::member) struct Decision {
     pub(in crate::member) step: Option<Step>,
-    /// The call to send to the anchor.
+    /// The read or the compare-and-set to send to the anchor.
     pub(in crate::member) call: Option<Call>,
     /// The reason why the instance cannot serve, with the remedy.
     pub(in crate::member) waiting: Option<String>,
@@ -103,13 +111,15 @@ impl Decision {
 /// The quality of an instance's data. The instance with the highest rank continues in a rescue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
-    /// The position of the data's lineage in the record, where the newest comes first.
+    /// The position of the data's lineage in the record, which lists the newest first. It is
+    /// reversed so that a newer lineage ranks higher, whatever the length of its log.
     age: Reverse<usize>,
     log_end: LogPosition,
 }
 
 impl Rank {
-    /// Returns `None` if the data is of a cluster that the record does not continue.
+    /// Ranks data by its lineage and the end of its log. Returns `None` unless the data is of the
+    /// record's cluster, or of a predecessor whose tree that cluster has inherited.
     pub(super) fn of(record: &Record, (lineage, log_end): (Lineage, LogPosition)) -> Option<Self> {
         let age = record.age_of_data(lineage)?;
         Some(Self { age: Reverse(age), log_end })

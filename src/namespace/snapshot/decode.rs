@@ -34,7 +34,7 @@ pub(crate) struct Decoder {
     record: u64,
     body: Option<Box<Body>>,
     failed: Option<SnapshotError>,
-    /// An earlier tree, until the body takes it.
+    /// A tree whose unchanged znodes the new tree shares. It moves to the `Body`.
     earlier: Option<Tree>,
 }
 

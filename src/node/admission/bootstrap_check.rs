@@ -6,6 +6,13 @@
 //! [`BootstrapCheck`] only weighs evidence. Its owner asks every process that the configuration
 //! names, reports each answer and each contact, and then calls [`BootstrapCheck::decide`]. A node
 //! collects the evidence with frames, and a `Member` with introductions.
+//!
+//! An *answer* is the response of a process that the owner has asked. A *contact* is a report from
+//! any process, asked or not. An *objection* is a report other than `Report::Empty`. It delays the
+//! bootstrap for one *listening period*, except that `Report::Data` forbids the bootstrap for good
+//! unless this is a restore.
+//!
+//! The `Mutant` conditions are deliberate bugs that only tests enable.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,10 +30,10 @@ pub(crate) struct BootstrapCheck {
     own: ProcessId,
     options: CheckOptions,
     founders: BTreeMap<Name, Founder>,
-    /// The names with an address that has had no result yet, or at which a process runs that does
-    /// not tell its state.
+    /// The names with an address that has neither answered nor failed yet, or at which a process
+    /// runs that does not tell its state. They delay the bootstrap, unless `found_at_once` is set.
     pending: BTreeSet<Name>,
-    /// The names with an address that has not answered.
+    /// The names with an address that has not answered. They only cause a warning in the log.
     silent: BTreeSet<Name>,
     /// The start of the listening period. `None` until a founder's name has led to this process,
     /// because members cannot find it before that.
@@ -46,8 +53,8 @@ pub(crate) struct CheckOptions {
     pub(crate) found_at_once: bool,
     /// Whether the configuration forbids a bootstrap, except from a backup.
     pub(crate) never_found: bool,
-    /// Whether the new cluster starts from a backup. That is an operator's decision, which only a
-    /// process that keeps objecting can delay.
+    /// Whether the new cluster starts from a backup. That is an operator's decision, so a report of
+    /// a cluster's data then counts as an ordinary objection, which expires unless it is repeated.
     pub(crate) is_restore: bool,
 }
 
@@ -118,16 +125,19 @@ pub(crate) enum Wait {
 /// The evidence about the name of one founder.
 #[derive(Debug, Default)]
 struct Founder {
-    /// The process that has last answered under its name, and when, unless it has objected.
+    /// The process that has last answered under this name, and the time of that answer. `None` if
+    /// there was no answer yet, or the last one was not `Report::Empty`.
     answer: Option<(ProcessId, Duration)>,
     /// The processes that have held the name, the latest last.
     holders: Vec<ProcessId>,
-    /// The last time at which an earlier holder has returned. A restart never looks like that.
+    /// The last time at which the name led back to an earlier holder, as it does behind a load
+    /// balancer. A restart cannot cause that, because the new process has a new id.
     shared_at: Option<Duration>,
 }
 
-/// Returns the time for which empty founders listen for an existing cluster. A sole founder has no
-/// second opinion, and its period also covers the slower probes of 0.2 members.
+/// Returns the time for which empty founders listen for an existing cluster. A sole founder listens
+/// for longer, because there is no other founder that could hear of the cluster. Its period also
+/// covers the slower probes of 0.2 members.
 pub(crate) fn listening_period(founders: usize) -> Duration {
     Duration::from_secs(if founders == 1 { 5 } else { 3 })
 }
@@ -218,6 +228,8 @@ impl BootstrapCheck {
             Report::Unknown | Report::Data => Wait::Contacted(name.clone()),
         };
 
+        // Only one objection is stored. A different one restarts the listening period, so that it
+        // delays the bootstrap even if it is not stored.
         let is_other = self.standing_objection(now).is_some_and(|last| *last != objection);
         if is_other {
             self.restart_listening(now);
@@ -237,8 +249,8 @@ impl BootstrapCheck {
         }
     }
 
-    /// Replaces the names that have an address without any result, and those that have one without
-    /// an answer.
+    /// Replaces the names with an address that has neither answered nor failed (`pending`), and
+    /// those with an address that has not answered (`silent`).
     pub(crate) fn set_unanswered(&mut self, pending: BTreeSet<Name>, silent: BTreeSet<Name>) {
         self.pending = pending;
         self.silent = silent;

@@ -22,8 +22,9 @@ impl Service {
 
 /// A signed 64-bit counter, stored as decimal text as kazoo's `Counter` is.
 ///
-/// Each addition is a read and a write, and concurrent ones take turns. Across regions, a counter
-/// thus serves about one addition a second, and further calls queue. Add in batches, or use
+/// Each addition is a read and a conditional write, which are repeated after a conflict. Concurrent
+/// additions take turns, within an instance and between instances. Across regions, a counter thus
+/// serves about one addition a second, and further calls queue. Add in batches, or use
 /// [`Ids`](super::Ids) to number things.
 ///
 /// ```no_run

@@ -1,4 +1,7 @@
 //! `auth` and `reconfig`, which pause the processing of a connection's other requests.
+//!
+//! Either is dispatched only after all earlier requests have been answered (`must_wait`), and no
+//! later request is dispatched until it has been answered itself.
 
 use std::time::Duration;
 
@@ -17,7 +20,11 @@ use crate::{
 };
 
 impl Connection {
-    /// Authenticates an additional identity, and reattaches the session with it.
+    /// Authenticates an additional identity, and reattaches the session with it, because the member
+    /// checks ACLs against the identities of the session's attachment.
+    ///
+    /// `proof` is the scheme and the credentials. If they are rejected, or the session cannot take
+    /// another identity, the connection sends `AuthFailed` and then closes.
     pub(super) fn identify(&mut self, xid: i32, proof: (&str, &[u8])) {
         let digest = self.options.super_digest.as_deref();
         let proven = with_proof(&self.identities, proof, digest);
@@ -38,6 +45,7 @@ impl Connection {
             session,
             secret: self.secret,
             identities,
+            // The session stays on this member, which cannot be behind the client.
             seen: Zxid::ZERO,
         });
     }
@@ -48,7 +56,7 @@ impl Connection {
         self.outbox.reply((xid, 0), code, |_| {});
     }
 
-    /// Enables `reconfig` requests, which the caller must then handle.
+    /// Enables `reconfig` requests, which the connection's owner must then take and carry out.
     pub(in crate::zookeeper) fn takes_reconfig(self) -> Self {
         Self { reconfigures: true, ..self }
     }
@@ -63,7 +71,7 @@ impl Connection {
         self.wait(header, Waits::Reconfig);
         self.phase = Phase::Reconfiguring;
         // Pings are not answered meanwhile, and a client disconnects from a server that is silent
-        // for two thirds of the session timeout.
+        // for two thirds of the session timeout. The request therefore gets only one third.
         let until = self.now.saturating_add(self.timeout() / 3);
         self.reconfig = Some(Reconfig::new(asked, self.session_identities(), until));
     }
@@ -83,6 +91,7 @@ impl Connection {
         if let Reconfigured::Done(_, stat) = &result {
             self.zxid = self.zxid.max(stat.mzxid);
         }
+        // The queue was empty before the `reconfig`, so this is its only slot.
         let Some(Slot { header, waits: Waits::Reconfig, .. }) = self.next_slot() else {
             return self.abort();
         };
@@ -92,6 +101,7 @@ impl Connection {
                 self.outbox.node(at, Some(&data), &stat_of(&stat));
             }
             Reconfigured::Refused(code) => self.refuse(at, Some(code)),
+            // An unknown outcome closes the connection without a response.
             Reconfigured::Unknown => self.refuse(at, None),
         }
         self.advance(watches, now);

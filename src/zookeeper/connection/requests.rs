@@ -1,4 +1,8 @@
-//! Request dispatch: each packet gets a slot for its response, and may be submitted to the member.
+//! Request dispatch.
+//!
+//! Responses are sent in the order of the requests, so each request takes a *slot* in a queue. The
+//! slot waits either for a result from the member, or only until it is at the front of the queue
+//! (`Waits::Turn`). `auth` needs no slot, because it is dispatched only when the queue is empty.
 
 use bytes::Bytes;
 
@@ -30,14 +34,17 @@ impl Connection {
             }
             Ok((_, request)) => self.submit(header, &request, &packet),
             // As in ZooKeeper, an unknown operation closes the connection, but a malformed request
-            // does not. A nested multi counts as malformed.
+            // does not. An invalid operation within a multi, such as a nested multi, only makes
+            // that request malformed.
             Err(JuteError::Operation(op)) if op == header.op && !is_multi(op) => {
                 self.wait(header, Waits::Turn(Turn::Unknown));
             }
+            // The exception is a malformed `auth`, which closes the connection without a response.
             Err(_) if header.op == OpCode::Auth.number() => self.abort(),
             Err(error) => {
                 let code = match error {
-                    // The same code as for a smaller multi that exceeds the transaction limit.
+                    // The multi has too many operations to be decoded. It gets the same code as one
+                    // that is decoded, and then exceeds the cluster's limit on operations.
                     JuteError::Parts { .. } => ErrorCode::BadArguments,
                     _ => ErrorCode::MarshallingError,
                 };
@@ -56,12 +63,16 @@ impl Connection {
                 Ok(Waits::Turn(Turn::Watch(packet.clone())))
             }
             Request::Sasl(_) => {
+                // SASL is not supported. The listener reads this flag to log a warning.
                 self.has_tried_sasl = true;
                 Ok(Waits::Turn(Turn::Sasl))
             }
+            // With `skips_acls`, the session is a superuser's, so the member would let it change
+            // quorate's own znodes. The connection must refuse that itself.
             request if request.op().is_write() && self.is_protected(request) => {
                 Err(ErrorCode::NoAuth)
             }
+            // `request` has already dispatched a `reconfig` if the connection's owner handles them.
             Request::Reconfig(_) => Err(ErrorCode::Unimplemented),
             Request::CloseSession => {
                 self.asks.push(GatewayRequest::Close);
@@ -91,10 +102,13 @@ impl Connection {
 
     /// Queues a read for the member. Returns what its slot waits for.
     fn submit_read(&mut self, request: &Request<'_>, packet: &Bytes) -> Result<Waits, ErrorCode> {
-        // A read after a pending sync shares the sync's read round.
+        // A read behind a pending sync must see every write that the sync waits for, so it is
+        // linearizable too. The two can share one read round.
         let follows_sync = self.slots.syncs > 0;
         let consistency = if follows_sync { Consistency::Linearizable } else { Consistency::Local };
         let (ask, waits) = if self.is_protected(request) {
+            // The member would read as a superuser. On a view of the tree, the connection can check
+            // the ACLs against the identities that the client has proven.
             view_of(packet, consistency)
         } else {
             read_of(request, packet, consistency)?

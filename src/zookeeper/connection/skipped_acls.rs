@@ -21,7 +21,8 @@ impl Connection {
         Identities::new(all).expect("`has_room_for` has left a place")
     }
 
-    /// Returns whether the session can have these identities.
+    /// Returns whether `proven` leaves room for the superuser's identity, if `skips_acls` adds
+    /// that.
     pub(super) fn has_room_for(&self, proven: &Identities) -> bool {
         let all = proven.as_slice().iter().cloned().chain([Identity::Super]);
         !self.options.skips_acls || proven.is_super() || Identities::new(all).is_ok()
@@ -35,7 +36,8 @@ impl Connection {
         Cow::Borrowed(&self.identities)
     }
 
-    /// Returns whether `request` concerns a znode that the superuser's identity must not open.
+    /// Returns whether `request` concerns one of quorate's own znodes, while the session is a
+    /// superuser's only because of `skips_acls`.
     pub(super) fn is_protected(&self, request: &Request<'_>) -> bool {
         self.skips_acls() && concerns_own_znode(request)
     }

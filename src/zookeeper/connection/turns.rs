@@ -9,7 +9,7 @@ use crate::{
     zookeeper::{code::OpCode, watches::Watches},
 };
 
-/// The listings that a connection may start.
+/// The number of listings that a connection may start before it must wait for other connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Permit {
     Any,

@@ -24,7 +24,7 @@ impl Server {
                 Ok((socket, peer)) => self.add_connection((socket, is_secure), peer, now),
                 Err(error) => match error.kind() {
                     io::ErrorKind::WouldBlock => at += 1,
-                    // One aborted connection does not mean that the backlog is empty.
+                    // One aborted connection does not mean that the kernel's accept queue is empty.
                     io::ErrorKind::ConnectionAborted
                     | io::ErrorKind::ConnectionReset
                     | io::ErrorKind::Interrupted => {}

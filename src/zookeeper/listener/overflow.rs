@@ -1,7 +1,7 @@
 //! The connections that were accepted beyond a connection limit.
 //!
 //! Such a connection cannot open a session, but may send a four-letter word, so that a full server
-//! still passes its probes. Only a few are kept, and idle ones give way to new ones.
+//! still passes its health checks. Only a few are kept, and idle ones give way to new ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

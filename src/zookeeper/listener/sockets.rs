@@ -35,7 +35,8 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         }
         match net::bind(address) {
             Ok(socket) => {
-                // After an outage all clients reconnect at once, and a full backlog costs them 1 s.
+                // After an outage all clients reconnect at once, and a full accept queue costs them
+                // 1 s.
                 net::set_backlog(&socket, BACKLOG)?;
                 sockets.push(socket);
             }

@@ -3,12 +3,16 @@
 //! **Only [`Record::advance`] moves a schedule forward, and it enters an outcome for each due time
 //! that it passes.** All times are in milliseconds since the Unix epoch.
 //!
-//! The record does no IO. The leader changes it, and then stores it. Much of this file deals with
-//! wrong clocks (docs/design/schedules.md, "Clocks"), in these terms:
+//! The record does no IO. The schedule's leader, which need not be the Raft leader, changes the
+//! record and then stores it. Much of this file deals with wrong clocks (docs/design/schedules.md,
+//! "Clocks"), in these terms:
 //!
 //! - A *leap* is a jump forward by a minute or more. It may be an outage, or a clock that is ahead.
 //! - The *gap* is the period that the latest leap has passed over.
 //! - A *rewind* sets the record back, once a leap has turned out to be the work of a wrong clock.
+//!
+//! A `Step` is the change of the leader's time when it compares its clock with those of other
+//! machines. A *function* is the application's closure that yields the due times of a schedule.
 //!
 //! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
 //! 15:00, and runs until 15:10 by that clock. The gap is 10:00 to about 15:00. When the clock is
@@ -142,7 +146,8 @@ impl Record {
         }
 
         if let Some(changed_at) = &mut self.changed_at {
-            // A change that a wrong clock has dated would skip all times until then.
+            // A clock that was ahead may have set `changed_at`. Keeping that value would skip all
+            // due times up to it.
             if *changed_at > now.saturating_add(LEAP_MS) {
                 *changed_at = now;
             }
@@ -201,8 +206,10 @@ impl Record {
         false
     }
 
-    /// Returns the time up to which an overdue schedule has nothing to run, if there is one. The
-    /// times before a rewind are done, and those before the schedule's true start were never due.
+    /// Returns the time up to which an overdue schedule has nothing to run, if there is one. There
+    /// are two cases. After a rewind, the time may jump forward again, and the schedule then
+    /// returns to where it was. Or the schedule began on a clock that was behind, and the times
+    /// before its true start were never due.
     fn skip_target(
         &self,
         schedule: &Schedule,
@@ -215,17 +222,20 @@ impl Record {
 
         let pending = self.rewinds.iter().filter(|rewind| rewind.reached > self.last);
         if let Some(target) = pending.map(|rewind| rewind.omit_after).min() {
-            // The times of a gap may never have been run. They are skipped only if a step of the
-            // clock has passed them, and not after an outage.
+            // The times of a gap may never have been run. They are skipped only if the time was
+            // still before `target` when the clock stepped, and not after an outage. Without a gap,
+            // there are no such times.
             let is_return = now.saturating_sub(step.ms) < target || self.gap.is_empty();
             return if is_return && targets.contains(&target) { Some(target) } else { None };
         }
 
         // The schedule may have begun on a clock that was behind. Its true start is then the
-        // creation of the record, plus the step if the same wrong clock has dated that.
+        // creation time of the record, plus the step if that time came from the same wrong clock.
         let created = self.created?;
         // A step alone does not show that the earlier time was wrong, because a machine that
-        // resumes from suspension sees the same. It then owes every at-least-once run.
+        // resumes from suspension sees the same step, and must then catch up on every at-least-once
+        // run. The earlier time was wrong if other machines have outvoted it, or if the step is too
+        // long for a suspension.
         let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
         let has_followed_clock =
             step.has_begun_record && !self.is_ahead(now.saturating_sub(step.ms));
@@ -235,16 +245,17 @@ impl Record {
             return Some(shifted);
         }
 
-        // The Raft leader's clock has dated the znode. If that is the one that is ahead, its own
-        // machine must not take the date as a confirmation.
+        // `created` comes from the Raft leader's clock, which may itself be ahead, and may be this
+        // machine's. An at-least-once schedule must not skip times in error, so it trusts `created`
+        // only if two machines agree on `now`, or if it is over a year ahead of the record.
         let is_trusted = is_confirmed
             || schedule.is_at_most_once
             || created.saturating_sub(self.last) > SUSPENSION_MAX_MS;
         if is_trusted && targets.contains(&created) { Some(created) } else { None }
     }
 
-    /// Returns the first due time after `oldest`, and skips the earlier ones. Returns `None` if the
-    /// times have ended.
+    /// Returns the first due time after `oldest`, which is `now` less the schedule's `max_delay`,
+    /// and skips the earlier ones. Returns `None` if the schedule has no further times.
     pub(super) fn next_due(
         &mut self,
         schedule: &Schedule,
@@ -261,7 +272,7 @@ impl Record {
             self.list_upcoming(schedule);
         }
         if self.upcoming.is_empty() {
-            // Unlike `look_ahead`, this lets an invalid function end the call.
+            // Unlike `look_ahead`, this passes on the error of an invalid function.
             if let Some(due) = self.next_not_omitted(schedule, self.last)? {
                 self.upcoming.push_back(due);
             }
@@ -292,14 +303,15 @@ impl Record {
         self.pass(schedule, due, Fate::Decided(outcome));
     }
 
-    /// Passes the [next due time](Self::next_due) before its only attempt, which becomes the open
-    /// run of the outcomes.
+    /// Passes the [next due time](Self::next_due) before its only attempt, which becomes the *open
+    /// run* of the outcomes: a run that is recorded as started, and has no outcome yet.
     pub(super) fn open(&mut self, schedule: &Schedule, due: u64, now: u64) {
         self.pass(schedule, due, Fate::Open { since: now });
     }
 
-    /// Notes the attempts that earlier leaders have counted, because one of release 0.5 does not
-    /// note them in the outcomes. Returns whether they are those of a time that remains to be run.
+    /// Notes the attempts that earlier leaders have counted, because a leader of release 0.5 does
+    /// not note them in the outcomes. Returns whether they are those of a time that remains to be
+    /// run.
     pub(super) fn inherit_attempts(&mut self, count: Count) -> bool {
         let is_pending = count.started > 0 && count.due > self.last;
         if is_pending {
@@ -446,8 +458,8 @@ impl Record {
         self.outcomes.enter(times, outcome);
     }
 
-    /// Returns the first and the last due time after `last` and up to `limit`. The times of the
-    /// schedule must not change in between.
+    /// Returns the first and the last due time after `last` and up to `limit`. `changed_at` must
+    /// not lie strictly between the two, so that one schedule applies to the whole range.
     fn due_until(&self, schedule: &Schedule, limit: u64) -> Option<RangeInclusive<u64>> {
         let mut listed = self.upcoming.iter().copied().filter(|due| *due <= limit);
         let first = listed.next();

@@ -62,7 +62,8 @@ impl Supervise {
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
         command.process_group(0);
         let pid = Pid::from_child(&command.stdin(stdin).spawn()?);
-        // The holder may be gone. One of release 0.4 would take this for the outcome.
+        // A holder of release 0.4 does not ask for this message, and would take it for the outcome.
+        // A failure to send is ignored, because the holder may be gone.
         if self.report_group {
             let _ = channel.send(Message::Started(pid));
         }
