@@ -24,12 +24,12 @@ pub(crate) struct HostContext {
     pub(crate) clock: SystemClock,
     /// This process's record of whether it has the cluster's permission to stop, which `may_stop`
     /// requests.
-    pub(crate) permission: Arc<Permission>,
+    pub(crate) stop_permission: Arc<Permission>,
 }
 
 impl HostContext {
     pub(super) fn of(inbox: Inbox, shared: Shared, clock: SystemClock) -> Self {
-        Self { inbox, shared: Arc::new(shared), clock, permission: Arc::default() }
+        Self { inbox, shared: Arc::new(shared), clock, stop_permission: Arc::default() }
     }
 
     /// Creates the context of a member, on the system's clock.

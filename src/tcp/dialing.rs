@@ -14,7 +14,7 @@ use thiserror::Error;
 use super::{
     hello::{HELLO_BYTES, Hello, TcpRefusal, WELCOME_BYTES, Welcome},
     options::TcpOptions,
-    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, SUM_BYTES, Transcript},
+    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, HMAC_BYTES, Transcript},
 };
 use crate::{id::NodeId, net::Stream};
 
@@ -65,7 +65,7 @@ impl OutboundHandshake {
     /// welcome. Returns `None` until the welcome has arrived in full.
     ///
     /// If the peer refuses the hello because it has another id, that id is stored in `answerer`.
-    pub(crate) fn welcome(
+    pub(crate) fn advance(
         &mut self,
         options: &TcpOptions,
         answerer: &mut Option<NodeId>,
@@ -99,7 +99,7 @@ impl OutboundHandshake {
             return Ok(None);
         }
         let welcome = received.first_chunk().ok_or(TcpRefusal::Garbage).and_then(Welcome::decode);
-        let welcome = welcome.map_err(DialFault::Answer)?;
+        let welcome = welcome.map_err(DialFault::InvalidResponse)?;
         if welcome.verdict == Err(TcpRefusal::OtherReceiver) {
             *answerer = Some(welcome.from);
         }
@@ -109,11 +109,11 @@ impl OutboundHandshake {
         // too.
         match (&options.secret, &self.transcript) {
             (Some(secret), Some(transcript)) => {
-                if !fill(stream, received, WELCOME_BYTES + SUM_BYTES)? {
+                if !fill(stream, received, WELCOME_BYTES + HMAC_BYTES)? {
                     return Ok(None);
                 }
                 let (welcome, sum) = received.split_at(WELCOME_BYTES);
-                if !secret.is_sealed(transcript, welcome, sum) {
+                if !secret.verify_welcome(transcript, welcome, sum) {
                     return Err(DialFault::Unproven);
                 }
             }
@@ -150,7 +150,7 @@ pub(crate) enum DialFault {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("invalid handshake response: {0}")]
-    Answer(#[source] TcpRefusal),
+    InvalidResponse(#[source] TcpRefusal),
     #[error("the peer refused the connection: {0}")]
     Refused(#[source] TcpRefusal),
     #[error("the address belongs to another member, with id {id}")]
@@ -162,7 +162,7 @@ pub(crate) enum DialFault {
     #[error(
         "connection closed without a handshake response: check that members listen on this port"
     )]
-    ProbeError,
+    ClosedBeforeResponse,
     #[error(
         "the application closed the stream before the handshake: check that it can dial this \
          address, and that the peer passes the stream to `Streams::accept`"
@@ -171,7 +171,7 @@ pub(crate) enum DialFault {
     #[error("the peer stopped responding to liveness probes")]
     Silent,
     #[error("the connection was closed because the peer's address changed")]
-    Closed,
+    AddressChanged,
 }
 
 impl DialFault {
@@ -189,7 +189,7 @@ impl DialFault {
             (UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe, Some(_)) => {
                 Self::StreamClosed
             }
-            (UnexpectedEof, None) => Self::ProbeError,
+            (UnexpectedEof, None) => Self::ClosedBeforeResponse,
             _ => error.into(),
         }
     }

@@ -225,7 +225,7 @@ impl Peer {
 
     /// Abandons the connection or attempt, and starts the next attempt without a pause.
     fn restart(&mut self, local: &LocalContext, now: Duration) {
-        self.fail(&DialFault::Closed, local, now);
+        self.fail(&DialFault::AddressChanged, local, now);
         self.state = State::Due;
         self.attempt = 0;
     }
@@ -325,7 +325,7 @@ impl Peer {
                 }
             }
             State::OutboundHandshake(handshake) => {
-                match handshake.welcome(options, &mut self.answerer)? {
+                match handshake.advance(options, &mut self.answerer)? {
                     Some(welcome) => self.finish_handshake(&welcome, local, now)?,
                     None if now < handshake.until => return Ok(Next::At(handshake.until)),
                     None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),

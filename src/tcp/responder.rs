@@ -102,7 +102,8 @@ impl Responder {
         for secret in options.secrets_for(hello) {
             match secret.check(&bytes, &challenge, &proof) {
                 Ok(()) => {
-                    let sum = secret.seal(&Transcript { hello: bytes, challenge, proof }, &welcome);
+                    let sum = secret
+                        .sign_welcome(&Transcript { hello: bytes, challenge, proof }, &welcome);
                     return Ok(Some([&welcome[..], &sum].concat()));
                 }
                 Err(error) => refusal = error,

@@ -84,7 +84,7 @@ impl ClusterSecret {
         proof[..HEAD_BYTES].copy_from_slice(&head);
         let sum = self.sum(&[b"quorate dials", hello, challenge, &head]);
         let sum = sum.ok_or(io::ErrorKind::InvalidInput)?.finalize().into_bytes();
-        proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES].copy_from_slice(&sum);
+        proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES].copy_from_slice(&sum);
         write_checksum(&mut proof);
         Ok(proof)
     }
@@ -98,20 +98,29 @@ impl ClusterSecret {
     ) -> Result<(), TcpRefusal> {
         verified_body(proof, PROOF_MAGIC)?;
         let head = &proof[..HEAD_BYTES];
-        let sum = &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES];
+        let sum = &proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES];
         let expected = self.sum(&[b"quorate dials", hello, challenge, head]);
         let is_right = expected.is_some_and(|mac| mac.verify_slice(sum).is_ok());
         if is_right { Ok(()) } else { Err(TcpRefusal::Unproven) }
     }
 
     /// Returns the HMAC that follows a welcome.
-    pub(super) fn seal(&self, transcript: &Transcript, welcome: &[u8; WELCOME_BYTES]) -> Vec<u8> {
+    pub(super) fn sign_welcome(
+        &self,
+        transcript: &Transcript,
+        welcome: &[u8; WELCOME_BYTES],
+    ) -> Vec<u8> {
         let sum = self.sum(&transcript.with(welcome));
         sum.map(|mac| mac.finalize().into_bytes().to_vec()).unwrap_or_default()
     }
 
     /// Verifies the HMAC that follows a welcome.
-    pub(super) fn is_sealed(&self, transcript: &Transcript, welcome: &[u8], sum: &[u8]) -> bool {
+    pub(super) fn verify_welcome(
+        &self,
+        transcript: &Transcript,
+        welcome: &[u8],
+        sum: &[u8],
+    ) -> bool {
         self.sum(&transcript.with(welcome)).is_some_and(|mac| mac.verify_slice(sum).is_ok())
     }
 }
@@ -184,8 +193,8 @@ pub(super) const SECRET_BYTES_MIN: usize = 16;
 pub(super) const CHALLENGE_MAGIC: &[u8; 4] = b"QRTC";
 const PROOF_MAGIC: &[u8; 4] = b"QRTP";
 pub(super) const CHALLENGE_BYTES: usize = HEAD_BYTES + 4;
-pub(super) const PROOF_BYTES: usize = HEAD_BYTES + SUM_BYTES + 4;
-pub(super) const SUM_BYTES: usize = 32;
+pub(super) const PROOF_BYTES: usize = HEAD_BYTES + HMAC_BYTES + 4;
+pub(super) const HMAC_BYTES: usize = 32;
 const HEAD_BYTES: usize = 40;
 
 #[cfg(test)]
@@ -213,14 +222,18 @@ mod tests {
         }
         let transcript = Transcript { hello, challenge: first, proof };
         let welcome = [3; WELCOME_BYTES];
-        let sum = ours.seal(&transcript, &welcome);
+        let sum = ours.sign_welcome(&transcript, &welcome);
         assert!(
-            ours.is_sealed(&transcript, &welcome, &sum)
-                && !other.is_sealed(&transcript, &welcome, &sum)
+            ours.verify_welcome(&transcript, &welcome, &sum)
+                && !other.verify_welcome(&transcript, &welcome, &sum)
         );
-        assert!(!ours.is_sealed(&transcript, &[4; WELCOME_BYTES], &sum));
+        assert!(!ours.verify_welcome(&transcript, &[4; WELCOME_BYTES], &sum));
         // The initiator's HMAC must not be valid as the responder's.
-        assert!(!ours.is_sealed(&transcript, &welcome, &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES]));
+        assert!(!ours.verify_welcome(
+            &transcript,
+            &welcome,
+            &proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES]
+        ));
     }
 
     #[test]

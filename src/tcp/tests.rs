@@ -179,9 +179,9 @@ impl Initiator {
         let mut welcome = [0; hello::WELCOME_BYTES];
         self.stream.read_exact(&mut welcome).unwrap();
         hello::Welcome::decode(&welcome).unwrap().verdict?;
-        let mut sum = [0; secret::SUM_BYTES];
+        let mut sum = [0; secret::HMAC_BYTES];
         self.stream.read_exact(&mut sum).unwrap();
-        assert!(secret.is_sealed(&transcript.unwrap(), &welcome, &sum));
+        assert!(secret.verify_welcome(&transcript.unwrap(), &welcome, &sum));
         Ok(())
     }
 }

@@ -203,7 +203,7 @@ impl Connection {
                 self.phase = Phase::Serving;
                 self.last_keep_alive = now;
                 self.unconfirmed_since = None;
-                self.identified(xid, ErrorCode::Ok);
+                self.respond_to_auth(xid, ErrorCode::Ok);
             }
             (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.handle_detach(cause),
             (_, GatewayAnswer::Renewed(until)) => return self.renewed(until),

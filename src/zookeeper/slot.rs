@@ -94,7 +94,7 @@ impl Slot {
 #[derive(Debug)]
 pub(super) enum Waits {
     /// Only the completion of earlier requests.
-    Turn(Turn),
+    Local(LocalRequest),
     /// A transaction of one operation.
     Write(OpCode),
     /// A transaction of several operations.
@@ -115,7 +115,7 @@ pub(super) enum Waits {
 
 /// A request that the connection answers itself, once the request is at the front of the queue.
 #[derive(Debug)]
-pub(super) enum Turn {
+pub(super) enum LocalRequest {
     Ping,
     WhoAmI,
     /// SASL is not supported. Like a ZooKeeper server without SASL, respond with no token: after an
@@ -125,7 +125,7 @@ pub(super) enum Turn {
     Unknown,
     Refused(ErrorCode),
     /// An empty multi.
-    Nothing,
+    EmptyMulti,
     /// The packet of an `addWatch`, `checkWatches` or `removeWatches`.
     Watch(Bytes),
 }

@@ -87,7 +87,7 @@ impl Host {
         host_context: &HostContext,
         heals: bool,
     ) -> Result<Self, HostError> {
-        let HostContext { inbox, shared, clock, permission } = host_context;
+        let HostContext { inbox, shared, clock, stop_permission } = host_context;
         let shared = Arc::clone(shared);
 
         let made_for = transport.made_for();
@@ -157,7 +157,7 @@ impl Host {
             random,
             healing,
             probes: OnceLock::new(),
-            permission: Arc::clone(permission),
+            permission: Arc::clone(stop_permission),
             next_permission_release: Duration::ZERO,
             next_permission_renewal: Duration::ZERO,
             manual: None,

@@ -113,7 +113,7 @@ impl Decision {
 pub(super) struct Rank {
     /// The position of the data's lineage in the record, which lists the newest first. It is
     /// reversed so that a newer lineage ranks higher, whatever the length of its log.
-    age: Reverse<usize>,
+    recency: Reverse<usize>,
     log_end: LogPosition,
 }
 
@@ -122,7 +122,7 @@ impl Rank {
     /// record's cluster, or of a predecessor whose tree that cluster has inherited.
     pub(super) fn of(record: &Record, (lineage, log_end): (Lineage, LogPosition)) -> Option<Self> {
         let age = record.age_of_data(lineage)?;
-        Some(Self { age: Reverse(age), log_end })
+        Some(Self { recency: Reverse(age), log_end })
     }
 }
 

@@ -263,7 +263,7 @@ impl Builder {
             transport,
             signals,
             leave_timeout: self.leave_timeout,
-            probes: Arc::new(super::health::Probes::new(Arc::clone(&host_context.permission))),
+            probes: Arc::new(super::health::Probes::new(Arc::clone(&host_context.stop_permission))),
             running: Arc::new(Mutex::new(Some(Running { thread, driver, socket }))),
         };
         if self.reclaims_session && self.is_on_disk {

@@ -357,7 +357,7 @@ impl InstanceLoop {
         let controller = Arc::clone(&self.instance.controller);
         // A simulated controller never sleeps for longer than a turn.
         let request = stop_request(&self.context.client(), controller, || {});
-        let permission = Arc::clone(&self.context.permission);
+        let permission = Arc::clone(&self.context.stop_permission);
         Box::pin(async move { request.run(id, &permission).await })
     }
 }

@@ -193,7 +193,7 @@ impl Sockets {
         }
         let Dial::Handshake(mut handshake) = dial else { return Ok((dial, Duration::MAX)) };
         let timeout_at = handshake.until;
-        match handshake.welcome(&self.options, &mut None)? {
+        match handshake.advance(&self.options, &mut None)? {
             None if now < timeout_at => Ok((Dial::Handshake(handshake), timeout_at)),
             None => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
             Some(_) => {

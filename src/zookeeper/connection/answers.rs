@@ -19,7 +19,7 @@ use crate::{
         },
         request::Request,
         response::{PartResponse, Response},
-        slot::{Plan, Slot, Slots, Turn, Waits, checked},
+        slot::{LocalRequest, Plan, Slot, Slots, Waits, checked},
         view,
         watches::{Kind, Watches},
     },
@@ -28,25 +28,25 @@ use crate::{
 impl Connection {
     /// Answers the requests at the front of the queue that need no result from the member.
     pub(super) fn answer_local_requests(&mut self, watches: &mut Watches) {
-        while matches!(self.slots.first(), Some(Slot { waits: Waits::Turn(_), .. })) {
-            let Some(Slot { header, waits: Waits::Turn(turn), .. }) = self.next_slot() else {
+        while matches!(self.slots.first(), Some(Slot { waits: Waits::Local(_), .. })) {
+            let Some(Slot { header, waits: Waits::Local(turn), .. }) = self.next_slot() else {
                 return;
             };
             let at = (header.xid, self.wire_zxid());
             let mut code = ErrorCode::Ok;
             let body = match turn {
-                Turn::Unknown => {
+                LocalRequest::Unknown => {
                     self.outbox.reply(at, ErrorCode::Unimplemented, |_| {});
                     return self.leave();
                 }
-                Turn::Ping => Response::Empty,
-                Turn::Sasl => Response::Sasl(SaslRecord { token: None }),
-                Turn::Refused(refused) => {
+                LocalRequest::Ping => Response::Empty,
+                LocalRequest::Sasl => Response::Sasl(SaslRecord { token: None }),
+                LocalRequest::Refused(refused) => {
                     code = refused;
                     Response::Empty
                 }
-                Turn::Nothing => Response::Multi(Vec::new()),
-                Turn::Watch(packet) => {
+                LocalRequest::EmptyMulti => Response::Multi(Vec::new()),
+                LocalRequest::Watch(packet) => {
                     let op = Request::header(&packet).map(|header| header.op);
                     code = self.execute_watch_request(&packet, watches);
                     match code {
@@ -56,7 +56,7 @@ impl Connection {
                         _ => Response::Empty,
                     }
                 }
-                Turn::WhoAmI => {
+                LocalRequest::WhoAmI => {
                     self.who_am_i(at);
                     continue;
                 }
@@ -260,8 +260,8 @@ impl Connection {
             // The client keeps requesting large responses without reading them.
             return self.abort();
         }
-        let is_protected = self.is_protected(&request);
-        let tree = &if is_protected { tree.seen_by(self.identities.clone()) } else { tree };
+        let needs_own_acl_check = self.needs_own_acl_check(&request);
+        let tree = &if needs_own_acl_check { tree.seen_by(self.identities.clone()) } else { tree };
         let watcher = self.watcher();
         let mut watch = |kind, path| watches.add(watcher, kind, path);
         if let Some(all) = view::all_watches(&request) {

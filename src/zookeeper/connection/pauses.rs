@@ -25,18 +25,18 @@ impl Connection {
     ///
     /// `proof` is the scheme and the credentials. If they are rejected, or the session cannot take
     /// another identity, the connection sends `AuthFailed` and then closes.
-    pub(super) fn identify(&mut self, xid: i32, proof: (&str, &[u8])) {
+    pub(super) fn authenticate(&mut self, xid: i32, proof: (&str, &[u8])) {
         let digest = self.options.super_digest.as_deref();
         let proven = with_proof(&self.identities, proof, digest);
-        let Some(identities) = proven.filter(|proven| self.has_room_for(proven)) else {
-            self.identified(xid, ErrorCode::AuthFailed);
+        let Some(identities) = proven.filter(|proven| self.has_room_for_superuser(proven)) else {
+            self.respond_to_auth(xid, ErrorCode::AuthFailed);
             return self.leave();
         };
         let Some(session) = self.session.map(|attached| attached.session) else {
             return self.abort();
         };
         if identities == self.identities {
-            return self.identified(xid, ErrorCode::Ok);
+            return self.respond_to_auth(xid, ErrorCode::Ok);
         }
         self.identities = identities;
         let identities = self.session_identities();
@@ -51,13 +51,13 @@ impl Connection {
     }
 
     /// Queues the response to the `auth` request `xid`.
-    pub(super) fn identified(&mut self, xid: i32, code: ErrorCode) {
+    pub(super) fn respond_to_auth(&mut self, xid: i32, code: ErrorCode) {
         self.traffic.sent += 1;
         self.outbox.reply((xid, 0), code, |_| {});
     }
 
     /// Enables `reconfig` requests, which the connection's owner must then take and carry out.
-    pub(in crate::zookeeper) fn takes_reconfig(self) -> Self {
+    pub(in crate::zookeeper) fn with_reconfig(self) -> Self {
         Self { reconfigures: true, ..self }
     }
 
@@ -68,7 +68,7 @@ impl Connection {
 
     /// Pauses the connection, and keeps a `reconfig` request for the owner to take.
     pub(super) fn reconfigure(&mut self, header: RequestHeader, asked: &ReconfigRequest<'_>) {
-        self.wait(header, Waits::Reconfig);
+        self.push_slot(header, Waits::Reconfig);
         self.phase = Phase::Reconfiguring;
         // Pings are not answered meanwhile, and a client disconnects from a server that is silent
         // for two thirds of the session timeout. The request therefore gets only one third.

@@ -2,7 +2,7 @@
 //!
 //! Responses are sent in the order of the requests, so each request takes a *slot* in a queue. The
 //! slot waits either for a result from the member, or only until it is at the front of the queue
-//! (`Waits::Turn`). `auth` needs no slot, because it is dispatched only when the queue is empty.
+//! (`Waits::Local`). `auth` needs no slot, because it is dispatched only when the queue is empty.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::{
         jute::JuteError,
         record::RequestHeader,
         request::Request,
-        slot::{Plan, Slot, Turn, Waits, read_of, txn_of, view_of},
+        slot::{LocalRequest, Plan, Slot, Waits, read_of, txn_of, view_of},
     },
 };
 
@@ -27,7 +27,7 @@ impl Connection {
         };
         match Request::decode(&packet) {
             Ok((_, Request::Auth(request))) => {
-                self.identify(header.xid, (request.scheme, request.auth.unwrap_or_default()));
+                self.authenticate(header.xid, (request.scheme, request.auth.unwrap_or_default()));
             }
             Ok((_, Request::Reconfig(reconfig))) if self.reconfigures => {
                 self.reconfigure(header, &reconfig)
@@ -37,7 +37,7 @@ impl Connection {
             // does not. An invalid operation within a multi, such as a nested multi, only makes
             // that request malformed.
             Err(JuteError::Operation(op)) if op == header.op && !is_multi(op) => {
-                self.wait(header, Waits::Turn(Turn::Unknown));
+                self.push_slot(header, Waits::Local(LocalRequest::Unknown));
             }
             // The exception is a malformed `auth`, which closes the connection without a response.
             Err(_) if header.op == OpCode::Auth.number() => self.abort(),
@@ -48,7 +48,7 @@ impl Connection {
                     JuteError::Parts { .. } => ErrorCode::BadArguments,
                     _ => ErrorCode::MarshallingError,
                 };
-                self.wait(header, Waits::Turn(Turn::Refused(code)));
+                self.push_slot(header, Waits::Local(LocalRequest::Refused(code)));
             }
         }
     }
@@ -57,19 +57,19 @@ impl Connection {
     /// connection cannot answer by itself.
     fn submit(&mut self, header: RequestHeader, request: &Request<'_>, packet: &Bytes) {
         let waits = match request {
-            Request::Ping => Ok(Waits::Turn(Turn::Ping)),
-            Request::WhoAmI => Ok(Waits::Turn(Turn::WhoAmI)),
+            Request::Ping => Ok(Waits::Local(LocalRequest::Ping)),
+            Request::WhoAmI => Ok(Waits::Local(LocalRequest::WhoAmI)),
             Request::AddWatch(_) | Request::CheckWatches(_) | Request::RemoveWatches(_) => {
-                Ok(Waits::Turn(Turn::Watch(packet.clone())))
+                Ok(Waits::Local(LocalRequest::Watch(packet.clone())))
             }
             Request::Sasl(_) => {
                 // SASL is not supported. The listener reads this flag to log a warning.
                 self.has_tried_sasl = true;
-                Ok(Waits::Turn(Turn::Sasl))
+                Ok(Waits::Local(LocalRequest::Sasl))
             }
             // With `skips_acls`, the session is a superuser's, so the member would let it change
             // quorate's own znodes. The connection must refuse that itself.
-            request if request.op().is_write() && self.is_protected(request) => {
+            request if request.op().is_write() && self.needs_own_acl_check(request) => {
                 Err(ErrorCode::NoAuth)
             }
             // `request` has already dispatched a `reconfig` if the connection's owner handles them.
@@ -78,7 +78,7 @@ impl Connection {
                 self.asks.push(GatewayRequest::Close);
                 Ok(Waits::Close)
             }
-            Request::Multi(parts) if parts.is_empty() => Ok(Waits::Turn(Turn::Nothing)),
+            Request::Multi(parts) if parts.is_empty() => Ok(Waits::Local(LocalRequest::EmptyMulti)),
             Request::Multi(parts) => {
                 let (plan, txn) = Plan::of(parts, (packet, &self.identities));
                 self.asks.push(GatewayRequest::Txn(txn));
@@ -88,8 +88,8 @@ impl Connection {
             request => self.submit_read(request, packet),
         };
         match waits {
-            Ok(waits) => self.wait_with(packet.len(), header, waits),
-            Err(code) => self.wait(header, Waits::Turn(Turn::Refused(code))),
+            Ok(waits) => self.push_slot_with_bytes(packet.len(), header, waits),
+            Err(code) => self.push_slot(header, Waits::Local(LocalRequest::Refused(code))),
         }
     }
 
@@ -106,7 +106,7 @@ impl Connection {
         // linearizable too. The two can share one read round.
         let follows_sync = self.slots.syncs > 0;
         let consistency = if follows_sync { Consistency::Linearizable } else { Consistency::Local };
-        let (ask, waits) = if self.is_protected(request) {
+        let (ask, waits) = if self.needs_own_acl_check(request) {
             // The member would read as a superuser. On a view of the tree, the connection can check
             // the ACLs against the identities that the client has proven.
             view_of(packet, consistency)
@@ -118,11 +118,11 @@ impl Connection {
     }
 
     /// Appends a slot that does not count towards the limit on the bytes of pending requests.
-    pub(super) fn wait(&mut self, header: RequestHeader, waits: Waits) {
-        self.wait_with(0, header, waits);
+    pub(super) fn push_slot(&mut self, header: RequestHeader, waits: Waits) {
+        self.push_slot_with_bytes(0, header, waits);
     }
 
-    fn wait_with(&mut self, bytes: usize, header: RequestHeader, waits: Waits) {
+    fn push_slot_with_bytes(&mut self, bytes: usize, header: RequestHeader, waits: Waits) {
         self.slots.push(Slot { header, since: self.now, bytes, waits });
     }
 }

@@ -18,12 +18,12 @@ impl Connection {
             return self.identities.clone();
         }
         let all = self.identities.as_slice().iter().cloned().chain([Identity::Super]);
-        Identities::new(all).expect("`has_room_for` has left a place")
+        Identities::new(all).expect("`has_room_for_superuser` has left a place")
     }
 
     /// Returns whether `proven` leaves room for the superuser's identity, if `skips_acls` adds
     /// that.
-    pub(super) fn has_room_for(&self, proven: &Identities) -> bool {
+    pub(super) fn has_room_for_superuser(&self, proven: &Identities) -> bool {
         let all = proven.as_slice().iter().cloned().chain([Identity::Super]);
         !self.options.skips_acls || proven.is_super() || Identities::new(all).is_ok()
     }
@@ -38,7 +38,7 @@ impl Connection {
 
     /// Returns whether `request` concerns one of quorate's own znodes, while the session is a
     /// superuser's only because of `skips_acls`.
-    pub(super) fn is_protected(&self, request: &Request<'_>) -> bool {
+    pub(super) fn needs_own_acl_check(&self, request: &Request<'_>) -> bool {
         self.skips_acls() && concerns_own_znode(request)
     }
 

@@ -79,7 +79,7 @@ impl Server {
         let secret = Secret::from_bytes(secret);
         let who = (id, peer.ip());
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
-        let mut connection = connection.takes_reconfig().with_listings_in_turn();
+        let mut connection = connection.with_reconfig().with_listings_in_turn();
         if !self.scrapes.is_established() {
             connection.hold_requests();
         }

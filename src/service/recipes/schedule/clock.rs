@@ -41,7 +41,7 @@ pub(super) struct Verdict {
 
 /// The change of the schedule's time from one verdict to the next.
 #[derive(Clone, Copy)]
-pub(super) struct Step {
+pub(super) struct ClockStep {
     /// The distance by which the time has moved forward, or 0 if it has moved back.
     pub(super) ms: u64,
     /// Whether other machines have outvoted a time that none had confirmed.
@@ -58,13 +58,13 @@ impl Clock {
     }
 
     /// Runs by `verdict` from now on, which was reached from `readings`. Returns the change.
-    pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> Step {
+    pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> ClockStep {
         let ms = u64::try_from(verdict.offset - self.verdict.offset).unwrap_or(0);
         let is_outvoted = verdict.is_confirmed && verdict.offset != readings.own;
         let is_refutation = is_outvoted && !self.verdict.is_confirmed;
         self.verdict = verdict;
         self.own = readings.own;
-        Step { ms, is_refutation, has_begun_record: self.has_begun_record }
+        ClockStep { ms, is_refutation, has_begun_record: self.has_begun_record }
     }
 
     /// Returns the time in milliseconds since the Unix epoch. It ignores a step of this machine's

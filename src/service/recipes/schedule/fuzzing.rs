@@ -11,7 +11,7 @@ use bytes::BufMut;
 use super::{
     Schedule, ScheduleOutcome,
     attempts::Count,
-    clock::Step,
+    clock::ClockStep,
     control::{encode_request, parse_request},
     outcomes::Outcomes,
     record::Record,
@@ -46,7 +46,7 @@ pub(crate) fn run(input: &[u8]) {
     if has(RESTORED) {
         record.note_restore(&schedule, NOW);
     }
-    let step = Step { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
+    let step = ClockStep { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
     record.correct(&schedule, NOW, step, has(CONFIRMED));
     if record.excessive_lead(NOW).is_some() {
         // The call ends with an error.
@@ -66,7 +66,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         NOW - 89_000,
         NOW - 88_000
     );
-    let step = Step { ms: 0, is_refutation: false, has_begun_record: false };
+    let step = ClockStep { ms: 0, is_refutation: false, has_begun_record: false };
     let mut seeds = Vec::new();
     for options in [0, AT_MOST_ONCE | LIMITED | CONFIRMED, LIMITED | RESTORED, RESUMED | NEW] {
         let schedule = schedule_with(options);

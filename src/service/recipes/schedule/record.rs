@@ -11,7 +11,7 @@
 //! - The *gap* is the period that the latest leap has passed over.
 //! - A *rewind* sets the record back, once a leap has turned out to be the work of a wrong clock.
 //!
-//! A `Step` is the change of the leader's time when it compares its clock with those of other
+//! A `ClockStep` is the change of the leader's time when it compares its clock with those of other
 //! machines. A *function* is the application's closure that yields the due times of a schedule.
 //!
 //! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
@@ -30,7 +30,7 @@ use bytes::Bytes;
 use super::{
     Schedule, ScheduleOutcome, TIME_MAX,
     attempts::Count,
-    clock::Step,
+    clock::ClockStep,
     outcomes::{OpenRun, Outcomes, outcome_of_last_attempt},
 };
 use crate::{client::Error, mutant::Mutant, op::Stat, service::operating::Run, task::guarded};
@@ -182,7 +182,7 @@ impl Record {
         &mut self,
         schedule: &Schedule,
         now: u64,
-        step: Step,
+        step: ClockStep,
         is_confirmed: bool,
     ) -> bool {
         if self.is_ahead(now) {
@@ -214,7 +214,7 @@ impl Record {
         &self,
         schedule: &Schedule,
         now: u64,
-        step: Step,
+        step: ClockStep,
         is_confirmed: bool,
     ) -> Option<u64> {
         // A skip must be a leap, and must not pass the present.
