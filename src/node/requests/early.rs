@@ -126,9 +126,9 @@ impl Node {
 
     /// Returns whether the oldest waiting request can be submitted.
     pub(in crate::node) fn may_release_early(&self) -> bool {
-        // Commands with tickets up to `last_ticket_before_snapshot` are resolved as if the installed
-        // snapshot might include them. An early request has such a ticket, so it waits until that
-        // is done.
+        // Commands with tickets up to `last_ticket_before_snapshot` are resolved as if the
+        // installed snapshot might include them. An early request has such a ticket, so it waits
+        // until that is done.
         self.early.waiting.front().is_some_and(|first| self.is_decidable(&first.request))
             && self.pending.last_ticket_before_snapshot.is_none()
             && !self.is_out()
