@@ -321,4 +321,3 @@ impl Batch {
 fn is_heartbeat_response(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgHeartbeatResponse
 }
-

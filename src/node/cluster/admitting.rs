@@ -119,8 +119,8 @@ impl Node {
     }
 }
 
-/// The parts of the status that come from the admission. [`Admission`] and [`Context`] document
-/// them under the same names.
+// The parts of the status that come from the admission. `Admission` and `Context` document
+// them under the same names.
 impl Node {
     pub(in crate::node) fn conflict(&self) -> Option<Conflict> {
         self.admission.conflict(&self.admission_context())
