@@ -14,7 +14,9 @@ use crate::time::Now;
 /// async fn run(mut host: impl AnyHost, send: impl Fn(NodeId, Bytes)) -> Ended {
 ///     loop {
 ///         let turn = host.turn(host.now());
-///         turn.messages.into_iter().for_each(|message| send(message.to, message.bytes));
+///         for message in turn.messages {
+///             send(message.to, message.bytes);
+///         }
 ///         if let Some(ended) = turn.ended {
 ///             return ended;
 ///         }
