@@ -45,3 +45,36 @@ impl<T: PartialEq> RescueRequest<T> {
 
 /// The number of callers that can wait for one rescue.
 const REQUESTERS_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_requests_share_an_outcome_and_others_are_refused_at_once() {
+        let request = |arguments| {
+            let (requester, outcome) = crossbeam_channel::bounded(1);
+            (RescueRequest::new(arguments, requester), outcome)
+        };
+        let (mut running, first) = request("a");
+        let mut outcomes = vec![first];
+
+        let (different, refused) = request("b");
+        running.merge(different);
+        assert_eq!(refused.try_recv(), Ok(Err(RescueError::InProgress)));
+
+        for _ in 1..REQUESTERS_MAX {
+            let (equal, outcome) = request("a");
+            running.merge(equal);
+            outcomes.push(outcome);
+        }
+        let (surplus, refused) = request("a");
+        running.merge(surplus);
+        assert_eq!(refused.try_recv(), Ok(Err(RescueError::InProgress)));
+
+        running.finish(&Ok(()));
+        for outcome in outcomes {
+            assert_eq!(outcome.try_recv(), Ok(Ok(())));
+        }
+    }
+}

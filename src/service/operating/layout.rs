@@ -232,6 +232,21 @@ mod tests {
     }
 
     #[test]
+    fn a_placeholder_is_told_from_a_claim() {
+        let claim = "_c_1-lock-0000000007";
+        for (path, version, expected) in [
+            (format!("/lock/{claim}"), 0, false),
+            (format!("/lock/{claim}"), 1, false),
+            (format!("/lock/{}", placeholder(claim)), 0, true),
+            ("/group/owners/3".to_owned(), 0, false),
+            ("/group/owners/3".to_owned(), 1, true),
+        ] {
+            let stat = Stat { version, ..Stat::default() };
+            assert_eq!(is_placeholder(&path.parse().unwrap(), &stat), expected, "{path} {version}");
+        }
+    }
+
+    #[test]
     fn recipes_are_recognized_by_their_data() {
         assert_eq!(Recipe::parse(b"quorate:schedule"), Some(Recipe::Schedule));
         assert_eq!(Recipe::parse(b"quorate:semaphore 3 set"), Some(Recipe::Semaphore(3)));

@@ -53,6 +53,17 @@ fn founders_listen_before_they_bootstrap() {
 }
 
 #[test]
+fn a_founder_that_restarts_before_the_bootstrap_still_records_when_it_became_a_member() {
+    let mut first_boot = Fixture::founder();
+    first_boot.run_with_agreement(Duration::from_secs(2));
+    assert!(!first_boot.admission.takes_part() && first_boot.record.is_some());
+
+    let mut second_boot = Fixture::open(founding(&[1, 2, 3]), first_boot.record);
+    second_boot.admission.identity.set_member_since_ms(9_000);
+    assert_eq!(second_boot.admission.member_since_ms(), 9_000);
+}
+
+#[test]
 fn a_bootstrap_needs_durable_pins_and_every_confirmation() {
     let confirmation = || Hello { agrees: true, ..hello_with_all_pins() };
     for persists_first in [false, true] {

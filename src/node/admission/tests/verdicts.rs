@@ -392,3 +392,33 @@ fn only_the_restart_of_the_leader_makes_a_follower_wait_for_its_disk() {
         assert!(!fixture.admission.is_unrecorded(id(2)));
     }
 }
+
+#[test]
+fn an_empty_server_may_join_only_a_cluster_that_has_answered_at_an_address_that_it_dials() {
+    // The sender is server 2, whose member id is 102.
+    for (dialed, tick, is_response, may_join) in [
+        (Some(2), 1, true, true),
+        (Some(102), 1, true, true),
+        (Some(2), 1, false, false),
+        (Some(3), 1, true, false),
+        // A server without addresses can only be called, which is known after the first tick.
+        (None, 1, true, true),
+        (None, 0, true, false),
+    ] {
+        let mut fixture = Fixture::joiner();
+        fixture.node.config.heals = true;
+        fixture.node.config.id_modulus = NonZeroU64::new(100);
+        fixture.node.config.addresses_by_number = true;
+        fixture.node.tick = tick;
+        if let Some(address) = dialed {
+            fixture.node.peers.insert(id(address), Peer::new("server:1".to_owned(), true));
+        }
+
+        let cx = fixture.node.context();
+        let probe = PeerProbe { is_response, ..probe(OWN_LINEAGE) };
+        fixture.admission.note_probe_route(&cx, id(102), boot(2, 1).store, probe, &mut Vec::new());
+        let case = (dialed, tick, is_response);
+        assert_eq!(fixture.admission.may_join_cluster(&cx, OWN_LINEAGE), may_join, "{case:?}");
+        assert!(!fixture.admission.may_join_cluster(&cx, OTHER_LINEAGE), "{case:?}");
+    }
+}

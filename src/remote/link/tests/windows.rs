@@ -323,6 +323,22 @@ fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
 }
 
 #[test]
+fn a_member_that_has_confirmed_every_keep_alive_is_not_left_for_a_late_one() {
+    let mut link = link();
+    let session = open_session(&mut link, TTL, 10 * MS);
+    let sent_at = link.now;
+    let keep_alive = link.keep_alive(session, 1, 0).unwrap().0;
+    link.begin_turn(sent_at + 10 * MS);
+    tell(&mut link, keep_alive, ServerPayload::Renewed);
+    for tenths in 1..60 {
+        link.begin_turn(sent_at + 100 * tenths * MS);
+        link.note_data_received();
+        link.maintain_leases();
+        assert_eq!(link.reason_to_leave(), None, "after {tenths} tenths of a second");
+    }
+}
+
+#[test]
 fn a_short_session_leaves_a_silent_member_early_and_a_busy_one_at_the_end_of_its_lease() {
     for (answers_pings, expected_ms) in [(false, 250), (true, 400)] {
         let mut link = link();
