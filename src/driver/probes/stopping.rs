@@ -117,6 +117,7 @@ impl<V: Voters> StopRequest<V> {
         if result.is_err() {
             // If a write that has timed out is applied only later, the host releases it.
             permission.release(&self.client, id);
+            // The caller needs the original error, even if the release times out.
             let _ = self.before_deadline(permission.released()).await;
         }
         result
@@ -158,6 +159,7 @@ impl<V: Voters> StopRequest<V> {
         if stat.lifetime != Lifetime::Ttl(PERMISSION_TTL) || stat.children > 0 {
             let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
             let delete = Txn::new(Op::DeleteTree { path: STOPPING.clone() }).guard(unchanged);
+            // The result does not matter: if the znode remains, the retry deletes it again.
             let _ = self.before_deadline(self.znodes.txn(delete)).await;
             return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
         }
