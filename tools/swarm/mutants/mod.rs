@@ -10,8 +10,10 @@
 //! `--mutants NAME --with SEED` performs one run with a mutant, and `--without SEED` the same run
 //! without it.
 
+mod member_scenarios;
 mod process;
 mod record;
+mod remote_scenarios;
 mod scenario;
 mod verdict;
 

@@ -11,7 +11,7 @@ use quorate::{
     },
 };
 
-use super::process::Outcome;
+use super::{member_scenarios, process::Outcome, remote_scenarios};
 use crate::reproduce::catch_panic;
 
 /// A simulation with its options. Together with a seed, it determines a run.
@@ -31,6 +31,19 @@ pub(super) enum Scenario {
     Offender,
     Schedules,
     Anchored,
+    Directed(Directed),
+}
+
+/// A situation that is arranged step by step, because random faults produce it only once in many
+/// seeds. Each change to the simulator would otherwise cost a long search.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Directed {
+    UnansweredWrite,
+    IsolatedHolder,
+    InterruptedTransfer,
+    MissedEvent,
+    DelayedOpen,
+    RepeatedMessages,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -49,14 +62,10 @@ pub(super) enum Setup {
     RareIsolation,
     /// A client moves to a member with a full disk while its write has no response.
     FullDisks,
-    /// Servers restart often, and their workers return to them.
-    Workers,
     /// A ZooKeeper client leaves a paused server that has its handshake.
     ZooKeeper,
     /// Members lose power just after they have voted.
     PowerLosses,
-    /// Members need snapshots, whose chunks are lost.
-    LostChunks,
     /// Holders are paused, often soon after they have opened their sessions.
     Pauses,
     /// Four voters without random faults.
@@ -69,11 +78,15 @@ impl Scenario {
             Mutant::ServerVotesTwice => return Self::Numbered,
             Mutant::HeldPastLease => return Self::EveryMachine,
             Mutant::SkipsLateHeartbeat => return Self::IdleLeader,
+            Mutant::EndedNotDone => return Self::Directed(Directed::UnansweredWrite),
+            Mutant::EvictsAtOnce => return Self::Directed(Directed::IsolatedHolder),
+            Mutant::TransferNotResumed => return Self::Directed(Directed::InterruptedTransfer),
+            Mutant::AnsweredBeforeWatch => return Self::Directed(Directed::MissedEvent),
+            Mutant::SecretKept => return Self::Directed(Directed::DelayedOpen),
+            Mutant::ReusesTokens => return Self::Directed(Directed::RepeatedMessages),
             Mutant::HalfMayStop => Setup::EvenVoters,
             Mutant::VoteBeforeSync => Setup::PowerLosses,
-            Mutant::TransferNotResumed => Setup::LostChunks,
             Mutant::ShortensDeadline => Setup::Pauses,
-            Mutant::ReusesTokens => Setup::Workers,
             Mutant::ReplacedConnectionWrites => Setup::ZooKeeper,
             // The progress check of the recipes detects these.
             Mutant::ForgetsInterruption
@@ -128,12 +141,34 @@ impl Scenario {
             Self::Anchored => Some(failed("anchored", run_anchored(seed).err()?)),
             Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
             Self::Deployments => Some(failed("deployments", run_deployment(seed).err()?)),
+            Self::Directed(directed) => Some(failed("directed", directed.run(seed).err()?)),
         });
         match failure {
             Ok(failure) => failure.unwrap_or(Outcome::Passed),
             Err(message) => failed("panic", message),
         }
     }
+}
+
+impl Directed {
+    fn run(self, seed: u64) -> Result<(), String> {
+        match self {
+            Self::UnansweredWrite => {
+                member_scenarios::end_session_with_unanswered_write(seed).map_err(describe)
+            }
+            Self::IsolatedHolder => member_scenarios::evict_isolated_holder(seed).map_err(describe),
+            Self::InterruptedTransfer => {
+                member_scenarios::interrupt_snapshot_transfer(seed).map_err(describe)
+            }
+            Self::MissedEvent => remote_scenarios::read_after_missed_event(seed),
+            Self::DelayedOpen => remote_scenarios::delay_first_open(seed),
+            Self::RepeatedMessages => remote_scenarios::repeat_messages_after_restart(seed),
+        }
+    }
+}
+
+fn describe(violation: Violation) -> String {
+    format!("{}: {}", violation.check, violation.why)
 }
 
 /// Runs a few seeds on each kind of machine. With a mutant, the run fails only if it does on every
@@ -197,13 +232,6 @@ impl Setup {
                     .every(FaultKind::SlowDisk, interval)
                     .outage_max(Duration::from_secs(1));
             }
-            Self::LostChunks => {
-                swarm.nodes = Some(3);
-                let interval = Duration::from_secs(3);
-                swarm.faults = Faults::none()
-                    .every(FaultKind::Isolation, interval)
-                    .every(FaultKind::Loss, interval);
-            }
             Self::Pauses => {
                 swarm.nodes = Some(5);
                 let pauses = Faults::none().every(FaultKind::Pause, Duration::from_millis(700));
@@ -212,11 +240,6 @@ impl Setup {
             Self::EvenVoters => {
                 swarm.nodes = Some(4);
                 swarm.faults = Faults::none();
-            }
-            Self::Workers => {
-                swarm.workers = Some(true);
-                let crashes = Faults::none().every(FaultKind::Crash, Duration::from_secs(3));
-                swarm.faults = crashes.outage_max(Duration::from_secs(1));
             }
             Self::ZooKeeper => {
                 swarm.zookeeper = Some(true);
