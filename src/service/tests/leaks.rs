@@ -223,6 +223,11 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         let job = |_| service.follow_leader("/leader");
         service.lead_with("/leader", "me", job).await.unwrap().unwrap();
     });
+    // The monitor of a finished job stays, with the followers of its drain markers, until the
+    // session's record shows that end. It would otherwise leave during the next check.
+    harness.world.run(Duration::from_secs(6));
+    let at_rest = harness.counts();
+    assert_eq!((at_rest.tasks, at_rest.watches), (start.tasks, start.watches));
     harness.check("a reader, and a writer that gives up", async |service| {
         let writer = service.write_lock("/locks/rw").timeout(SHORT);
         let job = |_| writer.run(async |_| ());
