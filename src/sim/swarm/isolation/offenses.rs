@@ -276,8 +276,12 @@ impl Offense {
             }
             Self::RetryLoop => {
                 crowd.connect(4).await?;
-                // At 10 Mbit/s, one round takes 7 s. A write that times out closes its connection.
+                // At 10 Mbit/s, one round takes up to 9 s. A write that times out closes its
+                // connection.
                 crowd.set_data(FOLLOWED, &[1; 500_000], 4).await?;
+                // A client that has finished early has heard nothing since. It would give up while
+                // its next write waits behind those of the others.
+                crowd.ping().await?;
                 crowd.set_data(FOLLOWED, &[1; 500_000], 4).await
             }
             Self::Flood => {

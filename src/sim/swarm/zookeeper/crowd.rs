@@ -86,6 +86,10 @@ impl Crowd {
         self.call(&Request::AddWatch(WatchRequest { path, kind: RECURSIVE }), 1).await
     }
 
+    pub(in crate::sim::swarm) async fn ping(&mut self) -> Result<(), String> {
+        self.call(&Request::Ping, 1).await
+    }
+
     /// Receives events and keeps the sessions alive, until that fails.
     pub(in crate::sim::swarm) async fn listen(&mut self) -> String {
         poll_fn(|_| self.receive().map_or_else(Poll::Ready, |()| Poll::Pending)).await
