@@ -589,7 +589,7 @@ impl Namespace {
 }
 
 /// Simulated memory corruption, which bypasses the incremental digest.
-#[cfg(any(test, feature = "sim"))]
+#[cfg(feature = "sim")]
 impl Namespace {
     /// Corrupts a timestamp that affects no decision, so that no reply differs before detection.
     pub(crate) fn corrupt_time(&mut self) {

@@ -438,7 +438,7 @@ impl Tree {
     }
 
     /// Simulates memory corruption of the root's modification time.
-    #[cfg(any(test, feature = "sim"))]
+    #[cfg(feature = "sim")]
     pub(super) fn corrupt_time(&mut self) {
         self.change("/", |root| {
             root.value = root.value.with(|attributes| attributes.mtime_ms ^= 1)

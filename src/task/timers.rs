@@ -135,7 +135,7 @@ impl Timers {
         self.stopped.load(Ordering::Acquire)
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, feature = "sim", feature = "tcp"))]
     pub(crate) fn len(&self) -> usize {
         self.state.lock().pending.len()
     }

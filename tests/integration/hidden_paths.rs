@@ -2,8 +2,6 @@
 //!
 //! The semver check does not see these paths, so this file must keep compiling.
 
-#![expect(elided_lifetimes_in_paths, reason = "the macro takes bare names")]
-
 use std::any::TypeId;
 
 /// Asserts that each name in the module `$hidden` is the type of that name in `$shown`.
@@ -88,6 +86,7 @@ fn former_names_of_the_gateway_types_remain() {
 
 #[cfg(feature = "zookeeper")]
 #[test]
+#[expect(elided_lifetimes_in_paths, reason = "the macro takes bare names")]
 fn hidden_paths_of_the_protocol_name_the_documented_types() {
     use quorate::zookeeper::{self, proto};
 

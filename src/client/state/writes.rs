@@ -172,7 +172,7 @@ impl WriteQueues {
         }
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, feature = "sim", feature = "tcp"))]
     pub(crate) fn len(&self) -> usize {
         self.state.lock().busy.len()
     }
