@@ -14,10 +14,10 @@ long_tests() {
     local long_scenarios
     mapfile -t long_scenarios <.ci/long-scenarios.txt
     export QUORATE_TEST_LENGTH=full
-    cargo test "${everything[@]}" --profile checked --no-fail-fast --lib --test allocation -- \
-        "${long_scenarios[@]/#/--skip=}"
+    cargo test "${everything[@]}" --profile checked --no-fail-fast --lib --test allocation \
+        --test many_hosts -- "${long_scenarios[@]/#/--skip=}"
     filtered_tests "${everything[@]}" --profile checked --test integration -- \
-        cost:: power_cut:: storage:: remote::
+        cost:: power_cut:: storage:: remote:: slow_loops:: scans:: overload::
 }
 
 swarm() {

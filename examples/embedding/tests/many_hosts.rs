@@ -1,5 +1,5 @@
-//! Runs 1,000 hosts on one runtime. This is the only test of its process, because it counts
-//! threads.
+//! Runs 1,000 hosts on one runtime, or 100 at the short length. This is the only test of its
+//! process, because it counts threads.
 #![cfg(target_os = "linux")]
 
 use std::{
@@ -17,12 +17,12 @@ use quorate::{
     driver::{Host, Inbox},
     store::{Batch, BoxError, MemoryStore, Store},
 };
+use testkit::length;
 use tokio::{
     runtime::{self, Handle},
     time::{Instant, sleep},
 };
 
-const GROUPS: usize = 200;
 const MEMBERS: u64 = 5;
 const DISK_THREADS: usize = 6;
 
@@ -74,13 +74,14 @@ async fn open_group(name: &str, draws: &Arc<AtomicU64>) -> Vec<Host> {
 
 #[test]
 fn a_thousand_hosts_and_their_disk_work_need_at_most_eight_threads() {
+    let groups = length::pick(20, 200);
     // The paused clock keeps a slow machine from causing elections.
     let mut runtime = runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true).max_blocking_threads(DISK_THREADS);
     runtime.build().expect("a runtime").block_on(async {
         let draws = Arc::default();
         let mut services = Vec::new();
-        for number in 0..GROUPS {
+        for number in 0..groups {
             let hosts = open_group(&format!("group {number}"), &draws).await;
             let inboxes: BTreeMap<_, _> =
                 hosts.iter().map(|host| (host.id(), host.inbox())).collect();
@@ -89,7 +90,7 @@ fn a_thousand_hosts_and_their_disk_work_need_at_most_eight_threads() {
                 tokio::spawn(run(host, inboxes.clone()));
             }
         }
-        assert_eq!(services.len(), 1_000);
+        assert_eq!(services.len() as u64, groups * MEMBERS);
         let key = |position: usize| format!("/{position}");
         let writes = services.iter().enumerate().map(|(position, one)| one.put(key(position), "x"));
         for write in writes.collect::<Vec<_>>() {

@@ -14,6 +14,7 @@ use quorate::{
     client::LeaseState,
     store::{Batch, BoxError, MemoryStore, Store},
 };
+use testkit::length;
 
 use super::world::{Job, SECOND, STEP, World, numbers};
 
@@ -131,7 +132,7 @@ fn slow_followers_notice_a_silent_leader_in_real_time() {
 fn a_pause_of_all_processes_expires_no_session() {
     // The last two are longer than a slow turn can be.
     for pause in [Duration::from_millis(950), Duration::from_millis(1_100), 60 * SECOND] {
-        for phase in 0..8 {
+        for phase in (0..8).step_by(length::pick(4, 1)) {
             let mut world = World::ready();
             let worker = world.start_worker("worker");
             let session = world.finish(worker.open_session(2 * SECOND)).unwrap();

@@ -5,6 +5,7 @@ use quorate::{
     OpError, Outcome, Principal, Relation, Rights, Txn, client::Scan, member::TestCluster,
     node::SubmitError, tree::ChildRange,
 };
+use testkit::length;
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 
@@ -185,7 +186,7 @@ fn a_scan_ends_at_its_limit_and_its_znodes_have_paths() {
 
 #[test]
 fn scans_that_have_ended_early_do_not_evict_one_that_is_in_use() {
-    for access in [Access::Member, Access::Remote] {
+    for access in length::pick(vec![Access::Remote], vec![Access::Member, Access::Remote]) {
         let mut sim = with_short_history(access);
         let service = sim.service(sim.peer);
         sim.wait(service.txn(put_all(numbered(5), "old"))).unwrap();

@@ -8,6 +8,7 @@ use quorate::{
     Acl, Consistency, Error, Grant, NodeId, Path, Principal, Rights, Service,
     sim::{Cluster, Program},
 };
+use testkit::length;
 
 use super::{Log, SETTLE};
 use crate::service::fixture::{
@@ -92,7 +93,8 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
 
 #[test]
 fn callers_that_retry_after_any_timeout_all_get_their_turn() {
-    let cases = [0, 200, 500, 900, 1_900].into_iter().flat_map(|ms| [(ms, None), (ms, Some(3))]);
+    let timeouts_ms = length::pick(vec![0, 900], vec![0, 200, 500, 900, 1_900]);
+    let cases = timeouts_ms.into_iter().flat_map(|ms| [(ms, None), (ms, Some(3))]);
     concurrently(cases, |(timeout_ms, permits)| {
         let jobs = Log::new();
         let log = jobs.clone();
