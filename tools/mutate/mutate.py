@@ -61,7 +61,7 @@ def parse_options() -> argparse.Namespace:
     add("--skip", nargs="+", default=[], metavar="TEXT", help="leaves out tests with this in NAME")
     add("--cpu-max", type=int, default=300, help="leaves out tests that compute for more seconds")
     add("--jobs", type=int, default=6, help="tests at a time")
-    add("--group", type=int, default=256, help="mutants that are on at a time, at most")
+    add("--group", type=int, default=1024, help="mutants that are on at a time, at most")
     return parser.parse_args()
 
 
