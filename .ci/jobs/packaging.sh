@@ -22,6 +22,7 @@ features() {
         cargo rustc --lib --profile check "${alone[@]}" --features "$set" -- -D warnings
     done
     cargo check "${alone[@]}" --features wal --example embed
+    cargo clippy "${alone[@]}" --lib -- -D warnings
     cargo clippy --package quorate --lib -- -D warnings
     cargo check --all-targets
     if cargo tree --package quorate --edges normal --prefix none | grep -E '^(croner|jiff) '; then
