@@ -2,9 +2,11 @@
 
 mod access;
 mod at_rest;
+mod barriers;
 mod claims;
 mod every_request;
 mod failures;
+mod fixtures;
 mod followers;
 mod handles;
 mod inner_locks;
