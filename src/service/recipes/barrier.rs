@@ -156,7 +156,12 @@ impl Participant {
     /// Fails if a persistent znode is among the participants, where it would count as one.
     async fn check_no_persistent_child(&self) -> Result<(), Error> {
         let persistent = List::of(self.waiting.clone()).only(Children::Persistent).limit(1);
-        let page = self.service.inner.client.list(persistent, Consistency::Local).await?;
+        let page = match self.service.inner.client.list(persistent, Consistency::Local).await {
+            // The znodes were deleted after they were read. A guard of the arrival then fails, and
+            // the next attempt creates them again.
+            Err(error) if error.is_no_node() => return Ok(()),
+            page => page?,
+        };
         match page.children.first() {
             Some(child) => Err(foreign(&self.waiting.join(&child.name)?, &self.definition.data())),
             None => Ok(()),

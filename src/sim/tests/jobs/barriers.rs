@@ -64,6 +64,27 @@ fn a_round_that_ends_before_a_first_arrival_does_not_release_it() {
 }
 
 #[test]
+fn a_first_arrival_is_repeated_if_the_znodes_of_the_barrier_are_deleted_before_it() {
+    let mut fleet = sole_member();
+    for steps in 0.. {
+        let gate = format!("/gate-{steps}");
+        let waiting = format!("{gate}/waiting");
+        let mut call = fleet.service(0).barrier(&gate, 2);
+        for _ in 0..steps {
+            step(&mut fleet, &mut call);
+        }
+        if children(&fleet, &waiting) == 1 {
+            break;
+        }
+        fleet.wait(fleet.service(0).delete(&waiting)).unwrap();
+        step(&mut fleet, &mut call);
+        assert_eq!(pass_round(&mut fleet, &gate), 0);
+        let call = fleet.spawn(call);
+        expect_round(&mut fleet, &call, &gate, 1);
+    }
+}
+
+#[test]
 fn a_participant_that_has_lost_its_znode_returns_with_a_round_that_ends_meanwhile() {
     let mut fleet = sole_member();
     for steps in 0.. {
