@@ -148,6 +148,9 @@ mod tests {
     use super::*;
     use crate::op::{Child, Stat};
 
+    const WRITER_1: &str = "a-__WRIT__0000000001";
+    const READER_2: &str = "b-__READ__0000000002";
+
     #[test]
     fn trimmed_pages_give_each_contender_the_same_position_as_whole_ones() {
         let marks = ["-lock-", "-__READ__", "-__WRIT__", "__rlock__", "__lock__", "-other-"];
@@ -169,6 +172,50 @@ mod tests {
                     trimmed.add_page(&own, Zxid::ZERO, &kept);
                     assert_eq!(trimmed, whole, "{own} with pages of {page_size}");
                 }
+            }
+        }
+    }
+
+    fn listing_of(own: &str, pages: &[&[&str]]) -> Listing {
+        let mut listing = Listing::new(Zxid::ZERO, None);
+        add_pages(&mut listing, own, pages);
+        listing
+    }
+
+    fn add_pages(listing: &mut Listing, own: &str, pages: &[&[&str]]) {
+        for page in pages {
+            let names: Vec<String> = page.iter().map(ToString::to_string).collect();
+            listing.add_page(own, Zxid::ZERO, &names);
+        }
+    }
+
+    #[test]
+    fn a_reader_waits_only_for_writers_and_a_contender_without_a_znode_has_no_position() {
+        let names = [WRITER_1, READER_2, "c-__READ__0000000003", "d-__WRIT__0000000004"];
+        for (own, ahead, predecessor) in [(names[2], 1, WRITER_1), (names[3], 3, names[2])] {
+            let position = listing_of(own, &[&names]).position().unwrap();
+            assert_eq!(position.ahead, ahead);
+            assert_eq!(position.predecessor.as_deref(), Some(predecessor));
+        }
+        assert_eq!(listing_of(WRITER_1, &[&names[1..]]).position(), None);
+    }
+
+    #[test]
+    fn only_a_writer_that_is_first_in_several_pages_lists_again_and_only_once() {
+        let last = "c-__WRIT__0000000003";
+        let cases: [(&str, &[&[&str]], bool); 4] = [
+            (WRITER_1, &[&[WRITER_1], &[last]], true),
+            (WRITER_1, &[&[WRITER_1, last]], false),
+            (last, &[&[WRITER_1], &[last]], false),
+            (READER_2, &[&[READER_2], &[last]], false),
+        ];
+        for (own, pages, restarts) in cases {
+            let mut listing = listing_of(own, pages);
+            assert_eq!(listing.restart_to_confirm(own), restarts, "{own} in {pages:?}");
+            if restarts {
+                assert_eq!(listing.after, None);
+                add_pages(&mut listing, own, pages);
+                assert!(!listing.restart_to_confirm(own));
             }
         }
     }

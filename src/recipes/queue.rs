@@ -215,3 +215,145 @@ impl Entry {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::op::EventKind::{self, Created, Deleted};
+
+    const WRITER_1: &str = "d-__WRIT__0000000001";
+    const READER_2: &str = "c-__READ__0000000002";
+    const WRITER_3: &str = "b-__WRIT__0000000003";
+    const READER_4: &str = "a-__READ__0000000004";
+    const READER_5: &str = "e-__READ__0000000005";
+
+    /// Returns a queue whose first request has been taken.
+    fn loading() -> SharedQueue {
+        let mut queue = SharedQueue::new("/q".parse().unwrap(), Zxid::ZERO);
+        assert_eq!(actions(&mut queue), [list(None, 0)]);
+        queue
+    }
+
+    fn list(after: Option<&str>, at_least: u64) -> Action {
+        let after = after.map(str::to_owned);
+        Action::List { path: "/q".parse().unwrap(), after, at_least: Zxid::new(at_least) }
+    }
+
+    fn actions(queue: &mut SharedQueue) -> Vec<Action> {
+        std::iter::from_fn(|| queue.action()).collect()
+    }
+
+    fn page(zxid: u64, names: &[&str], has_more: bool) -> Input {
+        let names = names.iter().map(ToString::to_string).collect();
+        Input::Listed { zxid: Zxid::new(zxid), result: Ok((names, has_more)) }
+    }
+
+    fn event(zxid: u64, kind: EventKind, name: &str) -> Input {
+        Input::Event(Event {
+            zxid: Zxid::new(zxid),
+            kind,
+            path: format!("/q/{name}").parse().unwrap(),
+            czxid: Zxid::new(zxid),
+            before: None,
+            after: None,
+            acl: None,
+            acl_above: None,
+        })
+    }
+
+    #[track_caller]
+    fn assert_position(queue: &SharedQueue, name: &str, ahead: usize, predecessor: Option<&str>) {
+        let position = queue.position(name).expect("the copy has the contender");
+        assert_eq!((position.ahead, position.predecessor.as_deref()), (ahead, predecessor));
+    }
+
+    #[test]
+    fn all_pages_are_listed_under_one_watch_and_ordered_by_number() {
+        let mut queue = loading();
+        queue.handle(page(10, &[READER_4, WRITER_3], true));
+        let filter = Filter::Children(queue.path().clone());
+        let watch = Action::Watch { filter, from: Zxid::new(10) };
+        assert_eq!(actions(&mut queue), [watch, list(Some(WRITER_3), 10)]);
+        assert_eq!(queue.position(WRITER_3), None, "a later page may have an earlier contender");
+
+        queue.handle(page(10, &[READER_2, WRITER_1, "notes"], false));
+        assert_eq!(actions(&mut queue), []);
+        assert_position(&queue, WRITER_1, 0, None);
+        assert_position(&queue, READER_2, 1, Some(WRITER_1));
+        assert_position(&queue, WRITER_3, 2, Some(READER_2));
+        assert_position(&queue, READER_4, 2, Some(WRITER_3));
+        assert_eq!(queue.position(READER_5), None);
+    }
+
+    #[test]
+    fn events_update_the_positions_even_if_they_arrive_during_the_listing() {
+        let mut queue = loading();
+        queue.handle(event(10, Created, WRITER_1));
+        queue.handle(event(11, Created, READER_2));
+        queue.handle(page(10, &[WRITER_1], false));
+        queue.handle(event(12, Created, WRITER_3));
+        queue.handle(event(13, Created, READER_4));
+        queue.handle(event(14, Created, READER_5));
+        assert_position(&queue, WRITER_3, 2, Some(READER_2));
+        assert_position(&queue, READER_5, 2, Some(WRITER_3));
+
+        queue.handle(event(15, Deleted, WRITER_1));
+        assert_position(&queue, READER_2, 0, None);
+        assert_position(&queue, WRITER_3, 1, Some(READER_2));
+        assert_eq!(queue.position(WRITER_1), None);
+    }
+
+    #[test]
+    fn a_gap_in_the_numbers_replaces_the_copy_with_a_new_listing() {
+        let mut queue = loading();
+        queue.handle(page(10, &[WRITER_1], false));
+        actions(&mut queue);
+        queue.handle(event(10, Created, WRITER_1));
+        queue.handle(event(13, Created, WRITER_3));
+        assert_eq!(actions(&mut queue), [list(None, 13)]);
+        assert_eq!(queue.zxid(), None);
+
+        queue.handle(page(14, &[WRITER_3, READER_2], false));
+        assert_position(&queue, WRITER_3, 1, Some(READER_2));
+    }
+
+    /// The holder downgrades between two pages, so that neither page has a znode of it.
+    #[test]
+    fn a_writer_that_seems_to_be_first_waits_for_the_events_up_to_the_last_page() {
+        let downgraded = "a-__READ__0000000001";
+        let behind = "e-__WRIT__0000000004";
+        let mut queue = loading();
+        queue.handle(page(10, &[WRITER_3], true));
+        queue.handle(page(12, &[behind], false));
+        assert_eq!(queue.position(WRITER_3), None);
+        assert_position(&queue, behind, 1, Some(WRITER_3));
+
+        queue.handle(event(11, Created, downgraded));
+        queue.handle(page(12, &[downgraded, WRITER_3, behind], false));
+        assert_position(&queue, WRITER_3, 1, Some(downgraded));
+
+        // A downgrade does not hold up a reader.
+        let mut queue = loading();
+        queue.handle(page(10, &[READER_2], true));
+        queue.handle(page(12, &[behind], false));
+        assert_position(&queue, READER_2, 0, None);
+    }
+
+    #[test]
+    fn a_failure_is_final_and_cancels_the_actions_that_were_not_taken() {
+        let failures = [
+            Input::Listed { zxid: Zxid::new(10), result: Err(Failure::NotDone) },
+            Input::WatchEnded(Filter::Children("/q".parse().unwrap())),
+        ];
+        for failure in failures {
+            let mut queue = loading();
+            queue.handle(page(10, &[WRITER_3], true));
+            queue.handle(failure);
+            assert_eq!(actions(&mut queue), []);
+            queue.handle(event(11, Created, READER_5));
+            queue.handle(page(11, &[WRITER_1], false));
+            assert!(queue.has_failed());
+            assert_eq!(queue.position(WRITER_1), None);
+        }
+    }
+}
