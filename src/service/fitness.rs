@@ -474,3 +474,137 @@ const FREE_SPACE_MIN: Duration = Duration::from_secs(5);
 /// The time for which a member must lag with a suspended lease before its session is given up. It
 /// is long enough for a member to catch up after an outage of the whole cluster.
 const STALL_MIN: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::Config,
+        driver::{Host, tests::Trio},
+        id::{ClusterId, NodeId},
+        service::{Service, tests::sole_member},
+        store::MemoryStore,
+    };
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns a service with an open session, and the status of its healthy member.
+    fn start(trio: &mut Trio, ttl: Duration) -> (Service, Status) {
+        let service = Service::with_ttl(trio.client(1), ttl);
+        trio.wait(service.put("/value", "")).unwrap();
+        let status = trio.wait(service.client().status()).unwrap();
+        (service, status)
+    }
+
+    #[test]
+    fn an_instance_is_unfit_while_its_disk_stays_full_and_that_of_the_leader_does_not() {
+        let mut trio = sole_member();
+        let (service, healthy) = start(&mut trio, Service::TTL);
+        let mut full = healthy.clone();
+        full.disk.is_full = true;
+        let mut all_full = full.clone();
+        all_full.full_disks.extend(healthy.leader);
+
+        let mut symptoms = Symptoms::default();
+        // Each status is seen once a second, for this many seconds.
+        for (index, (status, seconds, is_unfit)) in [
+            (&all_full, 9, false),
+            (&full, 2, false),
+            (&healthy, 1, false),
+            (&full, 2, false),
+            (&full, 1, true),
+            (&healthy, 5, true),
+            (&healthy, 1, false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            for _ in 0..seconds {
+                *trio.now.lock().unwrap() += SECOND;
+                symptoms.check_disk(status, &service.inner);
+            }
+            assert_eq!(service.inner.fitness.is_lost(&Path::root()), is_unfit, "step {index}");
+        }
+    }
+
+    #[test]
+    fn a_session_is_given_up_only_after_its_member_has_lagged_for_5_s_without_a_lease() {
+        // A member that has just started is the quickest source of a lag.
+        let config = Config::joining(ClusterId::named("new"), NodeId::new(1).unwrap());
+        let host = Host::manual(config.build().unwrap(), MemoryStore::new()).unwrap();
+        let mut lag = host.node().status().lag.unwrap();
+        lag.entries = 1;
+
+        // Each letter is the status at one check: healthy, lagging, or waiting for the disk. It is
+        // a capital if the lease is held at that time.
+        for (checks, is_given_up) in [
+            ("llllll", true),
+            ("lllddl", true),
+            ("lllll", false),
+            ("lllhll", false),
+            ("hhhhhh", false),
+            ("lllDll", false),
+            ("LLLLLL", false),
+        ] {
+            let mut trio = sole_member();
+            let (held, _) = start(&mut trio, 60 * SECOND);
+            let (suspended, healthy) = start(&mut trio, 3 * SECOND);
+            *trio.now.lock().unwrap() += 3 * SECOND;
+
+            let mut symptoms = Symptoms::default();
+            for check in checks.chars() {
+                let mut status = healthy.clone();
+                match check.to_ascii_lowercase() {
+                    'l' => status.lag = Some(lag),
+                    'd' => status.waiting = Some(Waiting::Disk),
+                    _ => {}
+                }
+                *trio.now.lock().unwrap() += SECOND;
+                let service = if check.is_uppercase() { &held } else { &suspended };
+                symptoms.check_lag(&status, &service.inner);
+            }
+            assert_eq!(suspended.inner.session.current().is_none(), is_given_up, "{checks}");
+            assert!(held.inner.session.current().is_some(), "{checks}");
+        }
+    }
+
+    #[test]
+    fn the_markers_of_a_job_and_the_monitor_are_kept_only_while_a_call_needs_them() {
+        let mut trio = sole_member();
+        let (service, _) = start(&mut trio, Service::TTL);
+        let client = service.client().clone();
+        let mut tasks_after_a_check = || {
+            trio.run(2 * CHECK_INTERVAL);
+            client.shared().tasks.len()
+        };
+        let idle = tasks_after_a_check();
+        let [kept, ended] = ["/kept", "/ended"].map(|text| Path::new(text).unwrap());
+
+        let user = service.inner.monitored();
+        let _outlives_the_call = user.follow_drain_markers(&kept);
+        let with_one_job = tasks_after_a_check();
+        drop(user.follow_drain_markers(&ended));
+        assert_eq!(tasks_after_a_check(), with_one_job);
+        drop(user);
+        assert_eq!(tasks_after_a_check(), idle);
+
+        let user = service.inner.monitored();
+        let _outlives_the_service = user.follow_drain_markers(&kept);
+        assert_eq!(tasks_after_a_check(), with_one_job);
+        drop((user, service));
+        assert_eq!(tasks_after_a_check(), 0);
+    }
+
+    #[test]
+    fn frequent_calls_do_not_postpone_the_checks() {
+        let mut trio = sole_member();
+        let (service, _) = start(&mut trio, Service::TTL);
+        let _user = service.inner.monitored();
+        service.inner.fitness.report_full_disk();
+        for _ in 0..4 {
+            trio.run(CHECK_INTERVAL / 2);
+            drop(service.inner.monitored());
+        }
+        assert!(!service.inner.fitness.take_disk_suspicion(), "no check has taken the report");
+    }
+}

@@ -173,6 +173,7 @@ mod tests {
             (Some("ann:rwcd bob:d"), "ann:rwcd bob:d", true),
             (Some("ann:rwcd bob:d"), "ann:rwcd bob:c", true),
             (Some("ann:rwcd bob:c"), "*:rwcda", true),
+            (Some("ann:rwcd bob:c"), "ann:rwcd bob:a", true),
             (Some("*:rwcda"), "ann:rwcd", false),
             (Some("ann:rwcd bob:c"), "ann:rwcd bob:r", false),
             (Some("ann:rwcd bob:d"), "ann:rwcd", false),

@@ -280,3 +280,58 @@ fn describe(data: &[u8]) -> String {
         _ => format!("a value of {} bytes", data.len()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        op::{Acl, Grant, Principal, Rights},
+        service::{Service, tests::sole_member},
+    };
+
+    #[test]
+    fn an_error_quotes_only_a_short_marker_or_a_number() {
+        let long = format!("quorate:{}", "x".repeat(300));
+        for (data, expected) in [
+            ("quorate:barrier 12", r#""quorate:barrier 12""#),
+            ("12", r#""12""#),
+            ("a secret", "a value of 8 bytes"),
+            (&long, "a value of 308 bytes"),
+        ] {
+            assert_eq!(describe(data.as_bytes()), expected);
+        }
+    }
+
+    #[test]
+    fn an_empty_znode_is_unused_unless_it_is_ephemeral_or_may_have_contenders() {
+        let mut trio = sole_member();
+        let service = Service::new(trio.client(1));
+        let [parent, lock, ephemeral, hidden, deleted] =
+            ["/parent", "/lock", "/ephemeral", "/hidden", "/deleted"]
+                .map(|text| Path::new(text).unwrap());
+        let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+        let setup = Txn::all([
+            Op::Put { path: parent.join("child").unwrap(), data: Bytes::new() },
+            Op::Put { path: lock.join("a-lock-0000000001").unwrap(), data: Bytes::new() },
+            create(&ephemeral, Bytes::new(), CreateMode::Ephemeral),
+            create(&hidden, Bytes::new(), CreateMode::Persistent),
+            Op::SetAcl { path: hidden.clone(), acl, version: None },
+        ]);
+        trio.wait(service.txn(setup)).unwrap();
+
+        let mut check = |path: Path| {
+            // The default stands for the stat of a znode that has changed since it was read.
+            let stat = trio.wait(service.client().exists(&path, Consistency::Local));
+            let stat = stat.ok().flatten().unwrap_or_default();
+            let inner = Arc::clone(&service.inner);
+            trio.wait(
+                service.client().run(async move { check_unused(&inner, &path, &stat, b"").await }),
+            )
+        };
+        assert_eq!(check(parent), Ok(()));
+        assert_eq!(check(deleted), Ok(()));
+        assert!(matches!(check(lock), Err(Error::Conflict { .. })));
+        assert!(matches!(check(ephemeral), Err(Error::Conflict { .. })));
+        assert!(matches!(check(hidden).unwrap_err().op(), Some(OpError::NoAuth { .. })));
+    }
+}

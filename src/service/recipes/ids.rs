@@ -237,3 +237,76 @@ fn parse(data: &[u8]) -> Option<u64> {
 }
 
 const MARKER: &str = "quorate:ids ";
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::{
+        config::AnchoredStart,
+        id::{Lineage, Zxid},
+        service::tests::{sole_member, sole_member_with},
+    };
+
+    #[test]
+    fn a_block_follows_the_stored_value_and_stays_within_the_allotment() {
+        let trio = sole_member();
+        let service = Service::new(trio.client(1));
+        for (stored, first, waiting, expected) in [
+            (5, 1, 1, Ok(100..110)),
+            (120, 1, 1, Ok(120..130)),
+            (120, 150, 1, Ok(150..160)),
+            (120, 1, 11, Ok(120..140)),
+            (180, 1, 11, Ok(180..200)),
+            (185, 1, 11, Ok(185..195)),
+            (190, 1, 1, Ok(190..200)),
+            (191, 1, 1, Err("block size")),
+            (120, 201, 1, Err("first id")),
+        ] {
+            let ids = service.ids("/ids", 10).starting_at(first);
+            ids.state.lock().waiting = waiting;
+            let old = Some(format!("{MARKER}{stored}").into());
+            let block = match ids.next_block(&Path::root(), old, &(100..200)) {
+                Ok((data, block)) => {
+                    assert_eq!(parse(&data), Some(block.end));
+                    Ok(block)
+                }
+                Err(Error::InvalidArgument { name, .. }) => Err(name),
+                Err(error) => panic!("{error}"),
+            };
+            assert_eq!(block, expected, "after {stored}, from {first}, for {waiting} callers");
+        }
+    }
+
+    #[test]
+    fn a_block_is_reserved_again_if_the_allotment_has_changed_meanwhile() {
+        let first = 1 << 40;
+        let mut trio = sole_member_with(Some(AnchoredStart {
+            lineage: Lineage::from_bytes([1; 16]),
+            predecessors: Arc::default(),
+            zxid: Zxid::new(first),
+        }));
+        let ids = Service::new(trio.client(1)).ids("/ids", 10);
+        // The source first sees the allotment of another cluster, as if this one had replaced it.
+        ids.lacks_anchor.store(true, Ordering::Relaxed);
+        let mut reserve = Box::pin(ids.reserve());
+        assert!(reserve.as_mut().now_or_never().is_none());
+        ids.lacks_anchor.store(false, Ordering::Relaxed);
+        let block = trio.until("a block", |_| reserve.as_mut().now_or_never()).unwrap();
+        assert!(block.start >= first, "{block:?}");
+    }
+
+    #[test]
+    fn one_write_reserves_the_blocks_of_all_waiting_callers() {
+        let mut trio = sole_member();
+        let service = Service::new(trio.client(1));
+        let ids = service.ids("/ids", 10);
+        let mut calls = Vec::from_iter((0..25).map(|_| ids.next()));
+        for call in &mut calls {
+            assert!(call.now_or_never().is_none());
+        }
+        trio.until("an id", |_| (&mut calls[0]).now_or_never()).unwrap();
+        assert_eq!(trio.wait(service.get("/ids")), Ok(Some("quorate:ids 31".into())));
+    }
+}

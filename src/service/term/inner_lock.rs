@@ -254,3 +254,28 @@ impl Drop for InnerLock {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::service::{HeldLock, Service, tests::sole_member};
+
+    #[test]
+    fn a_lock_that_begins_on_another_thread_as_the_notice_ends_gets_notice_and_its_time() {
+        let mut trio = sole_member();
+        let service = Service::new(trio.client(1));
+        let guards = ["/outer", "/inner"].map(|path| {
+            let mut acquire = service.lock(path).acquire();
+            trio.until("the lock", |_| (&mut acquire).now_or_never()).unwrap()
+        });
+        let [outer, inner] = guards.each_ref().map(HeldLock::term);
+        outer.give_notice();
+        // The other thread has recorded the lock, and has not given it notice yet.
+        outer.0.shutdown.lock().locks.terms.insert(0, inner.clone());
+        outer.stop_granting_locks(Notice::Over);
+        assert!(inner.is_stopping());
+        assert!(inner.0.shutdown.lock().locks.notice == Notice::Closed);
+    }
+}

@@ -5,6 +5,7 @@ mod early;
 mod idle;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod leaks;
+mod pipeline;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod queues;
 #[cfg(all(feature = "sim", feature = "tcp"))]
@@ -13,6 +14,9 @@ mod refusals;
 mod remote;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod retries;
+mod shutdown;
+mod supervisor;
+mod terms;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod writes;
 
@@ -36,10 +40,12 @@ use crate::{
             followed::{FollowedCell, Freshness, Scope},
         },
     },
-    driver::tests::Trio,
-    id::NodeId,
+    config::{AnchoredStart, Config},
+    driver::{Host, MemoryNetwork, tests::Trio},
+    id::{ClusterId, NodeId},
     op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
     request::Consistency,
+    store::MemoryStore,
     task::Clock,
     time::Now,
 };
@@ -54,6 +60,28 @@ fn id(id: u64) -> NodeId {
 
 fn path(text: &str) -> Path {
     Path::new(text).expect("valid")
+}
+
+/// Returns a cluster with the single member 1. It starts much faster than three members do.
+pub(super) fn sole_member() -> Trio {
+    sole_member_with(None)
+}
+
+/// Like [`sole_member`], for a cluster that an anchor may have named.
+pub(super) fn sole_member_with(anchored: Option<AnchoredStart>) -> Trio {
+    let mut trio = Trio { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
+    let config = Config::founding(ClusterId::named("sole"), id(1), [id(1)]).found_at_once(true);
+    let config = Config { anchored, ..config.build().unwrap() };
+    let host = Host::manual(config, MemoryStore::new()).unwrap();
+    let now = Arc::clone(&trio.now);
+    let mut draws = 0_u128;
+    let entropy = move || {
+        draws += 1;
+        draws.to_le_bytes()
+    };
+    trio.hosts.push(Some(host.simulated(Clock::new(move || *now.lock().unwrap()), entropy)));
+    trio.leader();
+    trio
 }
 
 fn service(trio: &Trio, n: u64) -> Service {

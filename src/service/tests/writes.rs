@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::{
-    ClusterId, Config,
     driver::{HostContext, Inbox, PlaceholderEndpoint, tests::failures::on_disks},
     node::{RequestError, SubmitError},
 };

@@ -157,3 +157,69 @@ pub(in crate::service) fn unchanged(path: &Path, mzxid: Option<Zxid>) -> Guard {
     };
     Guard { path: path.clone(), check }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{release::Release, request::RequestError};
+
+    fn path() -> Path {
+        "/value".parse().unwrap()
+    }
+
+    fn rejected(error: OpError) -> Error {
+        RequestError::Op(error).into()
+    }
+
+    fn unsupported() -> Error {
+        SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by: [].into() }.into()
+    }
+
+    /// Checks that each error leads to a step with the given transaction. Also checks that an error
+    /// that no step expects would end the write, because repeating it could apply it twice.
+    #[track_caller]
+    fn assert_steps(mut plan: Plan, steps: &[(Error, Txn)]) {
+        for (error, txn) in steps {
+            assert!(!plan.advance(&Err(Error::timed_out())), "{plan:?}");
+            assert!(plan.advance(&Err(error.clone())), "{plan:?} ends with {error:?}");
+            assert_eq!(plan.txn(), *txn);
+        }
+        assert!(!plan.advance(&Err(Error::timed_out())), "{plan:?}");
+    }
+
+    #[test]
+    fn a_put_under_older_rules_alternates_between_set_and_create() {
+        let data = Bytes::from("new");
+        let set = Op::Set { path: path(), data: data.clone(), version: None };
+        let mode = CreateMode::Persistent;
+        let create = Op::Create { path: path().into(), data: data.clone(), mode, acl: None };
+        let steps = [
+            (unsupported(), set.clone().into()),
+            (rejected(OpError::NoNode { path: path() }), create.into()),
+            (rejected(OpError::NodeExists { path: path() }), set.into()),
+        ];
+        assert_steps(Plan::Put { path: path(), data }, &steps);
+    }
+
+    #[test]
+    fn a_delete_under_older_rules_accepts_a_missing_znode() {
+        let exists = Guard { path: path(), check: Check::Exists(true) };
+        let txn = Txn::all([Op::Delete { path: path(), version: None }]).guard(exists).or_else([]);
+        assert_steps(Plan::Delete { path: path() }, &[(unsupported(), txn)]);
+    }
+
+    #[test]
+    fn a_create_under_older_rules_inspects_the_znode_again_after_a_change() {
+        let inspect = Txn::new(Op::Exists { path: path() });
+        let first = Plan::PutIfAbsent { path: path(), data: Bytes::new() };
+        assert_steps(first, &[(unsupported(), inspect.clone())]);
+        let last = Plan::PutIfUnchanged { path: path(), data: Bytes::new(), mzxid: None };
+        assert_steps(last, &[(rejected(OpError::GuardFailed { index: 0, path: path() }), inspect)]);
+    }
+
+    #[test]
+    fn the_creation_of_an_ephemeral_znode_does_not_overwrite_an_existing_one() {
+        let mut plan = Plan::create(path(), Bytes::new(), CreateMode::Ephemeral);
+        assert!(!plan.advance(&Err(rejected(OpError::NodeExists { path: path() }))));
+    }
+}

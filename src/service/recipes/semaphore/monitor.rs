@@ -504,3 +504,125 @@ const MILESTONE_INTERVAL: Duration = Duration::from_secs(1);
 const CREDIT: u32 = 1 << 14;
 /// The time after which the znodes are listed again even though events keep arriving.
 const REPLICA_AGE_MAX: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        sync::atomic::{AtomicBool, Ordering},
+        task::{Context, Wake, Waker},
+    };
+
+    use super::*;
+    use crate::{
+        op::EventKind,
+        recipes::Layout,
+        service::{
+            recipes::semaphore::{Semaphore, queue::place_prefix},
+            registry::Registry,
+            tests::sole_member,
+        },
+    };
+
+    #[derive(Default)]
+    struct Flag(AtomicBool);
+
+    impl Wake for Flag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn place(number: u32) -> Key {
+        let name = format!("{}{number:010}", place_prefix(Layout::Curator, "ab", 1));
+        Key::new(Part::Mutex, &name).unwrap()
+    }
+
+    /// Returns the waiter for one permit whose place has `number`, and was created at zxid 10. Its
+    /// copy has the first `listed` places, and is complete up to `complete_to`. No task updates it.
+    fn waiter(number: u32, listed: u32, complete_to: u64) -> Waiter {
+        let mut queue = Queue::new(1);
+        for number in 0..listed {
+            queue.insert(place(number));
+        }
+        queue.settle(|_| {});
+        let replica = Replica {
+            queue,
+            stored: Bytes::new(),
+            stored_at: Zxid::ZERO,
+            listed_at: Zxid::ZERO,
+            complete_to: Zxid::new(complete_to),
+            departures: 0,
+        };
+        let changed = Notify::default();
+        let waiters = BTreeMap::from([(place(number), changed.clone())]);
+        let state = State { replica: Some(replica), waiters, ..State::default() };
+        let state = Arc::new(Mutex::new(state));
+        let monitor = Monitor { state, _task: Mutex::new(Completion::ready(Ok(()))) };
+        let monitor = Registry::default().get_or_create(&Path::root(), || monitor);
+        Waiter { monitor, key: place(number), czxid: Zxid::new(10), changed }
+    }
+
+    /// Checks that `waiter` has no standing until `step` of its task wakes it with `expected`.
+    #[track_caller]
+    fn assert_woken(waiter: &Waiter, step: impl FnOnce(&Task), expected: Standing) {
+        let trio = sole_member();
+        let znodes = Semaphore::new(Layout::Curator, "/s".parse().unwrap(), 1, 1).unwrap().znodes;
+        let task =
+            Task { client: trio.client(1), znodes, state: Arc::clone(&waiter.monitor.state) };
+        let flag = Arc::new(Flag::default());
+        let waker = Waker::from(Arc::clone(&flag));
+        let mut context = Context::from_waker(&waker);
+        let mut changed = pin!(waiter.changed(None));
+        assert!(changed.as_mut().poll(&mut context).is_pending());
+        step(&task);
+        assert!(flag.0.load(Ordering::Relaxed));
+        assert_eq!(changed.poll(&mut context), Poll::Ready(Ok(expected)));
+    }
+
+    /// A later page of a listing can have the waiter's place, while an earlier page lacks a place
+    /// that is ahead of it.
+    #[test]
+    fn a_waiter_trusts_only_a_copy_that_has_reached_its_place() {
+        let covered = Standing::Covered(Bytes::new());
+        assert_eq!(waiter(0, 1, 10).new_standing(None), Some(Ok(covered)));
+        assert_eq!(waiter(0, 1, 9).new_standing(None), None);
+    }
+
+    #[test]
+    fn a_waiter_that_is_newer_than_the_copy_learns_that_it_is_distant() {
+        let choose = |task: &Task| assert!(task.choose_milestone().is_some());
+        assert_woken(&waiter(20, 20, 9), choose, Standing::Distant);
+    }
+
+    #[test]
+    fn a_waiter_that_is_newer_than_the_copy_is_woken_by_the_event_of_its_place() {
+        let apply = |task: &Task| {
+            let Znodes { mutex, permits, .. } = task.znodes.clone();
+            let created = |number, zxid| Event {
+                zxid: Zxid::new(zxid),
+                kind: EventKind::Created,
+                path: mutex.join(&place(number).name).unwrap(),
+                czxid: Zxid::new(zxid),
+                before: None,
+                after: None,
+                acl: None,
+                acl_above: None,
+            };
+            let mut places = QueueFollower::new(mutex.clone());
+            places.listed(Zxid::new(9), None);
+            let mut cursor =
+                Cursor { zxid: Zxid::new(9), places, permits: QueueFollower::new(permits) };
+            assert!(task.apply(&[created(0, 9), created(1, 10)], &mut cursor));
+        };
+        assert_woken(&waiter(1, 1, 9), apply, Standing::Uncovered(Bytes::new()));
+    }
+
+    #[test]
+    fn a_waiter_that_has_left_is_forgotten() {
+        let waiter = waiter(0, 1, 10);
+        let state = Arc::clone(&waiter.monitor.state);
+        drop(waiter);
+        assert!(state.lock().waiters.is_empty());
+    }
+}

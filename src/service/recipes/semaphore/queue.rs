@@ -196,4 +196,36 @@ mod tests {
             assert_eq!(queue.is_covered(&places[1]), Some(false));
         }
     }
+
+    #[test]
+    fn a_znode_that_is_reported_twice_counts_once() {
+        let mut queue = Queue::new(2);
+        let [first, second, third] = [1, 2, 3].map(|number| place(Layout::Curator, 1, number));
+        queue.insert(first.clone());
+        settled(&mut queue);
+        for key in [&first, &second, &third] {
+            queue.insert(key.clone());
+        }
+        assert_eq!(settled(&mut queue), [second]);
+        queue.remove(&first);
+        assert_eq!(queue.is_covered(&first), None);
+        assert_eq!(settled(&mut queue), [third]);
+    }
+
+    /// The owners of the places ahead may be dead, so that none of them is ever deleted.
+    #[test]
+    fn a_place_that_releases_alone_can_cover_has_no_milestone() {
+        let limit = 40;
+        let mut queue = Queue::new(limit.into());
+        let places = Vec::from_iter((0..=limit).map(|number| place(Layout::Curator, 1, number)));
+        for number in 0..limit {
+            queue.insert(Key::new(Part::Permits, &number.to_string()).unwrap());
+        }
+        for key in &places {
+            queue.insert(key.clone());
+        }
+        settled(&mut queue);
+        assert_eq!(queue.milestone(&places[39]), None);
+        assert_eq!(queue.milestone(&places[40]), Some((&places[0], 1)));
+    }
 }

@@ -31,3 +31,24 @@ impl RecentSemaphores {
 const PATHS_MAX: usize = 64;
 /// Half of the default time for which the cluster keeps an empty container.
 const AGE_MAX: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_64_paths_are_remembered_for_30_s() {
+        let paths = Vec::from_iter((0..65).map(|number| Path::new(&format!("/{number}")).unwrap()));
+        let recent = RecentSemaphores::default();
+        for path in &paths {
+            // A path that is used repeatedly takes one entry.
+            recent.insert(path, Duration::ZERO);
+            recent.insert(path, Duration::ZERO);
+        }
+        assert!(!recent.contains(&paths[0], Duration::ZERO));
+        for path in &paths[1..] {
+            assert!(recent.contains(path, Duration::from_secs(29)), "{path}");
+            assert!(!recent.contains(path, Duration::from_secs(30)), "{path}");
+        }
+    }
+}

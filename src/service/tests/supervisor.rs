@@ -1,0 +1,47 @@
+//! The delays and the reports of jobs that fail (docs/jobs.md, "Failures").
+
+use std::time::SystemTime;
+
+use super::{terms::SECOND, *};
+use crate::service::failure::{self, Streak, Subject};
+
+fn supervisor(service: &Service, at: &str) -> Supervisor {
+    Supervisor::new(FailurePolicy::restart(|_| {}), service, "election", &path(at))
+}
+
+#[test]
+fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
+    let trio = sole_member();
+    let supervisor = supervisor(&service(&trio, 1), "/job");
+    let mut streak = Streak::default();
+    for (seconds, millis) in [(0, 100), (0, 200), (59, 400), (60, 100), (0, 200)] {
+        let ran_for = seconds * SECOND;
+        let delay =
+            supervisor.restart(Subject::Leader, FailureCause::Returned, &mut streak, ran_for);
+        assert_eq!(delay, Duration::from_millis(millis), "after {ran_for:?}");
+    }
+    assert_eq!([1, 100].map(failure::delay), [SECOND / 10, 30 * SECOND]);
+}
+
+#[test]
+fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_not() {
+    let mut trio = sole_member();
+    let service = service(&trio, 1);
+    for parent in ["/supervised", "/unsupervised", "/run"] {
+        trio.wait(service.put(parent, "")).unwrap();
+    }
+    for (at, subject) in
+        [("/supervised/job", Subject::Leader), ("/run/job", Subject::Run(SystemTime::UNIX_EPOCH))]
+    {
+        supervisor(&service, at).report(subject, FailureCause::Returned, 1, SECOND);
+    }
+    let mut call = pin!(service.lead("/unsupervised/job", async |term: Term| term.fail("broken")));
+    trio.until("the failure", |_| poll(&mut call)).unwrap_err();
+    trio.run(SECOND / 10);
+
+    for (parent, expected) in [("/supervised", 1), ("/unsupervised", 1), ("/run", 0)] {
+        let list = trio.wait(service.client().list(List::of(path(parent)), Consistency::Local));
+        let failures = list.unwrap().children.into_iter().filter(|child| child.name != "job");
+        assert_eq!(failures.count(), expected, "{parent}");
+    }
+}
