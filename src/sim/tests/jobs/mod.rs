@@ -5,7 +5,9 @@ mod at_rest;
 mod barriers;
 mod claims;
 mod every_request;
+mod evictions;
 mod failures;
+mod fitness;
 mod fixtures;
 mod followers;
 mod handles;
@@ -13,6 +15,8 @@ mod inner_locks;
 mod life_cycle;
 mod load;
 mod long_runs;
+#[cfg(feature = "metrics")]
+mod metrics;
 mod obstacles;
 mod operating;
 mod outcomes;
@@ -20,9 +24,11 @@ mod recovery;
 mod released_locks;
 mod schedule_commands;
 mod schedule_control;
+mod semaphores;
 mod table;
 mod takeover;
 mod thresholds;
+mod timeouts;
 
 use std::{
     cell::RefCell,

@@ -310,7 +310,9 @@ fn record(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::Stat)
 fn an_uncontended_lock_costs_no_write_beyond_one_record_for_its_session() {
     let mut fleet = Fleet::new();
     let service = fleet.service(0);
-    fleet.wait(service.with_lock("/a", |_| async {})).unwrap();
+    fleet.wait(service.put("/opens-the-session", "")).unwrap();
+    let brief = service.sleep(200 * MS);
+    fleet.wait(service.with_lock("/a", |_| brief)).unwrap().unwrap();
     fleet.run_for(2 * SECOND);
     assert_eq!(fleet.wait(service.get("/quorate/sessions")), Ok(None), "a brief job writes none");
 
@@ -321,6 +323,21 @@ fn an_uncontended_lock_costs_no_write_beyond_one_record_for_its_session() {
     fleet.run_for(5 * SECOND);
     let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
     assert_eq!((stat.version, record.ttl, record.held.len()), (0, Service::TTL, 0));
+}
+
+#[test]
+fn the_record_shows_a_failure_that_has_ended_the_last_call_of_its_service() {
+    let mut fleet = super::fixtures::sole_member();
+    let service = fleet.service(0);
+    let terms = Log::new();
+    let call = fleet.lead(&service, "/job", &terms);
+    fleet.run_for(SECOND);
+    terms.last().fail("no database");
+    fleet.run_for(3 * SECOND);
+    assert!(call.is_finished());
+    let names = fleet.wait(service.list("/quorate/sessions")).unwrap();
+    let data = fleet.wait(service.get(format!("/quorate/sessions/{}", names[0]))).unwrap();
+    assert_eq!(SessionRecord::parse(&data.unwrap()).unwrap().failures.len(), 1);
 }
 
 #[test]

@@ -6,10 +6,11 @@ use std::{future::ready, time::SystemTime};
 use super::*;
 use crate::{
     op::{Acl, Grant, Op, Principal, Rights},
+    request::RequestError,
     service::{Lock, Partitioning, Schedule},
 };
 
-fn hold(fleet: &mut Fleet, lock: &Lock, terms: &Log<Term>) -> Task<Result<(), Error>> {
+pub(super) fn hold(fleet: &mut Fleet, lock: &Lock, terms: &Log<Term>) -> Task<Result<(), Error>> {
     let terms = terms.clone();
     fleet.spawn(lock.run(move |term| {
         terms.push(term);
@@ -274,6 +275,7 @@ fn a_waiter_gives_up_at_its_timeout_and_10_s_later_without_a_quorum() {
     fleet.isolate(0);
     let waiter = hold(&mut fleet, &service.lock("/free").timeout(2 * SECOND), &terms);
     fleet.expect(12 * SECOND..=13 * SECOND, || waiter.is_finished());
+    assert_eq!(waiter.take(), Err(RequestError::TimedOut.into()));
 }
 
 #[test]

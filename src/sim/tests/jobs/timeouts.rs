@@ -1,0 +1,72 @@
+//! The times at which calls give up while writes are slow or do not commit.
+
+use std::collections::BTreeSet;
+
+use super::{fixtures::step, *};
+use crate::{request::RequestError, service::HeldLock};
+
+/// Returns a member whose writes take about 50 ms, and the guard of its write lock `/lock`.
+fn held_on_a_slow_disk() -> (Fleet, Service, HeldLock) {
+    let mut fleet = Fleet::of(Cluster::builder().nodes(1).commit_latency(50 * MS));
+    let service = fleet.service(0);
+    let guard = fleet.wait(service.write_lock("/lock").acquire()).unwrap();
+    fleet.run_for(SECOND);
+    (fleet, service, guard)
+}
+
+/// Returns the number of different times at which calls that begin 20 ms apart give up.
+fn count_departures(fleet: &mut Fleet, service: &Service, lock: &Lock) -> usize {
+    let calls = [(); 10].map(|()| {
+        let acquire = lock.acquire();
+        let clock = service.clone();
+        let call = fleet.spawn(async move {
+            assert!(matches!(acquire.await, Err(Error::NotAcquired { .. })));
+            clock.now()
+        });
+        fleet.run_for(20 * MS);
+        call
+    });
+    fleet.expect(Duration::ZERO..=2 * SECOND, || calls.iter().all(Task::is_finished));
+    let times = calls.iter().map(|call| call.take().as_millis() / 20);
+    times.collect::<BTreeSet<_>>().len()
+}
+
+#[test]
+fn waiters_give_up_in_batches_unless_their_timeout_is_zero() {
+    let (mut fleet, service, _guard) = held_on_a_slow_disk();
+    let reader = service.read_lock("/lock");
+    assert!(count_departures(&mut fleet, &service, &reader.clone().timeout(SECOND)) <= 2);
+    assert!(count_departures(&mut fleet, &service, &reader.timeout(Duration::ZERO)) > 2);
+}
+
+#[test]
+fn a_timeout_that_is_shorter_than_two_writes_is_still_awaited() {
+    let (mut fleet, service, _guard) = held_on_a_slow_disk();
+    let call = fleet.spawn(service.write_lock("/lock").timeout(80 * MS).acquire());
+    fleet.expect(80 * MS..=SECOND, || call.is_finished());
+}
+
+#[test]
+fn a_free_lock_is_acquired_after_the_request_timeout_while_slow_writes_succeed() {
+    let (mut fleet, service, _guard) = held_on_a_slow_disk();
+    let mut call = service.try_lock("/free").acquire();
+    step(&mut fleet, &mut call);
+    // The call is not polled meanwhile, so it joins the queue only after its request timeout.
+    fleet.run_for(service.client().call_timeout());
+    fleet.wait(service.put("/value", "")).unwrap();
+    assert!(fleet.wait(call).is_ok());
+}
+
+#[test]
+fn without_a_quorum_a_write_that_waits_for_a_session_is_not_applied_and_no_close_succeeds() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let [new, open] = [0, 0].map(|index| fleet.service(index));
+    fleet.wait(open.put("/value", "")).unwrap();
+    fleet.isolate(0);
+    let closes = [(); 2].map(|()| fleet.spawn(open.close()));
+    // This call begins to open the session, so that request times out before the write does.
+    let _opening = fleet.spawn(new.lock("/lock").acquire());
+    fleet.run_for(SECOND);
+    assert!(!closes.iter().any(Task::is_finished));
+    assert_eq!(fleet.wait(new.put("/value", "")), Err(RequestError::NoLeader.into()));
+}
