@@ -235,4 +235,17 @@ mod tests {
         }
         assert_eq!(index, 24);
     }
+
+    #[test]
+    fn an_append_has_no_more_entries_than_a_frame_may_hold() {
+        let mut raft = eraftpb::Message::default();
+        raft.set_msg_type(eraftpb::MessageType::MsgAppend);
+        raft.to = 2;
+        let entry = |index| entry_to_raft(LogEntry::new(index, 1, EntryKind::Normal, Bytes::new()));
+        codec::set_entries(&mut raft, (1..=ENTRIES_MAX as u64 + 1).map(entry).collect());
+        let mut out = Vec::new();
+        outgoing(raft, usize::MAX, &mut out);
+        let counts: Vec<usize> = out.iter().map(|(_, part)| part.entries.len()).collect();
+        assert_eq!(counts, [ENTRIES_MAX, 1]);
+    }
 }

@@ -318,5 +318,30 @@ mod tests {
         assert_eq!(store.entries(5, 8, None, context()).unwrap().len(), 3);
         let compacted = StorageError::Compacted.into();
         assert_eq!(store.entries(4, 6, None, context()), Err(compacted));
+        assert_eq!(store.entries(5, 8, Some(200), context()).unwrap().len(), 2);
+        for (low, high) in [(5, 9), (7, 6)] {
+            let unavailable = StorageError::Unavailable.into();
+            assert_eq!(store.entries(low, high, None, context()), Err(unavailable));
+        }
+        assert_eq!(store.term(3), Err(StorageError::Compacted.into()));
+        assert_eq!(store.term(8), Err(StorageError::Unavailable.into()));
+        assert_eq!(store.members_at(5), None, "it is not applied yet");
+    }
+
+    #[test]
+    fn memory_is_bounded_after_many_changes_and_a_burst_of_entries() {
+        let mut store = store();
+        let last = 5 * CAPACITY_KEPT as u64;
+        store.append(
+            (10..=last).map(|index| Entry { index, term: 2, ..Entry::default() }).collect(),
+        );
+        store.set_applied(last);
+        for index in 10..10 + MEMBERSHIPS_MAX as u64 {
+            store.set_members(index, Members { voters: vec![index], learners: Vec::new() });
+        }
+        assert_eq!(store.members_at(9), None);
+        assert_eq!(store.members_at(10).unwrap().voters, [10]);
+        store.compact(last - 1);
+        assert!(store.entries.capacity() < CAPACITY_KEPT);
     }
 }

@@ -35,7 +35,7 @@ fn inconsistent_state_does_not_open() {
         let result = error(open(hard_state, list.clone()));
         assert!(matches!(result, OpenError::Entries { .. }), "{list:?}");
     }
-    for wrong in [HardState::new(1 << 62, 0, 4), HardState::new(3, u64::MAX, 4)] {
+    for wrong in [HardState::new(1 << 62, 0, 4), HardState::new(3, 1 << 62, 4)] {
         assert_eq!(error(open(wrong, vec![])), OpenError::HardState(wrong));
     }
     // Options that raft refuses.
@@ -45,6 +45,34 @@ fn inconsistent_state_does_not_open() {
         let options = Options { election_ticks, heartbeat_ticks, inflight_max, ..options(1) };
         let result = Consensus::open(options, founding(&[1], &[]));
         assert!(matches!(error(result), OpenError::Options(_)));
+    }
+    for options in [
+        Options { committed_bytes_max: 0, ..options(1) },
+        Options { message_bytes_max: 0, ..options(1) },
+    ] {
+        let result = Consensus::open(options, founding(&[1], &[]));
+        assert!(matches!(error(result), OpenError::Options(_)));
+    }
+    let longest = Options { election_ticks: u32::MAX / 2, ..options(1) };
+    Consensus::open(longest, founding(&[1], &[])).unwrap();
+    // No entry can follow the highest index.
+    let snapshot = meta((1 << 62) - 1, 1, &[1], &[]);
+    let beyond = RestoredLog { snapshot, entries: vec![entry(1 << 62, 1)], ..founding(&[1], &[]) };
+    assert!(matches!(error(Consensus::open(options(1), beyond)), OpenError::Entries { .. }));
+}
+
+/// Hazard C1.
+#[test]
+fn a_store_without_a_snapshot_opens_only_if_it_is_empty() {
+    for restored in [
+        RestoredLog { snapshot: meta(0, 1, &[], &[]), ..nothing() },
+        RestoredLog { snapshot: meta(0, 0, &[1], &[]), ..nothing() },
+        RestoredLog { snapshot: meta(0, 0, &[], &[1]), ..nothing() },
+        RestoredLog { entries: entries(1, 1, 1), ..nothing() },
+        RestoredLog { hard_state: HardState::new(1, 0, 1), ..nothing() },
+    ] {
+        let opened = Consensus::open(options(1), restored.clone());
+        assert!(matches!(opened, Err(OpenError::NoSnapshot { .. })), "{restored:?}: {opened:?}");
     }
 }
 
@@ -83,6 +111,11 @@ fn entries_that_the_snapshot_covers_are_kept_when_contiguous() {
     // A log that ends before the snapshot is covered by it.
     let node = Consensus::open(options(1), restored(entries(2, 4, 2))).unwrap();
     assert_eq!((node.first_index(), node.last_index()), (7, 6));
+    // The log may also begin or end with the last entry of the snapshot.
+    for (first, last) in [(4, 6), (6, 8), (6, 6)] {
+        let node = Consensus::open(options(1), restored(entries(first, last, 3))).unwrap();
+        assert_eq!((node.first_index(), node.last_index()), (first + 1, last));
+    }
 }
 
 /// Hazard C2.
@@ -125,6 +158,19 @@ fn nothing_is_fed_while_a_barrier_is_out() {
     flush(&mut node);
     assert_eq!(node.ended(), None);
     assert!(node.counters()[&Rejected::Ignored(Ignored::WriteOut)] == 1);
+}
+
+/// Hazard C3.
+#[test]
+fn a_leader_is_not_ticked_while_its_term_is_written() {
+    let mut node = Consensus::open(options(1), founding(&[1], &[2])).unwrap();
+    node.campaign().unwrap();
+    assert!(node.drain().unwrap().write.unwrap().barrier);
+    for _ in 0..10 {
+        node.tick();
+    }
+    let (sent, _) = flush(&mut node);
+    assert!(sent.iter().all(|(_, sent)| sent.kind != HEARTBEAT), "{sent:?}");
 }
 
 /// Hazard C3.
@@ -294,7 +340,7 @@ fn a_snapshot_and_the_entries_after_it_are_one_write() {
     node.expect_snapshot(Some((9, 2)));
     let install =
         RaftMessage { snapshot: Some(meta(9, 2, &[1, 2, 3], &[])), ..message(SNAPSHOT, 2) };
-    node.step(id(2), install).unwrap();
+    node.step(id(2), install.clone()).unwrap();
     node.step(id(2), append(2, (9, 2), 10, entries(10, 11, 2))).unwrap();
     let batch = node.drain().unwrap();
     let write = batch.write.unwrap();
@@ -306,6 +352,8 @@ fn a_snapshot_and_the_entries_after_it_are_one_write() {
     assert_eq!(acks, [9, 11]);
     assert_eq!((node.first_index(), node.applied_index()), (10, 9));
     assert_eq!(node.drain().unwrap().committed, [entry(10, 2)]);
+    let again = node.step(id(2), install);
+    assert_eq!(again, Err(Rejected::Ignored(Ignored::NotStaged)), "it is installed only once");
 }
 
 /// Hazard C7.
@@ -397,114 +445,6 @@ fn a_single_voter_persists_before_it_applies() {
     let batch = node.drain().unwrap();
     assert_eq!(batch.write, None);
     assert_eq!(batch.committed[0].data, Bytes::from_static(b"x"));
-}
-
-/// Storage rule S5.
-#[test]
-fn without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
-    let restored = RestoredLog {
-        hard_state: HardState::new(2, 0, 3),
-        entries: entries(2, 4, 2),
-        may_vote: false,
-        ..founding(&[1, 2, 3], &[])
-    };
-    let mut node = Consensus::open(options(1), restored).unwrap();
-    for kind in [VOTE, PRE_VOTE] {
-        let result = node.step(id(2), vote_request(kind, 3, 99, 2));
-        assert_eq!(result, Err(Rejected::Ignored(Ignored::MayNotVote)));
-    }
-    for _ in 0..100 {
-        node.tick();
-    }
-    assert_eq!(node.role(), Role::Follower);
-    assert_eq!(node.campaign(), Err(CampaignError::MayNotVote));
-    // The old leader still assumes the truncated tail. The node knows that it is missing, and does
-    // not treat it as lost.
-    node.step(id(2), heartbeat(2, 6)).unwrap();
-    let result = node.step(id(2), message(TIMEOUT_NOW, 2));
-    assert_eq!(result, Err(Rejected::Ignored(Ignored::MayNotVote)));
-    assert!(!node.may_vote());
-    // A new leader's commit of an earlier term may not be the last one of that term.
-    node.step(id(3), append(3, (4, 2), 4, vec![])).unwrap();
-    flush(&mut node);
-    assert!(!node.may_vote());
-    let mut list = entries(5, 6, 2);
-    list.push(entry(7, 3));
-    node.step(id(3), append(3, (4, 2), 7, list)).unwrap();
-    assert!(!node.may_vote(), "not durable yet");
-    flush(&mut node);
-    assert!(node.may_vote());
-    for _ in 0..20 {
-        node.tick();
-    }
-    assert_eq!(node.role(), Role::PreCandidate);
-    node.step(id(2), vote_request(VOTE, 9, 99, 8)).unwrap();
-    assert_eq!((node.term(), node.vote()), (9, 2));
-}
-
-/// Storage rule S5.
-#[test]
-fn the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
-    // Node 2 leads in term 2, and has an acknowledgement of entry 5 from node 1, which has lost
-    // that entry.
-    let restored = RestoredLog {
-        hard_state: HardState::new(2, 0, 3),
-        entries: entries(2, 4, 2),
-        may_vote: false,
-        ..founding(&[1, 2, 3], &[])
-    };
-    let mut node = Consensus::open(options(1), restored).unwrap();
-    node.step(id(2), append(2, (4, 2), 4, vec![])).unwrap();
-    flush(&mut node);
-    assert!(!node.may_vote(), "2 may commit 5 now, by its own copy and the lost one");
-    let may_not = Err(Rejected::Ignored(Ignored::MayNotVote));
-    assert_eq!(node.step(id(3), vote_request(VOTE, 3, 4, 2)), may_not);
-    // After catching up, node 1 asks for a new term, which resets the leader's progress, and votes
-    // only for node 2.
-    node.tick();
-    let (sent, _) = flush(&mut node);
-    assert_eq!((node.term(), sent), (3, vec![]));
-    node.tick();
-    assert_eq!(node.term(), 3, "once");
-    node.step(id(2), heartbeat(2, 4)).unwrap();
-    let (sent, _) = flush(&mut node);
-    assert_eq!((sent[0].1.kind, sent[0].1.term), (APPEND_RESPONSE, 3));
-    assert_eq!(node.step(id(3), vote_request(VOTE, 4, 4, 2)), may_not);
-    node.step(id(2), vote_request(VOTE, 4, 5, 2)).unwrap();
-    assert_eq!(node.vote(), 2);
-    let list = vec![entry(5, 2), entry(6, 4)];
-    node.step(id(2), append(4, (4, 2), 6, list)).unwrap();
-    flush(&mut node);
-    assert!(node.may_vote());
-}
-
-#[test]
-fn a_node_without_its_tail_catches_up_although_a_write_is_always_in_flight() {
-    let restored = RestoredLog {
-        hard_state: HardState::new(2, 0, 3),
-        entries: entries(2, 4, 2),
-        may_vote: false,
-        ..founding(&[1, 2, 3], &[])
-    };
-    let mut node = Consensus::open(options(1), restored).unwrap();
-    node.step(id(2), append(2, (4, 2), 5, vec![entry(5, 2)])).unwrap();
-    flush(&mut node);
-    node.step(id(2), append(2, (5, 2), 6, vec![entry(6, 2)])).unwrap();
-    assert!(node.drain().unwrap().write.is_some());
-    node.tick();
-    assert_eq!(node.term(), 3);
-    node.persisted();
-    flush(&mut node);
-
-    node.step(id(2), append(4, (6, 2), 6, vec![entry(7, 4)])).unwrap();
-    flush(&mut node);
-    node.step(id(2), append(4, (7, 4), 8, vec![entry(8, 4)])).unwrap();
-    assert!(node.drain().unwrap().write.is_some());
-    node.step(id(2), append(4, (8, 4), 9, vec![entry(9, 4)])).unwrap();
-    assert!(node.drain().unwrap().write.is_some());
-    assert!(!node.may_vote());
-    node.persisted();
-    assert!(node.may_vote());
 }
 
 #[test]

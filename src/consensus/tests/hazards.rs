@@ -211,6 +211,9 @@ fn a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
         let applied = node.applied_change(&entry).unwrap();
         assert_eq!(applied.change, None);
     }
+    // A command is no change, even if its bytes could be decoded as one.
+    let command = LogEntry::new(5, 2, EntryKind::Normal, change.encode(Bytes::new()));
+    assert_eq!(node.applied_change(&command).unwrap().change, None);
     assert_eq!(before, (node.voters(), node.learners()));
 }
 
@@ -278,6 +281,11 @@ fn founders_start_from_one_snapshot_and_joiners_from_nothing() {
     // Its log begins with a snapshot, never with entry 1.
     let result = joiner.step(id(1), append(2, (0, 0), 1, vec![entry(1, 1)]));
     assert_eq!(result, misbehaving(Misbehaving::LogTerm));
+    // Not even its leader can make it campaign.
+    joiner.step(id(1), heartbeat(2, 0)).unwrap();
+    flush(&mut joiner);
+    let result = joiner.step(id(1), message(TIMEOUT_NOW, 2));
+    assert_eq!(result, Err(Rejected::Ignored(Ignored::MayNotVote)));
 }
 
 /// Hazard H20.

@@ -2,12 +2,16 @@
 //! in-memory cluster whose writes are durable immediately.
 
 mod churn;
+mod commands;
 mod contract;
+mod elections;
 mod fuzz;
 mod hazards;
 mod liveness;
 mod panics;
+mod replication;
 mod rules;
+mod truncated_tail;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

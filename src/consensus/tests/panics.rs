@@ -187,6 +187,13 @@ fn huge_numbers_are_refused_in_every_role() {
     let far = follower().step(id(3), vote_request(VOTE, 2 + (1 << 32), 5, 2));
     assert_eq!(far, Err(Rejected::Misbehaving(Misbehaving::Term)));
     in_every_role(|term| vote_request(VOTE, term + (1 << 32) - 1, edge, 2));
+    // Nothing can follow them.
+    let beyond = follower().step(id(2), append(2, (edge, 2), 4, vec![entry(edge + 1, 2)]));
+    assert_eq!(beyond, Err(Rejected::Misbehaving(Misbehaving::Entries)));
+    let hard_state = HardState::new(edge, 0, 1);
+    let restored = RestoredLog { hard_state, ..founding(&[1, 2], &[]) };
+    let beyond = Consensus::open(options(1), restored).unwrap().step(id(2), heartbeat(edge + 1, 0));
+    assert_eq!(beyond, Err(Rejected::Misbehaving(Misbehaving::Term)));
 }
 
 /// Hazard P10.

@@ -150,6 +150,16 @@ fn v_an_earlier_term_changes_nothing() {
 }
 
 #[test]
+fn v_only_the_leader_of_its_term_checks_an_acknowledgement_against_its_log() {
+    let ack = |term| RaftMessage { index: 9, commit: 9, ..message(APPEND_RESPONSE, term) };
+    // A leader sends entries before they are durable, so after a restart it may lack them.
+    follower().step(id(3), ack(2)).unwrap();
+    let mut node = leader();
+    node.step(id(3), ack(4)).unwrap();
+    assert_eq!((node.role(), node.term()), (Role::Follower, 4));
+}
+
+#[test]
 fn v_each_refusal_is_counted_under_its_reason() {
     let mut node = follower();
     for _ in 0..3 {
@@ -176,4 +186,5 @@ fn applied_entries_come_once_and_in_order() {
     node.applied(2);
     node.applied(99);
     assert_eq!(node.applied_index(), 4);
+    assert_eq!(node.ended(), None);
 }
