@@ -88,3 +88,55 @@ pub struct OtherParameters {
     /// This member's value.
     pub own: u64,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::Config,
+        id::{ClusterId, NodeId},
+    };
+
+    fn defaults() -> Parameters {
+        let id = NodeId::new(1).unwrap();
+        Config::founding(ClusterId::named("test"), id, [id]).build().unwrap().parameters()
+    }
+
+    #[test]
+    fn each_parameter_is_possible_up_to_its_bound() {
+        type Set = fn(&mut Parameters, u64);
+        let bounds: [(Set, u64); 8] = [
+            (|parameters, value| parameters.ttl_us_min = value, defaults().ttl_us_max),
+            (|parameters, value| parameters.payload_bytes_max = value, SIZE_BYTES_MAX as u64),
+            (|parameters, value| parameters.window_bytes_max = value, WINDOW_BYTES_MAX),
+            (|parameters, value| parameters.tick_us = value, INTERVAL_US_MAX),
+            (|parameters, value| parameters.advance_us_max = value, INTERVAL_US_MAX),
+            (|parameters, value| parameters.renewal_us = value, INTERVAL_US_MAX),
+            (|parameters, value| parameters.container_grace_us = value, INTERVAL_US_MAX),
+            (|parameters, value| parameters.ttl_us_max = value, INTERVAL_US_MAX),
+        ];
+        for (set, bound) in bounds {
+            let mut parameters = defaults();
+            set(&mut parameters, bound);
+            assert!(parameters.are_possible(), "{parameters:?}");
+            set(&mut parameters, bound + 1);
+            assert!(!parameters.are_possible(), "{parameters:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_ttl_below_the_minimum_and_four_renewal_intervals_shortens_the_interval() {
+        for (ttl_us_min, shortest_us, expected) in [
+            (1_000, None, 500),
+            (1_000, Some(1_000), 500),
+            (1_000, Some(990), 99),
+            (9_000, Some(2_000), 500),
+            (9_000, Some(1_990), 199),
+            // The interval is at least a tick.
+            (1_000, Some(300), 50),
+        ] {
+            let parameters = Parameters { tick_us: 50, renewal_us: 500, ttl_us_min, ..defaults() };
+            assert_eq!(parameters.renewal_us_for(shortest_us), expected, "{shortest_us:?}");
+        }
+    }
+}

@@ -296,4 +296,31 @@ mod tests {
         queue.push(flow(2), 4, "b4");
         assert_eq!(take_all(&mut queue), ["a0", "b4", "a1", "a3"]);
     }
+
+    #[test]
+    fn extraction_takes_the_same_items_whether_or_not_they_have_waited() {
+        for have_waited in [false, true] {
+            let mut queue = queue(&MIXED);
+            if have_waited {
+                queue.separate_flows();
+            }
+            let extracted = queue.extract(|name| name.starts_with('b') || *name == "a2");
+            assert_eq!(extracted, ["a2", "b1", "b2", "b3"]);
+            assert_eq!(queue.len(), 2);
+            assert_eq!(take_all(&mut queue), ["a1", "a3"]);
+            assert!(queue.is_empty());
+
+            // No item waits any more, so the order is that of arrival again.
+            queue.push(flow(1), 10, "a4");
+            queue.push(flow(2), 1, "b4");
+            assert_eq!(take_all(&mut queue), ["a4", "b4"]);
+        }
+    }
+
+    #[test]
+    fn flows_with_equal_costs_take_turns_in_the_order_of_their_arrival() {
+        let mut queue = queue(&[(2, 1, "b1"), (2, 1, "b2"), (1, 1, "a1"), (1, 1, "a2")]);
+        queue.separate_flows();
+        assert_eq!(take_all(&mut queue), ["b1", "a1", "b2", "a2"]);
+    }
 }
