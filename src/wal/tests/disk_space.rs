@@ -313,6 +313,15 @@ fn the_spare_segment_is_usable_after_another_process_has_filled_the_disk() {
     wal.persist(&entries(31..=31, 1)).expect("there is space again");
 }
 
+#[test]
+fn a_reserved_manifest_that_was_removed_is_created_again() {
+    let fs = MemoryFs::new();
+    fs.set_capacity(1 << 30);
+    let (mut wal, _) = open_small(&fs).expect("a new store");
+    assert!(fs.take(&dir().join("MANIFEST.tmp")));
+    wal.persist(&entries(1..=1, 1)).expect("the first segment is started");
+}
+
 /// The file system reports free space, as it does when a quota is exhausted.
 #[test]
 fn a_write_that_waits_for_space_makes_the_status_full() {

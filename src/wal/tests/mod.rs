@@ -1,12 +1,15 @@
 //! Tests of the log's guarantees.
 
+mod chores;
 mod crash;
 mod damage;
 mod disk_space;
 mod footprint;
 mod model;
+mod opening;
 mod rules;
 mod shared;
+mod snapshots;
 mod zeroed;
 
 use std::{path::Path, sync::Arc};

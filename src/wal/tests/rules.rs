@@ -130,6 +130,7 @@ fn an_install_with_reset_drops_the_log_and_keeps_the_rest() {
     write.hard_state = Some(HardState::new(4, 2, 5));
     write.local = Some(Bytes::from_static(b"own"));
     wal.persist(&write).expect("a sound disk");
+    wal.persist(&entries(10..=10, 1)).expect("a later write has neither record");
     wal.persist(&installed(100, 3, b"state", true)).expect("a sound disk");
     let error = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).expect_err("open");
     assert!(matches!(error, WalError::Locked { .. }));
@@ -330,6 +331,19 @@ fn a_write_larger_than_a_segment_gets_its_own() {
     let (_, restored) = open_small(&fs).expect("opened again");
     assert_eq!(restored.entries.len(), 5);
     assert_eq!(restored.entries[3], large.entries[0]);
+}
+
+#[test]
+fn a_write_above_the_limit_of_a_batch_is_refused() {
+    let fs = MemoryFs::new();
+    fs.set_capacity(1 << 30);
+    let (mut wal, _) = open_small(&fs).expect("a new store");
+    // The entries share their data, so 2 GiB need little memory.
+    let data = Bytes::from(vec![0; 1 << 20]);
+    let large = |index| LogEntry::new(index, 1, EntryKind::Normal, data.clone());
+    let refused =
+        wal.persist(&Write { entries: (1..=2048).map(large).collect(), ..Write::default() });
+    assert!(matches!(refused, Err(WalError::Misuse { .. })), "{refused:?}");
 }
 
 #[test]

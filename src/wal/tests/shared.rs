@@ -150,7 +150,7 @@ fn only_corrupt_and_incomplete_stores_are_damaged() {
 fn a_newer_manifest_of_another_length_is_not_damage() {
     let (fs, path) = (MemoryFs::new(), dir().join("MANIFEST"));
     drop(open_small(&fs).expect("a new store"));
-    for length in [64, 4096] {
+    for length in [64, 4096, 1 << 20] {
         let mut bytes = fs.contents(&path).expect("the manifest");
         bytes.resize(length, 0);
         bytes[8] = 2;
