@@ -451,4 +451,33 @@ mod tests {
         let refused = StoreBuilder::convert_acl(&[entry("digest", "ann:sec:ret")]).unwrap_err();
         assert!(refused.to_string().contains("digest:ann is not supported"), "{refused}");
     }
+
+    #[test]
+    fn lifetimes_and_zxids_are_accepted_only_within_their_ranges() {
+        let import = |path: &str, lifetime, czxid| {
+            let mut builder = builder(Limits::default());
+            add(&mut builder, "/", b"").unwrap();
+            let stat = StatRecord { czxid, ..StatRecord::default() };
+            builder.add(&path.parse().unwrap(), None, &Acl::open(), lifetime, &stat)
+        };
+        let millisecond = Duration::from_millis(1);
+        for ttl in [millisecond, CreateMode::TTL_MAX] {
+            assert_eq!(import("/a", Lifetime::Ttl(ttl), ZXID_MAX), Ok(()));
+        }
+        for ttl in [Duration::ZERO, millisecond * 3 / 2, CreateMode::TTL_MAX + millisecond] {
+            let lifetime = Lifetime::Ttl(ttl);
+            assert_eq!(import("/a", lifetime, 1), Err(ImportError::Lifetime(lifetime)));
+        }
+        assert_eq!(import("/quorate", Lifetime::Container, 1), Err(ImportError::Reserved));
+        for zxid in [-1, ZXID_MAX + 1] {
+            assert_eq!(import("/a", Lifetime::Unlimited, zxid), Err(ImportError::Zxid(zxid)));
+        }
+    }
+
+    #[test]
+    fn a_store_without_a_root_is_not_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let refused = builder(Limits::default()).finish(5, dir.path()).unwrap_err();
+        assert_eq!(refused.to_string(), "the root was not added");
+    }
 }

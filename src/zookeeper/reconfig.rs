@@ -541,3 +541,56 @@ const PAUSE: Duration = Duration::from_millis(50);
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 /// The time within which a member's status shows that a connection has closed.
 const DISCONNECT_NOTICE_MAX: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::Config,
+        driver::{Host, Inbox, Log, MemoryNetwork},
+        id::{Boot, ClusterId, StoreId},
+        node::Restored,
+    };
+
+    fn id(number: u64) -> NodeId {
+        NodeId::new(number).unwrap()
+    }
+
+    /// Returns the status of member 1, in a cluster of servers that can take new ids.
+    fn status(voters: &[NodeId]) -> Status {
+        let config = Config::founding(ClusterId::named("test"), id(1), [id(1)]).build().unwrap();
+        let inbox = Inbox::new();
+        let network = MemoryNetwork::new().connect(id(1), inbox.clone());
+        let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 });
+        let host = Host::new(config, Log::Memory, restored, network, inbox).unwrap();
+        let members = voters.iter().map(|voter| (*voter, MemberEntry::new(true, None))).collect();
+        Status { members, id_modulus: Some(numbered::MODULUS), ..host.node().status() }
+    }
+
+    fn plan(joining: &str, leaving: &str, status: &Status) -> Option<Plan> {
+        let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
+        let asked = Reconfig::new(&request, Identities::default(), Duration::ZERO);
+        Plan::of(&asked, status, &BTreeMap::new())
+    }
+
+    #[test]
+    fn a_server_leaves_by_its_number_or_its_id_unless_no_voter_would_remain() {
+        let replaced = id(numbered::MODULUS.get() + 2);
+        let status = status(&[id(1), replaced]);
+        for leaving in ["2", &replaced.to_string()] {
+            assert_eq!(plan("", leaving, &status).unwrap().remove, [replaced]);
+        }
+        assert_eq!(plan("3=c:1:2:observer;3", "1,2", &status), None);
+    }
+
+    #[test]
+    fn an_observer_that_could_be_taken_for_a_voter_is_added_under_its_marker() {
+        let marker = observer_marker(id(2), numbered::MODULUS).unwrap();
+        let unknown = status(&[id(1)]);
+        let configured = Status { configured: [id(2)].into(), ..unknown.clone() };
+        let removed = Status { removed_applicants: [id(2)].into(), ..unknown.clone() };
+        for (status, added) in [(unknown, id(2)), (configured, marker), (removed, marker)] {
+            assert_eq!(plan("2=b:1:2:observer;3", "", &status).unwrap().add, [added]);
+        }
+    }
+}

@@ -211,6 +211,9 @@ mod tests {
         assert_eq!(rewrite(&first, 1, &[(1, "0.0.0.0:1")]), None, "a wildcard replaces nothing");
         let wildcard = first.replace("b:2", "0.0.0.0:2");
         assert_eq!(rewrite(&wildcard, 1, &[(2, "b:2")]), Some(first));
+        let known = [(id(2), ServerAddress::new("b:2"))].into();
+        let beside_older = rewritten(&wildcard, (id(1), Zxid::new(31), &members), &known, false);
+        assert_eq!(beside_older, None, "a member of release 0.2 would write its wildcard again");
     }
 
     #[test]
@@ -246,6 +249,7 @@ mod tests {
             "server.1=a:1:2;3;4",
             "server.1=a:0:2;3",
             "server.1=::1:1:2;3",
+            "server.1=::1]:1:2;3",
             "server.1=a b:1:2;3",
             "server.1=:1:2;3",
             "server.1=a:1:2|b:1:2;3",

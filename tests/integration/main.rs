@@ -20,6 +20,8 @@ mod remote_relay;
 #[cfg(feature = "sim")]
 mod service;
 mod storage;
+#[cfg(feature = "zookeeper")]
+mod zookeeper_listener;
 // It stops servers with signals.
 #[cfg(all(unix, feature = "zookeeper"))]
 mod zookeeper_server;

@@ -130,13 +130,16 @@ pub(super) fn connect(socket: &mut (impl Read + Write)) -> i64 {
 
 /// Opens a session, with further attempts if the listener is full or a handshake is too late.
 fn open_session(address: SocketAddr, timeout: Duration) -> TcpStream {
-    wait::until_some("a session", || {
-        let mut socket = dial(address);
-        socket.write_all(&handshake(timeout)).ok()?;
-        socket.peek(&mut [0]).ok().filter(|count| *count > 0)?;
-        assert_ne!(ConnectResponse::decode(&receive(&mut socket)).expect("valid").session, 0);
-        Some(socket)
-    })
+    wait::until_some("a session", || try_session(address, timeout))
+}
+
+/// Opens a session, unless the listener closes the connection.
+pub(super) fn try_session(address: SocketAddr, timeout: Duration) -> Option<TcpStream> {
+    let mut socket = dial(address);
+    socket.write_all(&handshake(timeout)).ok()?;
+    socket.peek(&mut [0]).ok().filter(|count| *count > 0)?;
+    assert_ne!(ConnectResponse::decode(&receive(&mut socket)).expect("valid").session, 0);
+    Some(socket)
 }
 
 /// Returns the bytes that ask for a new session.

@@ -1,14 +1,18 @@
 mod backlog;
+mod backlog_turns;
 mod codec;
 mod connection;
 mod listener;
 mod listings;
+mod member_requests;
 mod nodes;
 mod reconfig;
 mod rights;
+mod scripted;
 #[cfg(feature = "tls")]
 mod secure;
 mod skipped_acls;
+mod sockets;
 mod trouble;
 mod watches;
 mod words;

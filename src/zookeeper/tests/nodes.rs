@@ -15,7 +15,7 @@ use crate::{
 
 impl World {
     /// A response without an error.
-    fn response<T>(
+    pub(super) fn response<T>(
         &mut self,
         id: usize,
         request: &Request<'_>,
@@ -110,6 +110,46 @@ fn a_number_that_is_taken_is_refused() {
     assert_eq!(world.ask(id, &get("/n0000000002", false)), 0);
 }
 
+#[test]
+fn a_sequential_znode_may_be_named_by_its_number_alone() {
+    let mut world = World::new();
+    let (id, _) = world.connect();
+    assert_eq!(world.ask(id, &create("/q", 0)), 0);
+    assert_eq!(world.ask(id, &create("/q/", 0)), -8);
+    assert_eq!(world.ask(id, &create("/q/", 2)), 0);
+    assert_eq!(world.ask(id, &get("/q/0000000000", false)), 0);
+}
+
+#[test]
+fn children_are_listed_with_the_parents_stat_and_within_a_multi_read() {
+    let mut world = World::new();
+    let (id, _) = world.connect();
+    for path in ["/p", "/p/b", "/p/a"] {
+        assert_eq!(world.ask(id, &create(path, 0)), 0);
+    }
+    let parent = WatchedRequest { path: "/p", watch: false };
+    world.response(id, &Request::GetChildren2(parent.clone()), |response| {
+        let Response::Children(listed) = response else { panic!("{response:?}") };
+        assert_eq!((listed.names, listed.stat.cversion), (vec!["a", "b"], 2));
+    });
+    world.response(id, &Request::MultiRead(vec![Request::GetChildren(parent)]), |response| {
+        let names = Response::Names(NamesResponse { names: vec!["a", "b"] });
+        assert_eq!(response, Response::Multi(vec![PartResponse::Done(OpCode::GetChildren, names)]));
+    });
+}
+
+#[test]
+fn a_ttl_out_of_range_fails_its_part_of_a_multi() {
+    let mut world = World::new();
+    let (id, _) = world.connect();
+    for ttl in [-1, 0, 1 << 40] {
+        let limited = CreateTtlRequest { path: "/ttl", data: None, acl: open(), flags: 5, ttl };
+        let multi = Request::Multi(vec![create("/a", 0), Request::CreateTtl(limited)]);
+        let parts = Response::Multi(vec![PartResponse::Failed(0), PartResponse::Failed(-8)]);
+        world.response(id, &multi, |response| assert_eq!(response, parts, "{ttl}"));
+    }
+}
+
 const LIMITS: &str = "/zookeeper/quota/a/zookeeper_limits";
 const STATS: &str = "/zookeeper/quota/a/zookeeper_stats";
 
@@ -143,6 +183,26 @@ fn a_quota_is_set_told_and_taken_away_by_its_nodes() {
     assert_eq!(world.ask(id, &delete(LIMITS)), 0);
     assert_eq!(world.ask(id, &create("/a/d", 0)), 0);
     assert_eq!(world.data(id, STATS), Some("count=0,bytes=0".into()), "what it was made with");
+}
+
+#[test]
+fn an_ephemeral_znode_sets_no_quota_and_statistics_are_watched_only_on_request() {
+    let mut world = World::new();
+    let (id, _) = world.connect();
+    for path in ["/a", "/zookeeper", "/zookeeper/quota", "/zookeeper/quota/a", STATS] {
+        assert_eq!(world.ask(id, &create(path, 0)), 0);
+    }
+    // Its quota would outlive it.
+    let data = Some(&b"countHardLimit=1"[..]);
+    let ephemeral = CreateRequest { path: LIMITS, data, acl: open(), flags: 1 };
+    assert_eq!(world.ask(id, &Request::Create(OpCode::Create, ephemeral)), 0);
+    assert_eq!(world.ask(id, &create("/a/b", 0)), 0);
+
+    assert_eq!(world.ask(id, &changed(LIMITS, Some(b"count=9"))), 0);
+    assert_eq!(world.data(id, STATS), Some("count=2,bytes=2".into()));
+    assert!(world.watches.is_empty());
+    assert_eq!(world.ask(id, &Request::Exists(WatchedRequest { path: STATS, watch: true })), 0);
+    assert_eq!(world.watches.len(), 1);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{net::TcpStream, time::Duration};
 
 use testkit::wait::{self, DEADLINE};
 
-use super::listener::{ask, connect, dial, listener, member, receive, send, settle};
+use super::listener::{ask, connect, dial, driver, listener, member, receive, send, settle};
 use crate::{
     ClusterId, Config,
     driver::{Driver, MemoryNetwork},
@@ -119,7 +119,7 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
 
 #[test]
 fn the_leader_is_removed_whichever_other_voter_is_down() {
-    for down in [2, 4] {
+    for (down, is_noticed) in [(2, true), (4, true), (4, false)] {
         let switchboard = MemoryNetwork::new();
         let (first, _listener, mut socket) = alone(&switchboard, DEADLINE);
         let mut others = Vec::new();
@@ -128,10 +128,15 @@ fn the_leader_is_removed_whichever_other_voter_is_down() {
             others.push((n, member(&switchboard, joins)));
             reconfig(&mut socket, &format!("server.{n}=host{n}:1:2;3"), "").expect("it catches up");
         }
-        others.retain(|(n, _)| *n != down);
-        wait::until("the leader misses it", || {
-            !first.client().status().wait().expect("it runs").synced.contains(&id(down))
-        });
+        if is_noticed {
+            others.retain(|(n, _)| *n != down);
+            wait::until("the leader misses it", || {
+                !first.client().status().wait().expect("it runs").synced.contains(&id(down))
+            });
+        } else {
+            // The leader tries to hand over to this voter first, and must not wait for it forever.
+            switchboard.isolate(id(down));
+        }
         let text = reconfig(&mut socket, "", "1").expect("two of three voters remain");
         assert!(!text.contains("server.1="), "{text}");
     }
@@ -245,4 +250,13 @@ fn the_first_requests_see_the_configuration_and_get_the_number_0() {
     let mut packet = Vec::new();
     let created = ask(&mut socket, &Request::Create(OpCode::Create, create), &mut packet);
     assert_eq!(created, Response::Path(PathRecord { path: "/n-0000000000" }));
+}
+
+#[test]
+fn a_listener_that_knows_the_address_of_no_member_becomes_ready() {
+    let driver = driver();
+    let mut options = options(DEADLINE);
+    options.servers.insert(id(9), ServerAddress::new("stranger:1"));
+    let listener = listener(&driver, options);
+    wait::until("it is ready", || listener.monitor().check_ready().is_ok());
 }

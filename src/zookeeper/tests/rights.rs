@@ -91,6 +91,31 @@ fn a_part_that_cannot_be_says_why_to_those_who_may_do_nothing() {
     }
 }
 
+#[test]
+fn an_id_of_an_acl_is_validated_and_returned_in_its_shortest_form() {
+    let mut world = World::new();
+    let (id, _) = world.connect();
+    let set_acl = |scheme, id| {
+        let acl = [open(), vec![AclEntry { perms: 1, id: Id { scheme, id } }]].concat();
+        Request::SetAcl(SetAclRequest { path: "/", acl, version: -1 })
+    };
+    for (scheme, invalid) in [("world", "ann"), ("ip", "10.0.0.0/33"), ("ip", "::1/129")] {
+        assert_eq!(world.ask(id, &set_acl(scheme, invalid)), -114, "{invalid}");
+    }
+    for (given, returned) in [
+        ("10.0.0.1", "10.0.0.1"),
+        ("10.0.0.1/32", "10.0.0.1"),
+        ("::1", "::1"),
+        ("fd00::/64", "fd00::/64"),
+    ] {
+        assert_eq!(world.ask(id, &set_acl("ip", given)), 0, "{given}");
+        world.response(id, &Request::GetAcl(PathRecord { path: "/" }), |response| {
+            let Response::Acl(listed) = response else { panic!("{response:?}") };
+            assert_eq!(listed.acl[1].id.id, returned);
+        });
+    }
+}
+
 /// A list that grants its setter, who is nobody, is looked at before any node is.
 #[test]
 fn a_list_that_cannot_be_is_refused_whatever_else_is_wrong() {

@@ -13,7 +13,7 @@ use super::listener::{
     ask, connect, dial, driver, ends_in_time, is_closed, listener, receive, resume_and_ping, send,
     settle, stalled,
 };
-use crate::{tls::Certificates, zookeeper::*};
+use crate::{net::log_capture::LogCapture, tls::Certificates, zookeeper::*};
 
 fn dial_secure(
     address: SocketAddr,
@@ -27,6 +27,15 @@ fn options(certificates: Certificates) -> ListenerOptions {
     let address: SocketAddr = "127.0.0.1:0".parse().expect("an address");
     let secure = Some(SecurePort::new([address], certificates));
     ListenerOptions { secure, ..super::listener::patient() }
+}
+
+#[test]
+fn options_with_other_certificates_are_not_equal() {
+    let authority = Authority::new();
+    let [ann, bob] =
+        ["ann", "bob"].map(|name| Certificates::sample(&authority, &[name], name, 2040));
+    assert_eq!(options(ann.clone()), options(ann.clone()));
+    assert_ne!(options(ann), options(bob));
 }
 
 #[test]
@@ -84,7 +93,10 @@ fn a_resume_is_discarded_if_close_notify_arrives_with_it() {
 fn each_port_takes_its_own_and_no_bad_certificate() {
     let (authority, foreign, driver) = (Authority::new(), Authority::new(), driver());
     let server = Certificates::sample(&authority, &["localhost"], "server", 2040);
-    let listener = listener(&driver, options(server.clone()));
+    let log = LogCapture::default();
+    let mut options = options(server.clone());
+    options.secure.as_mut().expect("it has a TLS port").logger = log.logger();
+    let listener = listener(&driver, options);
     settle(&driver);
     let address = listener.secure_addrs()[0];
     let mut plain = dial(address);
@@ -92,6 +104,7 @@ fn each_port_takes_its_own_and_no_bad_certificate() {
     let mut answer = Vec::new();
     let _ = plain.read_to_end(&mut answer);
     assert!(answer.len() < 20, "an alert at most: {answer:?}");
+    testkit::wait::until("a warning", || log.text().contains("the TLS handshake"));
     let mut sealed = dial_secure(listener.local_addr(), &server);
     assert!(sealed.write_all(&[0; 8]).and_then(|()| sealed.flush()).is_err());
     for wrong in [

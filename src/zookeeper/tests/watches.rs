@@ -1,4 +1,4 @@
-//! Watch limits.
+//! The counting of watches, and their limits.
 
 use super::world::{WATCHES_MAX, World, create, get, set};
 use crate::zookeeper::{record::*, *};
@@ -54,6 +54,20 @@ fn a_client_has_so_many_watches_and_no_more() {
     assert_eq!(world.ask(other, &set("/a", -1)), 0);
     assert_eq!(world.events(id), [(3, "/a".to_string())]);
     assert_eq!(world.ask(id, &get("/", true)), 0, "one has fired, so there is room");
+}
+
+#[test]
+fn a_repeated_watch_counts_once_and_a_change_of_data_leaves_the_watch_of_children() {
+    let mut world = World::new();
+    let ((id, _), (other, _)) = (world.connect(), world.connect());
+    for _ in 0..2 {
+        assert_eq!(world.ask(id, &children("/")), 0);
+    }
+    assert_eq!(world.ask(other, &set("/", -1)), 0);
+    assert_eq!((world.events(id), world.watches.len()), (vec![], 1));
+    assert_eq!(world.ask(other, &create("/a", 0)), 0);
+    assert_eq!(world.events(id), [(4, "/".to_owned())]);
+    assert_eq!((world.watches.len(), world.watches.held_bytes()), (0, 0));
 }
 
 #[test]

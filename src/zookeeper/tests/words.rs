@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::listener::{
-    ask, connect, dial, driver, listener, listener as serve, member, receive, settle,
+    ask, connect, dial, driver, listener, listener as serve, member, receive, settle, stalled,
 };
 use crate::{
     ClusterId, Config,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// What a word is answered.
-fn word(address: SocketAddr, word: &str) -> String {
+pub(super) fn word(address: SocketAddr, word: &str) -> String {
     let mut socket = dial(address);
     socket.write_all(word.as_bytes()).expect("it is open");
     let mut text = String::new();
@@ -132,6 +132,18 @@ fn what_monitors_read_is_in_zookeepers_names_and_units() {
     let open: u64 = value(&text, "open_file_descriptor_count").parse().expect("a number");
     let max: u64 = value(&text, "max_file_descriptor_count").parse().expect("a number");
     assert!(0 < open && open <= max);
+}
+
+#[test]
+fn a_monitor_gets_the_values_of_mntr_and_is_not_ready_before_the_system_znodes() {
+    let (_host, waiting) = stalled(ListenerOptions::default());
+    assert_eq!(waiting.monitor().check_ready(), Err("/zookeeper/config is being created"));
+
+    let driver = driver();
+    let listener = listener(&driver, ListenerOptions::default());
+    settle(&driver);
+    let text = listener.monitor().values(testkit::wait::DEADLINE).expect("it is answered");
+    assert_eq!(value(&text, "znode_count"), "4");
 }
 
 #[test]
@@ -337,6 +349,8 @@ fn who_takes_a_long_answer_slowly_gets_all_of_it() {
     // The time-out is 4 s, and to ask the node may take longer.
     connection.tick(Duration::from_secs(5));
     connection.answer_word(vec![b'x'; 30].into());
+    let traffic = connection.take_traffic();
+    assert_eq!((traffic.received, traffic.sent), (1, 1));
     for second in 6..12 {
         connection.tick(Duration::from_secs(second));
         assert!(!connection.is_over(), "after {second} s");

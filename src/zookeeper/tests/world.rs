@@ -118,7 +118,12 @@ impl World {
             for told in std::mem::take(&mut self.told) {
                 self.tell(told);
             }
-            self.backlog.catch_up(&mut self.clients, &mut self.watches, self.now, || true);
+            self.backlog.catch_up(
+                &mut ById(&mut self.clients),
+                &mut self.watches,
+                self.now,
+                || true,
+            );
             for client in &mut self.clients {
                 while client.reads && !client.connection.output().is_empty() {
                     let front = client.connection.output().to_vec();
@@ -130,7 +135,8 @@ impl World {
     }
 
     fn tell(&mut self, told: GatewayEvent) {
-        let (clients, watches) = (&mut self.clients, &mut self.watches);
+        let clients = &mut ById(&mut self.clients);
+        let watches = &mut self.watches;
         match told {
             GatewayEvent::Guest(id, answer) => {
                 self.backlog.answer(id, answer, clients, watches, self.now);
@@ -239,9 +245,12 @@ impl World {
     }
 }
 
-impl Connections for Vec<Client> {
+/// The connections of the clients, by their numbers.
+struct ById<'a>(&'a mut [Client]);
+
+impl Connections for ById<'_> {
     fn open(&mut self, id: u64) -> Option<&mut Connection> {
-        Some(&mut self[id as usize].connection)
+        Some(&mut self.0[id as usize].connection)
     }
 }
 

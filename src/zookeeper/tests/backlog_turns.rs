@@ -1,0 +1,241 @@
+//! The budget of a turn and the holding of writers, on a backlog that the test feeds by hand.
+
+use std::time::Duration;
+
+use super::{
+    scripted::{Scripted, bytes_of, take_packets},
+    world::{World, set},
+};
+use crate::{
+    client::{Changes, GatewayAnswer},
+    id::Zxid,
+    node::ReadOutcome,
+    op::{Event, EventKind, Outcome, Stat},
+    path::Path,
+    zookeeper::{
+        backlog::{Backlog, Connections},
+        *,
+    },
+};
+
+/// A backlog with two connections, of which `WATCHER` has a persistent watch on `/a`.
+struct Port {
+    backlog: Backlog,
+    connections: Pair,
+    watches: Watches,
+    now: Duration,
+    zxid: u64,
+}
+
+struct Pair([Connection; 2]);
+
+impl Connections for Pair {
+    fn open(&mut self, id: u64) -> Option<&mut Connection> {
+        self.0.get_mut(id as usize)
+    }
+}
+
+impl Port {
+    fn new(bytes_max: usize) -> Self {
+        let serving = |id| Scripted::serving(id, ConnectionOptions::default()).connection;
+        let mut port = Self {
+            backlog: Backlog::new(bytes_max).busy_at(BUSY),
+            connections: Pair([serving(0), serving(1)]),
+            watches: Watches::default(),
+            now: Duration::ZERO,
+            zxid: 0,
+        };
+        port.send(WATCHER, &Request::AddWatch(WatchRequest { path: "/a", kind: 0 }));
+        port.end_turn();
+        port
+    }
+
+    /// Returns a port whose watcher lags, and has used up this turn's share of current connections.
+    fn lagging() -> Self {
+        let mut port = Self::new(usize::MAX);
+        port.change(BUSY + FEW);
+        take_packets(&mut port.connections.0[WATCHER]);
+        port
+    }
+
+    fn send(&mut self, id: usize, request: &Request<'_>) {
+        self.connections.0[id].receive(&bytes_of(request), &mut self.watches, self.now);
+    }
+
+    fn answer(&mut self, id: usize, answer: GatewayAnswer) {
+        self.backlog.answer(id as u64, answer, &mut self.connections, &mut self.watches, self.now);
+    }
+
+    /// Reports a transaction that changes `/a` so many times.
+    fn change(&mut self, count: usize) {
+        self.zxid += 1;
+        let zxid = Zxid::new(self.zxid);
+        let event = Event {
+            zxid,
+            kind: EventKind::DataChanged,
+            path: Path::new("/a").unwrap(),
+            czxid: Zxid::ZERO,
+            before: None,
+            after: None,
+            acl: None,
+            acl_above: None,
+        };
+        let changes = Changes { zxid, events: vec![event; count] };
+        self.backlog.notify(changes, &mut self.connections, &mut self.watches);
+    }
+
+    /// Answers the oldest write of `WRITER` with the last zxid.
+    fn confirm(&mut self) {
+        let result = Ok(Outcome::Set { stat: Stat::default() });
+        self.answer(WRITER, GatewayAnswer::Reply { zxid: Zxid::new(self.zxid), result });
+    }
+
+    /// Lets `WRITER` cause so many notifications, and send its next write.
+    fn write(&mut self, count: usize) {
+        if self.connections.0[WRITER].pending() == 0 {
+            self.send(WRITER, &set("/a", -1));
+        }
+        self.change(count);
+        self.confirm();
+        self.send(WRITER, &set("/a", -1));
+    }
+
+    /// Returns whether the write that follows a call of `write` is waiting.
+    fn is_held(&self) -> bool {
+        self.connections.0[WRITER].pending() == 0
+    }
+
+    /// Returns the number of packets that the watcher has received since the last call.
+    fn end_turn(&mut self) -> usize {
+        self.backlog.catch_up(&mut self.connections, &mut self.watches, self.now, || true);
+        take_packets(&mut self.connections.0[WATCHER]).len()
+    }
+
+    fn lags(&self) -> bool {
+        self.connections.0[WATCHER].lags()
+    }
+}
+
+#[test]
+fn a_connection_lags_only_after_many_notifications_within_one_busy_turn() {
+    let mut port = Port::new(usize::MAX);
+    for _ in 0..2 {
+        port.change(BUSY + FEW - 1);
+        assert!(!port.lags());
+        assert_eq!(port.end_turn(), BUSY + FEW - 1);
+    }
+    port.change(BUSY + FEW);
+    assert!(port.lags());
+    port.end_turn();
+    assert!(!port.lags() && port.backlog.is_empty());
+    assert!(!port.connections.0[WATCHER].is_over());
+    port.change(1);
+    assert!(port.backlog.is_empty(), "nothing is queued unless a connection lags");
+}
+
+#[test]
+fn a_connection_with_a_few_one_shot_watches_never_lags() {
+    let mut port = Port::new(usize::MAX);
+    port.send(WATCHER, &Request::RemoveWatches(WatchRequest { path: "/a", kind: 3 }));
+    for _ in 0..BUSY + FEW {
+        let path = Path::new("/a").unwrap();
+        port.watches.add((WATCHER as u64, 1), watches::Kind::Data, path).unwrap();
+        port.change(1);
+    }
+    assert!(!port.lags());
+}
+
+/// A queued change costs one unit, and each of its notifications another.
+#[test]
+fn the_queue_gets_half_of_a_busy_turn_and_all_of_a_quiet_one() {
+    let mut port = Port::lagging();
+    port.change(2 * BUSY);
+    assert_eq!(port.end_turn(), BUSY / 2);
+    let held_bytes = port.backlog.held_bytes();
+    assert_eq!(port.end_turn(), BUSY);
+    assert_eq!(port.backlog.held_bytes(), held_bytes / 3);
+    assert_eq!(port.end_turn(), BUSY / 2);
+    assert!(port.backlog.is_empty());
+}
+
+#[test]
+fn a_turn_without_time_ends_after_a_listing_and_renewals_do_not_wait_for_it() {
+    let view = World::new().host.node().view();
+    let mut port = Port::lagging();
+    port.change(2);
+    for _ in 0..3 {
+        port.send(WATCHER, &Request::GetChildren(WatchedRequest { path: "/", watch: false }));
+        let result = Ok(ReadOutcome::View(Box::new(view.clone())));
+        port.answer(WATCHER, GatewayAnswer::Read { zxid: Zxid::ZERO, result });
+    }
+    let until = Duration::from_secs(60);
+    port.answer(WATCHER, GatewayAnswer::Renewed(until));
+    assert_eq!(port.connections.0[WATCHER].session().unwrap().until, until);
+
+    port.backlog.catch_up(&mut port.connections, &mut port.watches, port.now, || false);
+    assert_eq!(take_packets(&mut port.connections.0[WATCHER]).len(), 2 + 1);
+    assert_eq!(port.end_turn(), 2);
+}
+
+#[test]
+fn a_writer_is_held_while_the_queue_has_too_many_of_its_notifications() {
+    let mut port = Port::lagging();
+    port.write(BUSY / 2);
+    // Neither a write without changes nor the transaction of another client is charged to it.
+    port.confirm();
+    port.send(WRITER, &set("/a", -1));
+    port.change(1);
+    port.zxid += 1;
+    port.confirm();
+    port.write(BUSY / 2);
+    assert!(!port.is_held());
+    port.write(BUSY / 2);
+    assert!(port.is_held());
+    port.change(4 * BUSY);
+    port.end_turn();
+    assert!(port.is_held(), "its first transaction is still being delivered");
+    port.backlog.catch_up(&mut port.connections, &mut port.watches, port.now, || true);
+    assert!(!port.is_held() && port.lags());
+    // Half of the threshold is left from its third transaction.
+    port.write(BUSY / 2);
+    assert!(!port.is_held());
+    port.write(1);
+    assert!(port.is_held());
+}
+
+#[test]
+fn a_held_writer_is_released_after_a_third_of_its_timeout() {
+    let mut port = Port::lagging();
+    port.write(9 * BUSY);
+    for (ms, is_held) in [(1_999, true), (2_000, false)] {
+        port.now = Duration::from_millis(ms);
+        port.end_turn();
+        assert_eq!(port.is_held(), is_held, "after {ms} ms");
+    }
+}
+
+#[test]
+fn the_queue_and_its_charges_are_dropped_when_the_last_lagging_connection_leaves() {
+    let mut port = Port::lagging();
+    port.write(9 * BUSY);
+    port.watches.leave(WATCHER as u64);
+    port.end_turn();
+    assert!(port.backlog.is_empty() && !port.is_held());
+    assert_eq!(port.backlog.held_bytes(), 0);
+
+    // The response to a write may arrive only after the queue was dropped.
+    let mut port = Port::lagging();
+    port.send(WRITER, &set("/a", -1));
+    port.change(9 * BUSY);
+    port.watches.leave(WATCHER as u64);
+    port.end_turn();
+    port.confirm();
+    port.send(WRITER, &set("/a", -1));
+    assert!(port.backlog.is_empty() && !port.is_held());
+}
+
+const WATCHER: usize = 0;
+const WRITER: usize = 1;
+const BUSY: usize = 16;
+/// The number of notifications in a busy turn at which a connection begins to lag.
+const FEW: usize = 32;

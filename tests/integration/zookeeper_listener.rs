@@ -1,0 +1,51 @@
+//! A ZooKeeper listener, as the member's other clients see it.
+#![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{Ipv4Addr, TcpStream},
+};
+
+use quorate::{
+    client::ClientKind,
+    member::TestCluster,
+    zookeeper::{Listener, ListenerOptions, proto::ConnectRequest},
+};
+use testkit::wait::{self, DEADLINE, NEVER};
+
+#[test]
+fn the_member_forgets_a_connection_that_is_closed_for_its_memory() {
+    let cluster = TestCluster::start(1).wait().unwrap();
+    let mut options = ListenerOptions::default();
+    options.held_bytes_max = 10_000;
+    options.connection.handshake_max = NEVER;
+    options.connection.timeout_max = NEVER;
+    let address = (Ipv4Addr::LOCALHOST, 0).into();
+    let listener = Listener::spawn(cluster.member(0).client(), address, options).unwrap();
+
+    let mut handshake = Vec::new();
+    ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: 0,
+        timeout: i32::MAX,
+        session: 0,
+        password: None,
+        read_only: None,
+    }
+    .encode(&mut handshake);
+    let mut socket = TcpStream::connect(listener.local_addr()).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    socket.write_all(&u32::try_from(handshake.len()).unwrap().to_be_bytes()).unwrap();
+    socket.write_all(&handshake).unwrap();
+    socket.read_exact(&mut [0; 4]).expect("it has a session");
+
+    let observer = cluster.connect().start().unwrap();
+    let is_listed = || {
+        let loads = observer.client_loads().wait().unwrap();
+        loads.clients.iter().any(|client| client.kind == ClientKind::Gateway)
+    };
+    assert!(is_listed());
+    // This is the start of a packet that is never completed.
+    socket.write_all(&[&50_000_u32.to_be_bytes()[..], &[0; 20_000]].concat()).unwrap();
+    wait::until("the member has forgotten it", || !is_listed());
+}
