@@ -333,3 +333,63 @@ pub(super) const UNDONE_BYTES: usize = 256;
 const COPIED_BYTES: u64 = 2 << 10;
 /// The approximate size of the table and the name sets, per znode.
 const INDEX_BYTES: u64 = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        command::Command,
+        id::{NodeId, Origin},
+        namespace::tests::parameters,
+        op::Op,
+        path::Path,
+    };
+
+    /// The size of each value, beside which the rest of a snapshot is negligible.
+    const DATA_BYTES: u64 = 100_000;
+
+    fn put(namespace: &mut Namespace, scans: &mut Scans, path: &str) {
+        let data = vec![0; DATA_BYTES as usize].into();
+        let txn = Op::Put { path: path.parse().unwrap(), data }.into();
+        let origin = Origin { node: NodeId::new(1).unwrap(), boot_nonce: 1, counter: 1 };
+        namespace.apply(Command::PlainTxn { origin, identities: Identities::none(), txn });
+        scans.record(&namespace.drain_changes());
+    }
+
+    /// Reads a page that is not the last, and returns its snapshot.
+    fn read(namespace: &Namespace, scans: &mut Scans, snapshot: Option<SnapshotId>) -> SnapshotId {
+        let mut reader = PageReader::new(List::of(Path::root()).limit(1), snapshot);
+        let page = scans.read(namespace, &Identities::none(), &mut reader, 9, Duration::ZERO);
+        page.unwrap().unwrap().1
+    }
+
+    /// Returns the number of values that each snapshot is charged for, oldest first.
+    fn charges(scans: &Scans) -> Vec<u64> {
+        scans.snapshots.values().map(|snapshot| snapshot.held_bytes() / DATA_BYTES).collect()
+    }
+
+    #[test]
+    fn a_replaced_value_is_charged_once_for_as_long_as_any_snapshot_holds_it() {
+        let mut namespace = Namespace::new(parameters());
+        let mut scans = Scans::default();
+        put(&mut namespace, &mut scans, "/a");
+        put(&mut namespace, &mut scans, "/b");
+        let older = read(&namespace, &mut scans, None);
+        put(&mut namespace, &mut scans, "/c");
+        let newer = read(&namespace, &mut scans, None);
+
+        // Both snapshots hold `/a`, and only the newer one holds `/c`.
+        for path in ["/a", "/c", "/c"] {
+            put(&mut namespace, &mut scans, path);
+        }
+        assert_eq!(charges(&scans), [0, 2]);
+        scans.end(newer.1);
+        assert_eq!(charges(&scans), [1]);
+        assert_eq!(scans.snapshots[&older.1].changes, 4);
+
+        // A snapshot that is rebuilt from the history is charged in the same way.
+        scans.clear();
+        read(&namespace, &mut scans, Some(older));
+        assert_eq!(charges(&scans), [1]);
+    }
+}

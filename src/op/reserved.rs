@@ -126,3 +126,63 @@ fn within(range: &ChildRange) -> Option<&str> {
         })
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn path(text: &str) -> Path {
+        Path::new(text).unwrap()
+    }
+
+    fn create(prefix: &str, mode: CreateMode) -> Op {
+        let path = Path::sequential_prefix(prefix).unwrap();
+        Op::Create { path, data: Bytes::new(), mode, acl: None }
+    }
+
+    #[test]
+    fn ranges_lifetimes_and_numbered_names_are_refused_only_if_they_reach_a_reserved_znode() {
+        let range = |parent, prefix| Op::DeleteRange(ChildRange::of(path(parent)).prefix(prefix));
+        let leased = |at| Op::PutLeased {
+            path: path(at),
+            data: Bytes::new(),
+            lease: crate::id::LeaseId::new(1),
+        };
+        let expiring =
+            |at| Op::PutWithTtl { path: path(at), data: Bytes::new(), ttl: Duration::from_secs(1) };
+        for (op, touched) in [
+            (range("/", "q"), Some(ROOT)),
+            (range("/", "z"), Some("/zookeeper")),
+            (range("/", "a"), None),
+            (range(ROOT, "st"), Some(STOPPING)),
+            (range(ROOT, "se"), None),
+            (range(SUCCEEDED, "0"), Some(SUCCEEDED)),
+            (leased("/zookeeper/config"), Some("/zookeeper/config")),
+            (leased("/zookeeper/other"), None),
+            (expiring("/zookeeper/quota"), Some("/zookeeper/quota")),
+            (create(STOPPING, CreateMode::PersistentSequential), None),
+            (create(ROOT, CreateMode::EphemeralSequential), None),
+        ] {
+            assert_eq!(touched_by(&op), touched, "{op:?}");
+        }
+    }
+
+    #[test]
+    fn a_session_may_create_and_change_only_its_own_record() {
+        let owner = SessionId::new(7).unwrap();
+        let record = format!("{SESSIONS}/{owner}");
+        let put = Op::Put { path: path(&record), data: Bytes::new() };
+        for (writer, is_foreign) in [(Some(owner), false), (SessionId::new(8), true), (None, true)]
+        {
+            assert_eq!(foreign_record(&put, writer).is_some(), is_foreign, "{writer:?}");
+            assert_eq!(foreign_creation(&put, writer).is_some(), is_foreign, "{writer:?}");
+        }
+        // The number would turn its id into that of another session.
+        let numbered = create(&record, CreateMode::EphemeralSequential);
+        assert!(foreign_creation(&numbered, Some(owner)).is_some());
+    }
+}

@@ -469,3 +469,63 @@ fn quotas_of_a_cluster_that_only_warns_refuse_nothing() {
     fixture.plain(create("/q/b", "", CreateMode::Persistent)).result.unwrap_err();
     fixture.plain(set("/q", "123", None)).result.unwrap_err();
 }
+
+fn for_everyone(rights: Rights) -> Acl {
+    Acl::new([Grant { principal: Principal::World, rights }]).unwrap()
+}
+
+#[test]
+fn an_administrator_reads_an_acl_without_the_permission_to_read() {
+    for (rights, is_allowed) in [(Rights::ADMIN, true), (Rights::WRITE, false)] {
+        let mut fixture = guarded("/p", &for_everyone(rights));
+        assert_eq!(fixture.plain(Op::GetAcl { path: path("/p") }).result.is_ok(), is_allowed);
+    }
+}
+
+#[test]
+fn a_refused_deletion_of_a_tree_names_no_path_that_exceeds_the_room_for_its_reply() {
+    for (bytes, is_named) in [(4_096, true), (4_097, false)] {
+        let mut fixture = Fixture::new();
+        let long = format!("/p/{}", "x".repeat(bytes - 3));
+        let protect =
+            Op::SetAcl { path: path(&long), acl: for_everyone(Rights::READ), version: None };
+        fixture.plain(Txn::all([put(&format!("{long}/leaf"), ""), protect])).result.unwrap();
+        let named = path(if is_named { &long } else { "/p" });
+        let result = fixture.plain(Op::DeleteTree { path: path("/p") }).result;
+        assert!(result == Err(OpError::NoAuth { path: named, right: Rights::DELETE }), "{bytes}");
+    }
+}
+
+#[test]
+fn watchers_share_the_events_of_a_transaction_only_if_they_may_see_the_same() {
+    let address = |last: u8| std::net::IpAddr::from([10, 0, 0, last]);
+    let only = |last| {
+        let principal = Principal::Ip { addr: address(last), bits: 32 };
+        Acl::new([Grant { principal, rights: Rights::ALL }]).unwrap()
+    };
+    // The first znode is readable only from the first address, and so on.
+    let create_for = |last: u8| Op::Create {
+        path: path(&format!("/{last:03}")).into(),
+        data: Bytes::new(),
+        mode: CreateMode::Persistent,
+        acl: Some(only(last)),
+    };
+    for acl_count in [2, 64, 65] {
+        let mut fixture = Fixture::new();
+        let zxid = fixture.plain(Txn::all((0..acl_count).map(create_for))).zxid;
+        let changes = fixture.ns.drain_changes();
+        let key = |ns: &Namespace, last| {
+            let who = Identities::new([Identity::Ip(address(last))]).unwrap();
+            ns.visibility_key(&TxnAcls::new(&changes), zxid, &who)
+        };
+        assert_ne!(key(&fixture.ns, 0), key(&fixture.ns, 200), "{acl_count} ACLs");
+        if acl_count <= 64 {
+            assert_eq!(key(&fixture.ns, 200), key(&fixture.ns, 201), "{acl_count} ACLs");
+        }
+
+        // A later ACL can hide an event from just one of them.
+        let replace = Op::SetAcl { path: path("/000"), acl: only(200), version: None };
+        fixture.plain_as(Identities::superuser(), replace).result.unwrap();
+        assert_ne!(key(&fixture.ns, 200), key(&fixture.ns, 201), "{acl_count} ACLs");
+    }
+}

@@ -212,3 +212,27 @@ fn a_large_transaction_does_not_hide_an_earlier_gap() {
     assert_eq!(fixture.ns.watch_floor(), floor);
     assert!(fixture.ns.changes_after(Zxid::new(floor.as_u64() - 1)).is_none());
 }
+
+#[test]
+fn watches_can_pass_a_transaction_that_replaces_much_data_until_more_is_replaced() {
+    let mut fixture = Fixture::with(Parameters { history_bytes_max: 10_000, ..parameters() });
+    let large = "x".repeat(20_000);
+    let start = fixture.plain(Txn::all([put("/a", &large), put("/b", &large)])).zxid;
+    let first = fixture.plain(put("/a", "")).zxid;
+    assert_eq!(fixture.ns.history_floor(), first);
+    assert_eq!(fixture.ns.changes_after(start).unwrap().count(), 1);
+
+    // There is room for one such transaction, and not for two.
+    fixture.plain(put("/b", "")).result.unwrap();
+    assert_eq!(fixture.ns.watch_floor(), first);
+    assert_eq!(fixture.ns.changes_after(first).unwrap().count(), 1);
+}
+
+#[test]
+fn the_changes_of_a_large_transaction_expire_even_if_the_history_has_grown_to_their_size() {
+    let mut fixture = Fixture::with(Parameters { history_count_max: 10, ..parameters() });
+    let large = fixture.plain(Txn::all(vec![put("/a", "x"); 20])).zxid;
+    fixture.ns.apply(Command::SetLimits { origin: origin(9), limits: parameters() });
+    assert_eq!(fixture.ns.expire_overflow(10, 10).map(|changes| changes.len()), Some(20));
+    assert_eq!(fixture.ns.watch_floor(), large);
+}

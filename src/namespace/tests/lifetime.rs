@@ -104,6 +104,18 @@ fn ttl_znodes_and_containers_have_the_margin_of_a_lease() {
 
 /// A temporary error of a leader's wall clock does not affect the timestamps of later writes.
 #[test]
+fn a_new_grace_period_applies_to_a_container_that_is_already_empty() {
+    let mut fixture = Fixture::with(Parameters { container_grace_us: 1_000_000, ..quick() });
+    let ops = [create("/c", "", CreateMode::Container), put("/c/x", ""), delete("/c/x", None)];
+    fixture.plain(Txn::all(ops)).result.unwrap();
+    fixture.advance(300);
+    assert_eq!(fixture.due(), []);
+    let limits = Parameters { container_grace_us: 100, ..quick() };
+    fixture.ns.apply(Command::SetLimits { origin: origin(9), limits });
+    assert_eq!(fixture.due().len(), 1);
+}
+
+#[test]
 fn a_wrong_date_does_not_outlast_itself() {
     let mut fixture = Fixture::new();
     fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::NEWEST_RULES });

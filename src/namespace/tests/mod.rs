@@ -3,6 +3,7 @@
 
 // Fuzzers compile this module without `testkit`, which the modules with `cfg(test)` use.
 mod access;
+mod anchored;
 #[cfg(test)]
 mod digest;
 mod history;
@@ -13,6 +14,7 @@ mod put;
 #[cfg(test)]
 mod random;
 mod ranges;
+mod releases;
 mod scans;
 mod session;
 #[cfg(test)]

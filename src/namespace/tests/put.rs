@@ -239,6 +239,26 @@ fn the_parents_of_a_create_obey_quotas_acls_and_reserved_paths() {
     assert_eq!(fixture.ns.view().acl(&path("/q/a")).unwrap().0, world(Rights::CREATE));
 }
 
+#[test]
+fn the_creates_of_a_transaction_share_the_bounds_on_parents() {
+    // The paths of 105 levels with these names total over half of the bytes.
+    let names = ["a", "b"].map(|letter| format!("/{}", letter.repeat(400)));
+    for (subtree_nodes_max, depth) in [(3, 3), (10_000, 105)] {
+        let mut fixture = Fixture::with(Parameters { subtree_nodes_max, ..parameters() });
+        fixture.ns.state.release = Release::V0_6;
+        let ops =
+            names.each_ref().map(|name| create(&name.repeat(depth), "", CreateMode::Persistent));
+        let error = fixture.refused(Txn::all(ops).with_parents(true));
+        assert!(matches!(error, OpError::InTxn { index: 1, .. }), "{error}");
+    }
+}
+
+#[test]
+fn the_root_gets_no_ttl() {
+    let op = Op::PutWithTtl { path: Path::root(), data: Bytes::new(), ttl: Duration::from_secs(1) };
+    assert_eq!(Fixture::new().refused(op), OpError::Root);
+}
+
 fn with_parents(at: &str) -> Txn {
     Txn::new(create(at, "", CreateMode::Persistent)).with_parents(true)
 }

@@ -155,3 +155,27 @@ fn a_put_changes_a_lifetime_only_with_the_permission_to_delete() {
     let refused = OpError::NoAuth { path: path("/a"), right: Rights::DELETE };
     assert_eq!(fixture.plain(expiring(1)).result, Err(refused));
 }
+
+#[test]
+fn a_put_cannot_use_the_lease_of_another_session_even_for_a_znode_of_that_lease() {
+    let mut fixture = Fixture::new();
+    let owner = fixture.open(1, 0);
+    let other = fixture.open(2, 0);
+    fixture.txn(owner, 1, 0, put_leased("/a", "own", owner)).result.unwrap();
+    let result = fixture.txn(other, 1, 0, put_leased("/a", "foreign", owner)).result;
+    assert_eq!(result, Err(OpError::NoLease { lease: owner.lease() }));
+}
+
+#[test]
+fn a_move_needs_the_permission_to_write_and_records_only_its_two_changes() {
+    let mut fixture = Fixture::new();
+    let session = fixture.open(1, 0);
+    let setup = [put("/a", ""), put("/b", ""), allow("/a", Rights::READ)];
+    fixture.plain(Txn::all(setup)).result.unwrap();
+    let result = fixture.txn(session, 1, 0, put_leased("/a", "new", session)).result;
+    assert_eq!(result, Err(OpError::NoAuth { path: path("/a"), right: Rights::WRITE }));
+
+    fixture.ns.drain_changes();
+    fixture.txn(session, 2, 0, put_leased("/b", "new", session)).result.unwrap();
+    assert_eq!(fixture.ns.drain_changes().len(), 2);
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::op::List;
+use crate::op::{Grant, List, Principal, Rights};
 
 type Snapshot = (Lineage, Zxid);
 
@@ -217,4 +217,40 @@ fn scans_that_have_failed_over_keep_their_snapshot_if_one_of_them_ends() {
     member.scans.end(snapshot.1);
     (0..2).for_each(|_| member.overwrite());
     assert_eq!(member.next(snapshot, "b").unwrap(), "old");
+}
+
+#[test]
+fn the_later_pages_of_one_scan_do_not_hide_another_scan_of_its_snapshot() {
+    let mut member = Member::new(1);
+    let snapshot = member.begin();
+    member.begin();
+    member.overwrite();
+    member.next(snapshot, "a").unwrap();
+    member.scans.end(snapshot.1);
+    assert_eq!(member.next(snapshot, "a").unwrap(), "old");
+}
+
+#[test]
+fn a_snapshot_of_another_lineage_is_not_confused_with_one_at_the_same_zxid() {
+    let mut member = Member::new(1);
+    let (_, zxid) = member.begin();
+    let foreign = (Lineage::from_bytes([7; 16]), zxid);
+    assert_eq!(member.next(foreign, "a"), expired(foreign));
+}
+
+#[test]
+fn an_acl_that_is_set_during_a_scan_applies_to_its_later_pages() {
+    let mut member = Member::new(100);
+    member.write(Txn::all([put("/a/x", "old"), put("/a/y", "old")]));
+    let snapshot = member.begin();
+    let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::WRITE }]).unwrap();
+    member.write(Op::SetAcl { path: path("/a"), acl, version: None });
+
+    let children = List::of(path("/a")).after("x");
+    let result = member.read(&mut PageReader::new(children, Some(snapshot)));
+    assert_eq!(result, Err(OpError::NoAuth { path: path("/a"), right: Rights::READ }));
+    // Skipping the rest of `/a` would present a part of its children as all of them.
+    let subtree = List::of(Path::root()).recursive().after("a/x");
+    let result = member.read(&mut PageReader::new(subtree, Some(snapshot)));
+    assert_eq!(result, Err(OpError::ScanExpired { zxid: snapshot.1 }));
 }

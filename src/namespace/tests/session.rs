@@ -76,6 +76,26 @@ fn the_window_is_bounded_by_bytes() {
 }
 
 #[test]
+fn the_window_must_have_room_for_the_largest_possible_reply() {
+    // This is the room for a reply with the longest path.
+    let window_bytes_max = 192 + 4_096;
+    let mut fixture = Fixture::with(Parameters { window_bytes_max, ..parameters() });
+    let id = fixture.open(1, SECOND);
+    fixture.txn(id, 1, 0, set("/", "", None)).result.unwrap();
+
+    // The result of a read may be half as large as the window, so a third one may not fit.
+    let mut fixture = Fixture::with(Parameters { window_bytes_max: 40_000, ..parameters() });
+    let id = fixture.open(1, SECOND);
+    fixture.plain(put("/a", &"x".repeat(15_000))).result.unwrap();
+    let get = || Op::Get { path: path("/a") };
+    fixture.txn(id, 1, 0, get()).result.unwrap();
+    fixture.txn(id, 2, 0, get()).result.unwrap();
+    let result = fixture.txn(id, 3, 0, get()).result;
+    assert!(matches!(result, Err(OpError::Limit { limit: LimitName::WindowBytes, .. })));
+    fixture.txn(id, 3, 0, set("/a", "", None)).result.unwrap();
+}
+
+#[test]
 fn a_repeated_open_gives_the_same_session_and_no_zxid() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 5 * SECOND);
@@ -244,6 +264,26 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
         fixture.ns.apply(Command::CloseSession { session: sessions[1], epoch: 1, seq: 1 });
         assert_eq!(fixture.ns.longest_ttl().as_secs(), 2, "a rescue waits for that promise");
     }
+}
+
+#[test]
+fn a_short_session_stays_short_and_speeds_up_renewals_until_it_ends() {
+    let mut fixture = Fixture::new();
+    fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::V0_5 });
+    fixture.ns.apply(Command::AllowShortSessions);
+    let regular_us = fixture.ns.renewal_us();
+    let session = fixture.open(1, SECOND);
+    for (number, ttl_us) in [(1, SECOND), (2, SECOND / 2), (3, SECOND)] {
+        let short_ttl_us = NonZeroU64::new(ttl_us);
+        let item = KeepAlive { session, lease: None, epoch: 1, number, acked: 0, short_ttl_us };
+        fixture.ns.apply(Command::KeepAlives(vec![item]));
+    }
+    for ns in [&fixture.ns, &restored(&fixture.ns, 64)] {
+        assert_eq!(ns.session_ttl_us(session), Some(SECOND / 2));
+        assert!(ns.renewal_us() < regular_us);
+    }
+    fixture.ns.apply(Command::CloseSession { session, epoch: 1, seq: 1 });
+    assert_eq!(fixture.ns.renewal_us(), regular_us);
 }
 
 #[test]

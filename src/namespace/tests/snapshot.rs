@@ -10,7 +10,7 @@ use crate::{
     namespace::{
         restore::{CLOCK_JUMP_MAX, RESTORE_JUMP},
         session::Session,
-        snapshot::SnapshotError,
+        snapshot::{COUNTER_MAX, SnapshotError},
         znode::{Value, Znode},
     },
     proto::{self, snapshot_record::Kind},
@@ -101,6 +101,16 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
     ns.apply(Command::AwaitVoters { count: 0 });
     ns.apply(Command::AwaitVoters { count: 2 });
     assert_eq!(ns.ancestry().awaited_voters, None, "it stays in service");
+}
+
+#[cfg(feature = "driver")]
+#[test]
+fn even_the_shortest_jump_of_a_restore_is_recognized() {
+    let mut fixture = Fixture::new();
+    let written = fixture.plain(put("/a", "")).zxid;
+    assert!(!may_have_been_restored(Zxid::ZERO, written));
+    let ns = fixture.ns.into_restored(RestoreKind::Backup).unwrap();
+    assert!(may_have_been_restored(written, ns.zxid()));
 }
 
 /// The first store id in the log permanently determines the lineage.
@@ -298,7 +308,7 @@ fn an_impossible_state_is_refused() {
 }
 
 /// Asserts that each edit makes the snapshot fail with an error that contains the given text.
-#[expect(clippy::type_complexity, reason = "a name and an edit, for two tests")]
+#[expect(clippy::type_complexity, reason = "a name and an edit, for a few tests")]
 fn refuses(ns: &Namespace, edits: &[(&str, fn(&mut Kind))]) {
     for (what, edit) in edits {
         match decode_records(ns, |_, kind| edit(kind)) {
@@ -374,6 +384,173 @@ fn an_impossible_lease_is_refused() {
     refuses(&fixture.ns, &edits);
 }
 
+/// Returns a state in which no limit leaves room. Session 1 has the leases 3 and 4 and the znode
+/// `/e`, session 2 has the lease 5, and `/c` is a container.
+fn at_its_limits() -> Namespace {
+    let mut fixture = Fixture::new();
+    fixture.advance(10);
+    let first = fixture.open(1, 0);
+    let second = fixture.open(2, 0);
+    for (session, seq) in [(first, 1), (first, 2), (second, 1)] {
+        fixture.txn(session, seq, 0, Op::Grant { ttl: Duration::ZERO }).result.unwrap();
+    }
+    fixture.txn(first, 3, 0, create("/e", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.plain(create("/c", "", CreateMode::Container)).result.unwrap();
+    fixture.plain(create("/d", "data", CreateMode::Persistent)).result.unwrap();
+
+    let mut ns = fixture.ns;
+    ns.state.parameters = Parameters {
+        sessions_max: 2,
+        session_leases_max: 2,
+        leases_max: 3,
+        ephemerals_max: 1,
+        window_count_max: 3,
+        window_bytes_max: ns.session(first).unwrap().window_bytes,
+        nodes_max: 4,
+        payload_bytes_max: 4,
+        history_count_max: 3,
+        history_bytes_max: ns.state.history.bytes(),
+        ..parameters()
+    };
+    ns.state.widest = ns.state.parameters;
+    ns
+}
+
+#[test]
+fn a_state_may_reach_each_of_its_limits_and_exceed_none() {
+    let ns = at_its_limits();
+    check_indexes(&restored(&ns, 64));
+    refuses(
+        &ns,
+        &[
+            ("more sessions", |kind| limits(kind, |limits| limits.sessions_max -= 1)),
+            ("more leases", |kind| limits(kind, |limits| limits.leases_max -= 1)),
+            ("more replies", |kind| limits(kind, |limits| limits.window_count_max -= 1)),
+            ("more replies", |kind| limits(kind, |limits| limits.window_bytes_max -= 1)),
+            ("more znodes", |kind| limits(kind, |limits| limits.nodes_max -= 1)),
+            ("znode's data", |kind| limits(kind, |limits| limits.payload_bytes_max -= 1)),
+            ("more changes", |kind| limits(kind, |limits| limits.history_count_max -= 1)),
+            ("more changes", |kind| limits(kind, |limits| limits.history_bytes_max -= 1)),
+        ],
+    );
+}
+
+#[test]
+fn an_impossible_head_is_refused() {
+    /// Gives the head its parameters as the widest ones too, and edits both in that order.
+    fn both(
+        kind: &mut Kind,
+        edit: impl FnOnce(&mut proto::ParametersRecord, &mut proto::ParametersRecord),
+    ) {
+        head(kind, |head| {
+            head.widest = head.parameters;
+            edit(head.parameters.as_mut().unwrap(), head.widest.as_mut().unwrap());
+        });
+    }
+    refuses(
+        &at_its_limits(),
+        &[
+            ("parameters are not", |kind| both(kind, |_, _| {})),
+            ("parameters are not", |kind| both(kind, |own, _| own.ttl_us_min = own.ttl_us_max + 1)),
+            ("parameters are not", |kind| both(kind, |_, widest| widest.ttl_us_max = u64::MAX)),
+            ("parameters are not", |kind| both(kind, |_, widest| widest.nodes_max -= 1)),
+            ("head's counters", |kind| head(kind, |head| head.zxid = COUNTER_MAX)),
+            ("head's counters", |kind| head(kind, |head| head.clock_us = COUNTER_MAX)),
+            ("release 0.3", |kind| head(kind, |head| head.awaited_voters = Some(0))),
+            ("release 0.5", |kind| head(kind, |head| head.allows_short_sessions = true)),
+            ("release 0.6", |kind| head(kind, |head| head.anchored = true)),
+            // The oldest change has zxid 6.
+            ("change's zxid", |kind| head(kind, |head| head.history_floor = 6)),
+        ],
+    );
+}
+
+#[test]
+fn impossible_ids_times_and_replies_of_sessions_are_refused() {
+    fn renumber_lease(kind: &mut Kind, from: u64, to: u64) {
+        leased(kind, |lease| {
+            if lease.lease == from {
+                lease.lease = to;
+            }
+        });
+    }
+    fn reply_at(kind: &mut Kind, zxid: u64) {
+        reply(kind, |cached| cached.reply.as_mut().unwrap().zxid = zxid);
+    }
+    refuses(
+        &at_its_limits(),
+        &[
+            ("session's id is out of", |kind| session(kind, |session| session.session = 1)),
+            ("session's times", |kind| session(kind, |session| session.ttl_us = u64::MAX)),
+            ("session's times", |kind| {
+                // This would be valid if short sessions were allowed.
+                session(kind, |session| session.ttl_us -= 1);
+                session(kind, |session| session.deadline_us -= 1);
+            }),
+            ("session's counters", |kind| session(kind, |session| session.last_seq = COUNTER_MAX)),
+            ("lease's id is out of", |kind| {
+                // This swaps the two leases of session 1.
+                renumber_lease(kind, 3, 9);
+                renumber_lease(kind, 4, 3);
+                renumber_lease(kind, 9, 4);
+            }),
+            ("lease's id is out of", |kind| renumber_lease(kind, 5, 4)),
+            ("lease's times", |kind| leased(kind, |lease| lease.ttl_us = u64::MAX)),
+            ("lease's zxid", |kind| leased(kind, |lease| lease.granted_zxid = 99)),
+            ("reply is out of order", |kind| reply(kind, |cached| cached.seq = 1)),
+            ("reply is out of order", |kind| session(kind, |session| session.last_seq = 1)),
+            ("reply's zxid", |kind| reply_at(kind, 0)),
+            ("reply's zxid", |kind| reply_at(kind, 99)),
+        ],
+    );
+}
+
+#[test]
+fn an_impossible_znode_is_refused() {
+    const CONTAINER: u32 = 1;
+    refuses(
+        &at_its_limits(),
+        &[
+            ("second root", |kind| {
+                stat(kind, "/d", |stat| stat.czxid = 0);
+                znode(kind, "/d", |znode| znode.path = "/".into());
+            }),
+            ("znode is out of order", |kind| znode(kind, "/d", |znode| znode.path = "/c".into())),
+            ("znode's data", |kind| stat(kind, "/d", |stat| stat.data_length = 3)),
+            ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.mzxid = 99)),
+            ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.pzxid = 99)),
+            ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.czxid = 0)),
+            ("znode's counters", |kind| stat(kind, "/d", |stat| stat.version = COUNTER_MAX)),
+            ("znode's lifetime", |kind| znode(kind, "/c", |znode| znode.since_us = 11)),
+            ("znode's lifetime", |kind| znode(kind, "/d", |znode| znode.since_us = 1)),
+            ("znode's lifetime", |kind| stat(kind, "/e", |stat| stat.lifetime = CONTAINER)),
+            ("znode's lifetime", |kind| stat(kind, "/", |stat| stat.lifetime = CONTAINER)),
+            ("ephemeral znode is not", |kind| stat(kind, "/e", |stat| stat.children = 1)),
+        ],
+    );
+}
+
+#[test]
+fn the_records_must_be_in_order_and_include_the_root() {
+    let ns = at_its_limits();
+    let session_after_znodes = |kind: &mut Kind| {
+        if matches!(kind, Kind::Change(_)) {
+            *kind = Kind::Session(proto::SessionRecord::default());
+        }
+    };
+    refuses(&ns, &[("record is out of order", session_after_znodes)]);
+
+    let mut end = None;
+    decode_records(&ns, |_, kind| end = Some(kind.clone())).unwrap();
+    let mut two_ends = bytes::BytesMut::from(&snapshot(&ns)[..]);
+    put_delimited(&mut two_ends, &proto::SnapshotRecord { kind: end });
+    assert!(decode(&two_ends).is_err());
+
+    let mut rootless = Namespace::new(parameters());
+    rootless.state.tree = Tree::empty(&parameters());
+    refuses(&rootless, &[("root is missing", |_| {})]);
+}
+
 /// Encoder and decoder hold nothing that grows with the tree beyond the tree.
 #[test]
 fn sizes_of_the_most_numerous_types() {
@@ -434,6 +611,10 @@ fn head(kind: &mut Kind, edit: impl FnOnce(&mut proto::SnapshotHead)) {
     if let Kind::Head(record) = kind {
         edit(record);
     }
+}
+
+fn limits(kind: &mut Kind, edit: impl FnOnce(&mut proto::ParametersRecord)) {
+    head(kind, |head| edit(head.parameters.as_mut().unwrap()));
 }
 
 fn session(kind: &mut Kind, edit: impl FnOnce(&mut proto::SessionRecord)) {

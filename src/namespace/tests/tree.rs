@@ -171,6 +171,17 @@ fn children_come_in_byte_order_and_in_pages() {
 }
 
 #[test]
+fn a_count_of_descendants_reports_more_only_above_its_limit() {
+    let mut fixture = Fixture::new();
+    fixture.plain(put("/a/b/c", "")).result.unwrap();
+    let view = fixture.ns.view();
+    for (at, all) in [("/", 3), ("/a", 2)] {
+        assert_eq!(view.descendants(&path(at), all), Ok((all, false)));
+        assert_eq!(view.descendants(&path(at), all - 1), Ok((all - 1, true)));
+    }
+}
+
+#[test]
 fn a_payload_is_held_in_an_allocation_of_its_own() {
     let mut fixture = Fixture::new();
     let entry = Bytes::from(vec![7; 1 << 20]);

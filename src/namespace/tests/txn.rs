@@ -386,6 +386,34 @@ fn subtrees_of_one_transaction_share_a_bound() {
     );
 }
 
+#[test]
+fn a_new_quota_can_use_up_the_bound_on_subtrees_and_a_changed_one_is_free() {
+    let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 2, ..parameters() });
+    fixture.plain(Txn::all([put("/a/b", ""), put("/leaf", "")])).result.unwrap();
+    let set_quota = Op::SetQuota { path: path("/a"), quota: Some(Quota::default()) };
+    let txn = Txn::all([set_quota.clone(), Op::DeleteTree { path: path("/leaf") }]);
+    let cause = Box::new(OpError::Limit { limit: LimitName::SubtreeNodes, value: 3, max: 2 });
+    assert_eq!(fixture.plain(txn.clone()).result, Err(OpError::InTxn { index: 1, cause }));
+    fixture.plain(set_quota).result.unwrap();
+    fixture.plain(txn).result.unwrap();
+}
+
+#[test]
+fn results_may_fill_half_of_the_window() {
+    let mut fixture = Fixture::with(Parameters { window_bytes_max: 2_000, ..parameters() });
+    let get = Op::Get { path: path("/a") };
+    let too_large = OpError::Limit { limit: LimitName::ResultBytes, value: 1_001, max: 1_000 };
+    // In a list of operations, each result also counts with the size of a reply.
+    for (txn, bytes_max) in [(Txn::new(get.clone()), 1_000), (Txn::all([get]), 1_000 - 192)] {
+        fixture.plain(put("/a", &"x".repeat(bytes_max))).result.unwrap();
+        fixture.plain(txn.clone()).result.unwrap();
+        fixture.plain(put("/a", &"x".repeat(bytes_max + 1))).result.unwrap();
+        assert_eq!(fixture.plain(txn).result, Err(too_large.clone()));
+    }
+    // The window has room of its own for the path in the result of a single write.
+    fixture.plain(put(&format!("/{}", "x".repeat(1_500)), "")).result.unwrap();
+}
+
 /// A transaction fails as soon as its results exceed the limit, without computing the rest.
 #[test]
 fn results_are_counted_while_they_are_made() {
@@ -432,4 +460,16 @@ fn few_quotas_lie_above_each_other() {
     fixture.plain(create("/other", "", CreateMode::Persistent));
     let beside = Op::SetQuota { path: path("/other"), quota: Some(Quota::default()) };
     assert_eq!(fixture.plain(beside).result, Ok(Outcome::QuotaSet));
+}
+
+#[test]
+fn a_quota_on_the_root_is_above_all_others() {
+    let mut fixture = Fixture::new();
+    let set_quota = |at: &str| Op::SetQuota { path: path(at), quota: Some(Quota::default()) };
+    for depth in 1..=8 {
+        let at = "/d".repeat(depth);
+        fixture.plain(Txn::all([put(&at, ""), set_quota(&at)])).result.unwrap();
+    }
+    let refused = OpError::Limit { limit: LimitName::NestedQuotas, value: 9, max: 8 };
+    assert_eq!(fixture.plain(set_quota("/")).result, Err(refused));
 }

@@ -1,0 +1,89 @@
+//! Tests of the initial state of a cluster with an anchor.
+
+use super::*;
+use crate::{
+    config::{ANCHORED_TTL_MAX, AnchoredStart},
+    op::{Quota, reserved},
+    time::as_micros,
+};
+
+const LINEAGE: Lineage = Lineage::from_bytes([7; 16]);
+
+fn anchored(ns: Namespace, zxid: u64) -> Fixture {
+    let predecessors = [Lineage::from_bytes([6; 16])].into();
+    let start = AnchoredStart { lineage: LINEAGE, predecessors, zxid: Zxid::new(zxid) };
+    Fixture { ns: ns.into_anchored(&start).unwrap(), ..Fixture::new() }
+}
+
+/// Returns the data of the znode that describes the founding.
+fn founding(ns: &Namespace) -> Option<Bytes> {
+    ns.view().read(&path(reserved::FOUNDED)).ok().map(|(data, _)| data)
+}
+
+#[test]
+fn a_successor_repeats_no_zxid_and_no_session_id() {
+    let mut first = anchored(Namespace::new(parameters()), 1 << 20);
+    let mut second = anchored(Namespace::new(parameters()), 1 << 30);
+    assert!(second.ns.zxid() > Zxid::new(1 << 30));
+    assert!(second.open(1, 0) > first.open(1, 0));
+
+    // The state of a survivor may be ahead of the anchor's record.
+    let rescued = second.ns.into_restored(RestoreKind::Rescue).unwrap();
+    let zxid = rescued.zxid();
+    assert!(anchored(rescued, 1 << 31).ns.zxid() > zxid);
+}
+
+#[test]
+fn the_founding_is_recorded_without_an_event_and_survives_a_snapshot() {
+    let mut fixture = anchored(Namespace::new(parameters()), 100);
+    assert_eq!(founding(&fixture.ns).unwrap(), format!("{LINEAGE} empty"));
+    assert_eq!((fixture.ns.lineage(), fixture.ns.release()), (LINEAGE, Release::V0_6));
+    assert_eq!(fixture.ns.history_floor(), fixture.ns.zxid());
+    assert!(restored(&fixture.ns, 64).ancestry().is_anchored);
+    fixture.plain(put("/a", "")).result.unwrap();
+    assert_eq!(fixture.ns.drain_changes().len(), 1);
+}
+
+#[test]
+fn a_full_quota_does_not_prevent_a_rescue_and_applies_after_it() {
+    let mut fixture = Fixture::new();
+    fixture.ns.begin_lineage(crate::StoreId::from_bytes([6; 16]));
+    let quota = Some(Quota { nodes_hard: Some(1), ..Quota::default() });
+    fixture.plain(Op::SetQuota { path: Path::root(), quota }).result.unwrap();
+
+    let mut fixture = anchored(fixture.ns.into_restored(RestoreKind::Rescue).unwrap(), 100);
+    assert_eq!(founding(&fixture.ns).unwrap(), format!("{LINEAGE} survivor"));
+    assert!(matches!(fixture.plain(put("/a", "")).result, Err(OpError::Quota { .. })));
+}
+
+#[test]
+fn no_limit_lets_a_session_outlast_the_wait_of_a_successor() {
+    let wait_us = as_micros(ANCHORED_TTL_MAX);
+    let long = Parameters { ttl_us_min: 2 * wait_us, ttl_us_max: 4 * wait_us, ..parameters() };
+    let short = Parameters { ttl_us_min: wait_us / 4, ttl_us_max: wait_us / 2, ..parameters() };
+    let range = |ns: &Namespace| ns.parameters().ttl_us_min..=ns.parameters().ttl_us_max;
+
+    let mut ns = anchored(Namespace::new(long), 100).ns;
+    assert_eq!(range(&ns), wait_us..=wait_us);
+    for (limits, expected) in [(short, wait_us / 4..=wait_us / 2), (long, wait_us..=wait_us)] {
+        ns.apply(Command::SetLimits { origin: origin(1), limits });
+        assert_eq!(range(&ns), expected);
+    }
+}
+
+#[test]
+fn only_the_restore_of_an_anchored_backup_deletes_the_record_of_the_founding() {
+    let with_anchor = || anchored(Namespace::new(parameters()), 100).ns;
+    // Before the path was reserved, a client could create it.
+    let mut without_anchor = Fixture::new();
+    without_anchor.plain(put(reserved::FOUNDED, "own")).result.unwrap();
+    for (ns, kind, is_kept) in [
+        (with_anchor(), RestoreKind::Backup, false),
+        (with_anchor(), RestoreKind::Rescue, true),
+        (without_anchor.ns, RestoreKind::Backup, true),
+    ] {
+        let ns = ns.into_restored(kind).unwrap();
+        assert_eq!(founding(&ns).is_some(), is_kept, "{kind:?}");
+        assert!(!ns.ancestry().is_anchored);
+    }
+}
