@@ -3,8 +3,12 @@
 
 use super::*;
 use crate::{
+    config::Parameters,
     id::Zxid,
-    wire::{Body, DigestReport},
+    namespace::{Digest, Namespace},
+    node::verification::integrity::Phase,
+    op::Filter,
+    wire::{Body, Chunk, DigestReport},
 };
 
 const FEW: usize = 4;
@@ -539,4 +543,212 @@ fn an_idle_cluster_writes_nothing() {
     cluster.write(leader, set("/a")).expect("written");
     cluster.run(2_000);
     assert_eq!(cluster.nodes[&leader].status().last_index, last + 2);
+}
+
+#[test]
+fn states_are_compared_only_among_several_members() {
+    for (voters, is_compared) in [(1, false), (2, true)] {
+        let (cluster, leader) = cluster(voters);
+        let commands = cluster.logged(leader);
+        let is_comparison = |command: &Command| matches!(command, Command::CompareStates { .. });
+        assert_eq!(commands.iter().any(is_comparison), is_compared, "{voters} voters");
+    }
+}
+
+/// Returns a cluster of three, a follower that has missed the reports of the last comparison, and
+/// the two other members, beginning with the leader.
+fn with_open_comparison(limits: Limits) -> (Cluster, NodeId, [NodeId; 2]) {
+    let (mut cluster, leader) = with_limits(3, limits);
+    let [member, other] = followers(&cluster, leader)[..] else {
+        panic!("two followers");
+    };
+    cluster.lose =
+        Box::new(move |frame| matches!(frame.body, Body::DigestReport(_)) && frame.to == member);
+    write_some(&mut cluster, leader);
+    (cluster, member, [leader, other])
+}
+
+/// Reports to `node` that `voters` had another digest in its last comparison.
+fn outvote(node: &mut Node, voters: [NodeId; 2], version: u32) {
+    let report = DigestReport { index: node.integrity.digests.compared, version, digest: 7 };
+    for voter in voters {
+        node.handle_verification_message(voter, Body::DigestReport(report));
+    }
+}
+
+/// Drains `member`, and takes the recipient and the body of each frame that is in flight.
+fn take_frames(cluster: &mut Cluster, member: NodeId) -> Vec<(NodeId, Body)> {
+    cluster.drain(member);
+    let body = |bytes| Frame::decode(&bytes, usize::MAX).expect("ours").body;
+    cluster.network.drain(..).map(|(_, to, bytes)| (to, body(bytes))).collect()
+}
+
+fn quarantine(node: &mut Node) -> &mut Quarantine {
+    node.integrity.quarantine.as_mut().expect("it is quarantined")
+}
+
+#[test]
+fn digests_of_another_version_quarantine_no_member() {
+    let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    outvote(cluster.node(member), others, Digest::VERSION + 1);
+    assert_eq!(quarantined(&cluster), []);
+    outvote(cluster.node(member), others, Digest::VERSION);
+    assert_eq!(quarantined(&cluster), [member]);
+}
+
+#[test]
+fn a_member_is_not_quarantined_for_a_state_that_a_snapshot_is_replacing() {
+    let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
+    let (mut cluster, member, others) = with_open_comparison(limits);
+    cluster.lose = Box::new(move |frame| frame.to == member);
+    for _ in 0..10 {
+        write_some(&mut cluster, others[0]);
+        cluster.run(3);
+    }
+    for _ in 0..100 {
+        cluster.now += TICK;
+        cluster.tick_all();
+        while let Some((from, to, bytes)) = cluster.network.pop_front() {
+            let body = Frame::decode(&bytes, usize::MAX).expect("ours").body;
+            if matches!(body, Body::DigestReport(_)) {
+                continue;
+            }
+            let node = cluster.node(to);
+            let _ = node.step(from, bytes);
+            if node.consensus.is_installing() {
+                outvote(node, others, Digest::VERSION);
+                assert!(!node.is_quarantined());
+                return;
+            }
+            cluster.drain(to);
+        }
+    }
+    panic!("the member has not received a snapshot");
+}
+
+#[test]
+fn a_quarantine_stops_all_that_would_spread_or_store_the_state() {
+    let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    let large = Op::Put { path: "/large".parse().expect("valid"), data: vec![0; 100_000].into() };
+    cluster.write(others[0], large.into()).expect("written");
+    cluster.node(member).log.demand_snapshot();
+    cluster.now += TICK;
+    let now = Now { mono: cluster.now, wall_ms: 1_000_000 };
+    cluster.node(member).tick(now).expect("drained");
+    while cluster.disks[&member].staged.is_none() {
+        let ready = cluster.node(member).ready().expect("a snapshot is due");
+        if let Some((write, token)) = ready.write {
+            cluster.disks.get_mut(&member).expect("a disk").persist(&write);
+            cluster.node(member).confirm_and_take(token).expect("its own token");
+        }
+    }
+
+    let node = cluster.node(member);
+    node.handle_verification_message(others[1], Body::StateAsk { index: 0 });
+    assert_eq!(node.transfers.states.len(), 1);
+    outvote(node, others, Digest::VERSION);
+    assert!(node.transfers.states.is_empty());
+    let frames = take_frames(&mut cluster, member);
+    assert!(!frames.iter().any(|(_, body)| matches!(body, Body::StateOffer { .. })), "{frames:?}");
+    assert_eq!(cluster.disks[&member].staged, None);
+}
+
+#[test]
+fn a_state_is_not_offered_if_it_is_older_than_requested() {
+    let (mut cluster, leader) = cluster(3);
+    let asking = followers(&cluster, leader)[0];
+    let applied = cluster.nodes[&leader].log.applied;
+    for (index, offers) in [(applied + 1, 0), (applied, 1)] {
+        cluster.node(leader).handle_verification_message(asking, Body::StateAsk { index });
+        assert_eq!(take_frames(&mut cluster, leader).len(), offers);
+    }
+}
+
+#[test]
+fn a_repair_uses_only_the_answers_to_its_current_request() {
+    let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    let node = cluster.node(member);
+    outvote(node, others, Digest::VERSION);
+    let peer = quarantine(node).peer.expect("a member of the majority");
+    let other = if peer == others[0] { others[1] } else { others[0] };
+    let Phase::Search(after) = quarantine(node).phase else {
+        panic!("the repair begins with the search");
+    };
+    let index = node.log.applied;
+    let marks = |after| Body::Marks { after, items: Vec::new() };
+    let offer = |index| Body::StateOffer { index, term: 1 };
+    let report = |index, version| Body::DigestReport(DigestReport { index, version, digest: 7 });
+    let bytes = Bytes::from_static(&[0xff; 9]);
+    let damaged = Body::SnapshotChunk(Chunk { index, term: 1, offset: 0, bytes, crc: Some(0) });
+
+    // Each step has the phase and the number of votes that follow from it.
+    for (from, body, expected) in [
+        (other, marks(after), ("search", 0)),
+        (peer, marks(after.next()), ("search", 0)),
+        (peer, marks(after), ("request", 0)),
+        (other, offer(index), ("request", 0)),
+        (peer, offer(index - 1), ("request", 0)),
+        (peer, offer(index), ("fetch", 0)),
+        (other, report(index + 1, Digest::VERSION), ("fetch", 0)),
+        (other, report(index, Digest::VERSION + 1), ("fetch", 0)),
+        (other, report(index, Digest::VERSION), ("fetch", 1)),
+        (other, damaged.clone(), ("fetch", 1)),
+        (peer, damaged, ("request", 1)),
+        (other, offer(index + 1), ("fetch", 0)),
+    ] {
+        let step = format!("{body:?} from {from}");
+        // Only the damaged chunk is an error, and the phase shows whether it was used.
+        let _ = node.handle_in_quarantine(from, body);
+        let phase = match quarantine(node).phase {
+            Phase::Search(_) => "search",
+            Phase::RequestState => "request",
+            Phase::Fetch(_) => "fetch",
+            Phase::Verify(_) => "verify",
+        };
+        assert_eq!((phase, quarantine(node).votes.len()), expected, "{step}");
+    }
+}
+
+#[test]
+fn the_voters_of_a_copied_state_are_asked_again_and_other_intervals_end_the_member() {
+    let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    let larger = Cluster::new(4).node(id(1)).membership.clone();
+    let node = cluster.node(member);
+    outvote(node, others, Digest::VERSION);
+    let copy = Namespace::new(Parameters { tick_us: 1, ..*node.namespace.parameters() });
+    let report = DigestReport { index: 99, version: Digest::VERSION, digest: copy.digest().value };
+    quarantine(node).stage(report.index, copy, &larger);
+
+    let mut asked = BTreeSet::new();
+    for _ in 0..15 {
+        cluster.now += TICK;
+        cluster.tick_all();
+        for (to, body) in take_frames(&mut cluster, member) {
+            if body == (Body::DigestAsk { index: report.index }) {
+                asked.insert(to);
+            }
+        }
+    }
+    assert_eq!(asked, BTreeSet::from([others[0], others[1], id(4)]));
+
+    let node = cluster.node(member);
+    for voter in asked {
+        node.handle_in_quarantine(voter, Body::DigestReport(report)).expect("it is valid");
+    }
+    assert!(matches!(node.ended(), Some(Ended::OtherParameters(_))), "{:?}", node.ended());
+}
+
+#[test]
+fn a_watch_gets_the_changes_that_its_member_has_missed_in_quarantine() {
+    let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    let filter = Filter::Node("/missed".parse().expect("valid"));
+    cluster.node(member).watch(Watch::of(filter, 10)).expect("armed");
+    outvote(cluster.node(member), others, Digest::VERSION);
+    hold_states(&mut cluster);
+    cluster.write(others[0], create("/missed")).expect("written");
+    cluster.lose = Box::new(|_| false);
+    cluster.run(30);
+    assert_replaced(&mut cluster, member, None);
+    let outputs = cluster.outputs[&member].iter();
+    assert_eq!(outputs.filter(|output| matches!(output, Output::Events { .. })).count(), 1);
 }

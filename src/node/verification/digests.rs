@@ -344,3 +344,133 @@ const COMPARISONS_MAX: usize = 8;
 const REPORTS_MAX: usize = 8;
 /// The maximum number of requests for a missing report.
 const TRIES_MAX: u32 = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIGEST: u64 = 7;
+    const TIMEOUT: u64 = 20;
+
+    fn id(id: u64) -> NodeId {
+        NodeId::new(id).unwrap()
+    }
+
+    fn entry(index: u64) -> EntryDigest {
+        EntryDigest { index, zxid: Zxid::new(index), digest: DIGEST }
+    }
+
+    /// Returns the digests of a member that has applied the entries from 1 to `last` at tick 0.
+    fn applied(last: u64) -> Digests {
+        let mut digests = Digests::default();
+        for index in 1..=last {
+            digests.push_entry(entry(index), true, 0);
+        }
+        digests
+    }
+
+    /// Starts a comparison at tick 0, on the first of three voters.
+    fn start(digests: &mut Digests, index: u64) -> Option<u64> {
+        digests.start_comparison(index, id(1), [1, 2, 3].map(id).into(), 0)
+    }
+
+    #[test]
+    fn a_comparison_is_due_after_enough_entries_transactions_or_time() {
+        let mut digests = applied(3);
+        assert!(digests.is_due(3, 0, TIMEOUT));
+        assert!(!digests.is_due(4, TIMEOUT - 1, TIMEOUT));
+        assert!(digests.is_due(4, TIMEOUT, TIMEOUT));
+        for zxid in 1..=TRANSACTIONS_MAX as u64 {
+            digests.push_mark(Zxid::new(zxid), DIGEST);
+        }
+        assert!(digests.is_due(4, 0, TIMEOUT));
+
+        // A comparison restarts all three counts, and its own entry is no change.
+        start(&mut digests, 3);
+        digests.push_entry(entry(4), false, 0);
+        assert!(!digests.is_due(4, 100, TIMEOUT));
+        digests.push_entry(entry(5), true, 100);
+        assert!(!digests.is_due(4, 100, TIMEOUT));
+
+        // A change between the compared index and the request needs a comparison of its own.
+        start(&mut digests, 4);
+        assert!(digests.is_due(4, TIMEOUT, TIMEOUT));
+    }
+
+    #[test]
+    fn only_the_newest_digests_marks_comparisons_and_reports_are_kept() {
+        let mut digests = applied(ENTRIES_KEPT as u64 + 1);
+        assert_eq!([1, 2].map(|index| digests.after(index)), [None, Some(DIGEST)]);
+        for zxid in 1..=MARKS_KEPT as u64 + 1 {
+            digests.push_mark(Zxid::new(zxid), DIGEST);
+        }
+        assert_eq!([1, 2].map(|zxid| digests.mark(Zxid::new(zxid))), [None, Some(DIGEST)]);
+        assert_eq!([1, 2].map(|zxid| digests.is_before_marks(Zxid::new(zxid))), [true, false]);
+
+        for index in 2..=2 + COMPARISONS_MAX as u64 {
+            start(&mut digests, index);
+        }
+        assert_eq!(digests.missing_reports(id(1), 1, 1)[0], (id(2), 3));
+        for index in 0..=REPORTS_MAX as u64 {
+            digests.record_report(id(2), index, DIGEST);
+        }
+        assert_eq!([0, 1].map(|index| digests.report(id(2), index)), [None, Some(DIGEST)]);
+    }
+
+    #[test]
+    fn an_index_is_compared_once_and_an_agreement_is_the_last_good_state() {
+        let mut digests = applied(3);
+        for index in [1, 2] {
+            assert_eq!(start(&mut digests, index), Some(DIGEST));
+        }
+        assert_eq!(start(&mut digests, 2), None);
+        // A voter's later report replaces its earlier one.
+        digests.record_report(id(2), 2, DIGEST + 1);
+        digests.record_report(id(2), 2, DIGEST);
+        assert_eq!(digests.compare(0, TIMEOUT), None);
+        assert_eq!(digests.missing_reports(id(1), TIMEOUT, 1), []);
+        assert_eq!([1, 2].map(|index| start(&mut digests, index)), [None, None]);
+
+        start(&mut digests, 3);
+        for voter in [2, 3] {
+            digests.record_report(id(voter), 3, DIGEST + 1);
+        }
+        assert_eq!(digests.compare(0, TIMEOUT).unwrap().last_good, Some(Zxid::new(2)));
+    }
+
+    #[test]
+    fn a_comparison_is_unresolved_only_if_digests_differ_and_the_others_have_timed_out() {
+        let mut digests = applied(1);
+        start(&mut digests, 1);
+        digests.compare(TIMEOUT, TIMEOUT);
+        assert_eq!(digests.unresolved, None);
+        digests.record_report(id(2), 1, DIGEST + 1);
+        digests.compare(TIMEOUT - 1, TIMEOUT);
+        assert_eq!(digests.unresolved, None);
+        digests.compare(TIMEOUT, TIMEOUT);
+        assert!(digests.unresolved.is_some());
+    }
+
+    #[test]
+    fn only_missing_reports_are_requested_and_once_per_interval() {
+        let mut digests = applied(1);
+        start(&mut digests, 1);
+        digests.record_report(id(2), 1, DIGEST + 1);
+        for (tick, is_due) in [(9, false), (10, true), (19, false), (20, true)] {
+            let expected = if is_due { vec![(id(3), 1)] } else { Vec::new() };
+            assert_eq!(digests.missing_reports(id(1), tick, 10), expected, "at tick {tick}");
+        }
+    }
+
+    #[test]
+    fn a_deferred_request_is_answered_once_unless_its_sender_is_forgotten() {
+        let mut digests = applied(1);
+        digests.defer_request(id(2), 2);
+        digests.defer_request(id(3), 2);
+        digests.forget(id(3));
+        assert_eq!(digests.take_answers(), []);
+        digests.push_entry(entry(2), true, 0);
+        assert_eq!(digests.take_answers(), [(id(2), 2, DIGEST)]);
+        assert_eq!(digests.take_answers(), []);
+    }
+}
