@@ -351,4 +351,36 @@ mod tests {
         inbox.take(&mut Arrivals::default());
         assert_eq!([9, 2, 1].map(deliver), [1, 0, 1]);
     }
+
+    #[test]
+    fn the_messages_of_workers_have_a_bound_on_bytes_of_their_own() {
+        let inbox = Inbox::bounded(8, 10, 1);
+        let peer = NodeId::new(2).expect("not 0");
+        let deliver = |bytes: usize| {
+            inbox.deliver_from_client(peer, Identities::none(), vec![1; bytes].into())
+        };
+        assert!(inbox.deliver(peer, vec![1; 10].into()));
+        for _ in 0..2 {
+            assert_eq!([9, 2, 1].map(deliver), [true, false, true]);
+            inbox.take_all();
+        }
+    }
+
+    #[test]
+    fn only_the_newest_reports_are_kept() {
+        let inbox = Inbox::new();
+        let peer = NodeId::new(2).expect("not 0");
+        for nonce in 0..=MEMBERS_MAX as u64 {
+            let report = ReportMessage {
+                cluster: crate::id::ClusterId::named("test"),
+                nonce,
+                asked_at: Duration::ZERO,
+                response: Some((peer, None)),
+                stopping: None,
+            };
+            inbox.deliver(peer, report.encode());
+        }
+        let reports = inbox.take_reports();
+        assert_eq!((reports.len(), reports[0].nonce), (MEMBERS_MAX, 1));
+    }
 }

@@ -341,7 +341,7 @@ mod tests {
         command::Command,
         id::{NodeId, Origin},
         namespace::tests::parameters,
-        op::Op,
+        op::{Op, Txn},
         path::Path,
     };
 
@@ -350,7 +350,10 @@ mod tests {
 
     fn put(namespace: &mut Namespace, scans: &mut Scans, path: &str) {
         let data = vec![0; DATA_BYTES as usize].into();
-        let txn = Op::Put { path: path.parse().unwrap(), data }.into();
+        write(namespace, scans, Op::Put { path: path.parse().unwrap(), data }.into());
+    }
+
+    fn write(namespace: &mut Namespace, scans: &mut Scans, txn: Txn) {
         let origin = Origin { node: NodeId::new(1).unwrap(), boot_nonce: 1, counter: 1 };
         namespace.apply(Command::PlainTxn { origin, identities: Identities::none(), txn });
         scans.record(&namespace.drain_changes());
@@ -391,5 +394,17 @@ mod tests {
         scans.clear();
         read(&namespace, &mut scans, Some(older));
         assert_eq!(charges(&scans), [1]);
+    }
+
+    #[test]
+    fn many_changes_cost_a_snapshot_at_most_a_copy_of_its_tree() {
+        let mut namespace = Namespace::new(parameters());
+        let mut scans = Scans::default();
+        put(&mut namespace, &mut scans, "/a");
+        put(&mut namespace, &mut scans, "/b");
+        read(&namespace, &mut scans, None);
+        let small = Op::Put { path: "/c".parse().unwrap(), data: "x".into() };
+        write(&mut namespace, &mut scans, Txn::all(vec![small; 200]));
+        assert_eq!(charges(&scans), [0]);
     }
 }

@@ -209,3 +209,24 @@ fn store_facts(state: StoreState, id: NodeId) -> StoreFacts {
 
 /// The shortest time between two steps of a replacement.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClusterId, store::MemoryStore, task::Clock};
+
+    /// The founder may adopt a bootstrap while the supervisor's request waits for a write.
+    #[test]
+    fn a_node_that_has_obtained_data_is_not_replaced() {
+        let id = NodeId::new(1).unwrap();
+        let config = Config::founding(ClusterId::named("test"), id, [id]).found_at_once(true);
+        let builder = Host::builder(config.build().unwrap()).self_healing();
+        let builder = builder.simulated(Clock::new(|| Duration::ZERO), || [7; 16]);
+        let mut host = builder.open(MemoryStore::new()).unwrap();
+        while host.turn(host.now()).more {}
+        assert!(host.node.has_state() && !host.node.is_writing());
+
+        host.healing.as_mut().unwrap().must_reopen = true;
+        assert!(!host.rejoin());
+    }
+}

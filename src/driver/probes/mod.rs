@@ -10,6 +10,8 @@ pub(super) mod reports;
 pub(crate) mod reserved;
 pub(crate) mod shared_check;
 pub(crate) mod stopping;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -364,7 +364,119 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariant::assert_detected;
+    use crate::{
+        id::NodeId,
+        invariant::assert_detected,
+        node::Message,
+        remote::{ServerMessage, ServerPayload},
+    };
+
+    const NOW: Duration = Duration::ZERO;
+
+    /// A transport that keeps the packets.
+    #[derive(Default)]
+    struct Sent(Vec<Packet>);
+
+    impl Transport for Sent {
+        fn send(&mut self, message: Message) {
+            self.0.extend(Packet::decode(&message.bytes));
+        }
+    }
+
+    fn route(client: u64) -> Route {
+        Route::Transport(NodeId::new(client).expect("not 0"))
+    }
+
+    fn receive(channels: &mut Channels, client: u64, bytes: Bytes) {
+        let packet = ClientPacket { from: route(client), identities: Identities::none(), bytes };
+        channels.receive(packet, NOW);
+    }
+
+    /// Returns channels on which client 1 has sent `frame` with the token 0.
+    fn after_frame(frame: Bytes) -> Channels {
+        let mut channels = Channels::new(1_200, 0);
+        channels.accept(route(1), 1, 1_200, NOW);
+        channels.outgoing.clear();
+        let mut frame = Some(frame);
+        for bytes in Channel::new(0, 1_200, NOW).transmit(NOW, || frame.take()) {
+            receive(&mut channels, 1, bytes);
+        }
+        channels
+    }
+
+    fn established() -> Channels {
+        let mut frame = Vec::new();
+        ClientMessage { number: 1, what: crate::remote::ClientPayload::More }.put(&mut frame);
+        let mut channels = after_frame(frame.into());
+        assert!(!is_disconnected(&mut channels));
+        channels
+    }
+
+    fn is_disconnected(channels: &mut Channels) -> bool {
+        let disconnected = (0, ConnectionEvent::Disconnected);
+        channels.take_events(NOW).is_some_and(|(_, events)| events.contains(&disconnected))
+    }
+
+    #[test]
+    fn an_invalid_message_closes_its_connection() {
+        let mut channels = after_frame(Bytes::from_static(&[0xff; 9]));
+        assert!(is_disconnected(&mut channels));
+        let mut sent = Sent::default();
+        channels.transmit(&mut sent, NOW);
+        assert_eq!(sent.0, [Packet::Close { token: 0 }]);
+    }
+
+    #[test]
+    fn replies_take_the_route_of_the_latest_packet() {
+        let mut channels = Channels::new(1_200, 0);
+        let (sender, replies) = std::sync::mpsc::channel();
+        let open = Packet::Open { nonce: 1, bytes_max: 1_200 };
+        let data = Packet::Data { token: 0, ack: Default::default(), segment: None };
+        for (connection, packet) in [("first", open), ("second", data)] {
+            let sender = sender.clone();
+            let reply = Arc::new(move |_| sender.send(connection).expect("the test waits"));
+            let from = Route::Callback { address: "worker".into(), reply };
+            let identities = Identities::none();
+            channels.receive(ClientPacket { from, identities, bytes: packet.encode() }, NOW);
+        }
+        channels.end(&mut Sent::default());
+        assert_eq!(Vec::from_iter(replies.try_iter()), ["first", "second"]);
+    }
+
+    #[test]
+    fn only_its_own_client_closes_a_connection() {
+        let mut channels = established();
+        for (client, is_closed) in [(2, false), (1, true)] {
+            receive(&mut channels, client, Packet::Close { token: 0 }.encode());
+            assert_eq!(is_disconnected(&mut channels), is_closed);
+        }
+    }
+
+    #[test]
+    fn a_response_beyond_the_budget_of_a_turn_is_sent_at_the_latest_before_the_close() {
+        let mut channels = established();
+        let response = ServerMessage { number: 1, what: ServerPayload::Renewed };
+        channels.queue.outgoing.deliver(&mut vec![(0, response)]);
+        assert!(channels.queue_packets(NOW, Duration::ZERO));
+        assert!(channels.outgoing.is_empty());
+
+        let mut sent = Sent::default();
+        channels.end(&mut sent);
+        assert!(matches!(
+            sent.0[..],
+            [Packet::Data { segment: Some(_), .. }, Packet::Close { .. }]
+        ));
+        assert_eq!(channels.deadline(), Duration::MAX);
+    }
+
+    #[test]
+    fn the_number_of_connections_is_bounded() {
+        let mut channels = Channels::new(1_200, 0);
+        for client in 1..=CONNECTIONS_MAX as u64 + 1 {
+            channels.accept(route(client), 1, 1_200, NOW);
+        }
+        assert_eq!(channels.connections.len(), CONNECTIONS_MAX);
+    }
 
     #[test]
     fn broken_invariants_are_detected() {

@@ -138,3 +138,51 @@ fn a_session_with_the_last_epoch_is_refused_to_a_gateway() {
     };
     assert_eq!(error, OpError::Moved { session: key.session, epoch: u64::MAX });
 }
+
+#[test]
+fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one() {
+    let mut sole = Trio::sole_voter(|config| {
+        let limits = crate::Limits::default();
+        config.limits(crate::Limits { pending_count_max: 4_096, request_ticks_max: 30, ..limits })
+    });
+    let gateway = sole.client(1).gateway(|| {});
+    let open = GatewayRequest::Open {
+        secret: Secret::from_bytes([7; 16]),
+        ttl: Duration::from_secs(10),
+        identities: Identities::none(),
+        seen: Zxid::ZERO,
+    };
+    gateway.send(vec![(7, open)]);
+    next_response(&mut sole, &gateway, 7);
+
+    // These reads crowd the member until they time out.
+    let client = sole.client(1);
+    let never = Consistency::AtLeast(Zxid::new(1 << 40));
+    let reads = Vec::from_iter((0..2_100).map(|_| client.get(&Path::root(), never)));
+    sole.step();
+    let write = |bytes| {
+        let op = Op::Set { path: Path::root(), data: vec![0; bytes].into(), version: None };
+        (7, GatewayRequest::Txn(op.into()))
+    };
+    let stat = |sole: &mut Trio| sole.host(1).node().view().read(&Path::root()).expect("root").1;
+    gateway.send(vec![write(1), write(1), write(1)]);
+    sole.run(Duration::from_millis(100));
+    assert_eq!(stat(&mut sole).version, 3);
+    assert!(!reads[0].is_done());
+
+    gateway.send(vec![write(100_000), write(2)]);
+    sole.until("both writes", |sole| (stat(sole).version == 5).then_some(()));
+    assert_eq!(stat(&mut sole).data_length, 2);
+}
+
+#[test]
+fn a_gateway_learns_that_its_host_has_stopped() {
+    let mut sole = Trio::sole_voter(|config| config);
+    let gateway = sole.client(1).gateway(|| {});
+    gateway.send(vec![(7, GatewayRequest::Leave)]);
+    sole.step();
+    drop(sole);
+    let mut events = Vec::new();
+    gateway.take(&mut events);
+    assert!(matches!(events[..], [GatewayEvent::Gone(Error::Closed { .. })]), "{events:?}");
+}

@@ -4,7 +4,6 @@ use super::*;
 use crate::{
     Identities, Secret,
     client::{GatewayAnswer, GatewayEvent, GatewayRequest, Lease},
-    store::MemoryStore,
 };
 
 const TTL: Duration = Duration::from_secs(3);

@@ -8,9 +8,15 @@ mod idle;
 #[cfg(feature = "sim")]
 mod keep_alives;
 mod leases;
+#[cfg(all(feature = "metrics", feature = "sim"))]
+mod meter;
+mod numbered;
 mod outages;
+mod own_loop;
+mod remote;
 mod resource_exhaustion;
 mod slow_clock;
+mod stopping;
 mod threads;
 
 use std::{
@@ -25,6 +31,7 @@ use crate::{
     client::{Client, Error, Session},
     node::{Consistency, Detach, RequestError, Restored, Role, SubmitError},
     recipes::{Layout, State},
+    store::MemoryStore,
     task::Clock,
 };
 
@@ -41,6 +48,10 @@ fn patient_limits() -> crate::Limits {
     crate::Limits { request_ticks_max: 12_000, ..crate::Limits::default() }
 }
 
+fn sole_founder() -> crate::ConfigBuilder {
+    Config::founding(ClusterId::named("trio"), id(1), [id(1)]).found_at_once(true)
+}
+
 /// Three hosts in one thread, on virtual time.
 pub(crate) struct Trio {
     pub(crate) hosts: Vec<Option<Host>>,
@@ -54,12 +65,64 @@ impl Trio {
     }
 
     pub(crate) fn configured(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+        let mut trio = Self::unturned(set);
+        trio.run(Duration::from_secs(3));
+        trio
+    }
+
+    fn unturned(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
         let board = MemoryNetwork::new();
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let hosts = (1..=3).map(|n| Some(host_with(n, &board, &now, set))).collect();
-        let mut trio = Self { hosts, board, now };
-        trio.run(Duration::from_secs(3));
-        trio
+        Self { hosts, board, now }
+    }
+
+    /// Turns the hosts until all of them are ready.
+    fn ready(mut self) -> Self {
+        self.until("readiness", |trio| {
+            let mut hosts = trio.hosts.iter().flatten();
+            hosts.try_for_each(|host| host.node().status().check_ready()).ok()
+        });
+        self
+    }
+
+    /// Returns only the first host, which has no transport and has not been turned.
+    fn of_one(config: crate::ConfigBuilder, set: fn(HostBuilder) -> HostBuilder) -> Self {
+        Self::of_one_on(MemoryStore::new(), config, set)
+    }
+
+    fn of_one_on(
+        storage: impl Into<Storage>,
+        config: crate::ConfigBuilder,
+        set: impl FnOnce(HostBuilder) -> HostBuilder,
+    ) -> Self {
+        let now = Arc::new(Mutex::new(Duration::ZERO));
+        let time = Arc::clone(&now);
+        let mut draws = 0_u128;
+        let config = config.tick_interval(Duration::from_millis(10));
+        let config = config.renewal_interval(Duration::from_millis(100)).build().expect("in range");
+        let builder =
+            Host::builder(config).simulated(Clock::new(move || *time.lock().unwrap()), move || {
+                draws += 1;
+                draws.to_le_bytes()
+            });
+        let host = set(builder).open(storage).expect("a new store opens");
+        Self { hosts: vec![Some(host)], board: MemoryNetwork::new(), now }
+    }
+
+    /// Returns a cluster of one voter, once it is ready.
+    fn sole_voter(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+        Self::of_one(set(sole_founder()), |builder| builder).ready()
+    }
+
+    fn host(&mut self, n: u64) -> &mut Host {
+        self.hosts[n as usize - 1].as_mut().expect("it runs")
+    }
+
+    /// Turns the hosts until `future` is ready.
+    fn finish<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = std::pin::pin!(future);
+        self.until("a result", |_| futures_util::FutureExt::now_or_never(future.as_mut()))
     }
 
     pub(crate) fn run(&mut self, time: Duration) {

@@ -36,6 +36,25 @@ struct FaultControl {
     /// If set, syncs on threads other than the run loop's are unaffected.
     only_on_loop: AtomicBool,
     loop_is_away: AtomicBool,
+    /// The operation other than a sync that stalls.
+    held: Gate<Option<Operation>>,
+    released: Condvar,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Operation {
+    Read,
+    Unlock,
+}
+
+impl FaultControl {
+    fn wait_while_held(&self, operation: Operation) {
+        let mut held = self.held.lock();
+        if *held == Some(operation) {
+            self.waited.fetch_add(1, Ordering::SeqCst);
+            self.released.wait_while(&mut held, |held| held.is_some());
+        }
+    }
 }
 
 impl fmt::Debug for FaultControl {
@@ -48,6 +67,15 @@ impl fmt::Debug for FaultControl {
 struct FaultyFile {
     file: Box<dyn FsFile>,
     control: Arc<FaultControl>,
+    is_lock: bool,
+}
+
+impl Drop for FaultyFile {
+    fn drop(&mut self) {
+        if self.is_lock {
+            self.control.wait_while_held(Operation::Unlock);
+        }
+    }
 }
 
 impl FaultyFs {
@@ -58,7 +86,7 @@ impl FaultyFs {
 
     fn wrap(&self, file: io::Result<Box<dyn FsFile>>) -> io::Result<Box<dyn FsFile>> {
         let control = Arc::clone(&self.control);
-        Ok(Box::new(FaultyFile { file: file?, control }))
+        Ok(Box::new(FaultyFile { file: file?, control, is_lock: false }))
     }
 }
 
@@ -92,12 +120,14 @@ impl Fs for FaultyFs {
     }
 
     fn lock(&self, path: &FsPath) -> io::Result<Box<dyn FsFile>> {
-        self.disk.lock(path)
+        let control = Arc::clone(&self.control);
+        Ok(Box::new(FaultyFile { file: self.disk.lock(path)?, control, is_lock: true }))
     }
 }
 
 impl FsFile for FaultyFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.control.wait_while_held(Operation::Read);
         self.file.read_at(buffer, offset)
     }
 
@@ -461,3 +491,91 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
 }
 
 const PERSISTENT: CreateMode = CreateMode::Persistent;
+
+#[test]
+fn a_driver_can_be_stopped_on_its_own_thread() {
+    let inbox = Inbox::new();
+    let transport = MemoryNetwork::new().connect(id(1), inbox.clone());
+    let builder = Host::builder(sole_founder().limits(patient_limits()).build().expect("valid"));
+    let host = builder.transport(transport, inbox).open(MemoryStore::new()).expect("it opens");
+    let driver = Driver::spawn(host).expect("a thread");
+    let client = driver.client().clone();
+    let service = crate::Service::new(client.clone());
+    service.put("/a", "new").wait().expect("written");
+
+    let (sender, stopped) = std::sync::mpsc::channel();
+    client.spawn(async move { sender.send(driver.stop()).expect("the test waits") });
+    assert_eq!(stopped.recv(), Ok(None));
+}
+
+#[test]
+fn a_driver_of_a_simulated_host_stops_although_a_service_is_open() {
+    let inbox = Inbox::new();
+    let transport = MemoryNetwork::new().connect(id(1), inbox.clone());
+    let builder = Host::builder(sole_founder().build().expect("valid"));
+    let builder = builder.simulated(SystemClock::start().handle(), || [7; 16]);
+    let host = builder.transport(transport, inbox).open(MemoryStore::new()).expect("it opens");
+    let driver = Driver::spawn(host).expect("a thread");
+    let service = crate::Service::new(driver.client().clone());
+    let mut write = service.put("/a", "new");
+    until("the write", || write.try_take()).expect("written");
+    assert_eq!(driver.stop(), None);
+}
+
+/// The owner of a sequence of hosts reopens the directory as soon as it learns of the end.
+#[cfg(feature = "tcp")]
+#[test]
+fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() {
+    for operation in [Operation::Read, Operation::Unlock] {
+        let fs = FaultyFs::default();
+        let cluster = ClusterId::named("trio");
+        let open = || {
+            let options = WalOptions::default();
+            Wal::open_with(Arc::new(fs.clone()), FsPath::new("/data"), cluster, id(1), options)
+        };
+        let context = HostContext::new(Inbox::new());
+        let joining = Config::joining(cluster, id(1)).build().expect("valid");
+        let placeholder = PlaceholderEndpoint::new(joining, Arc::default()).expect("it opens");
+        let (_driver, hosts) =
+            Driver::spawn_without_host(&context, "test", placeholder).expect("threads");
+        let (wal, restored) = open().expect("it opens");
+        let config = sole_founder().limits(patient_limits()).build().expect("valid");
+        let transport = MemoryNetwork::new().connect(id(1), context.inbox.clone());
+        let log = Log::Wal(Box::new(wal));
+        let host = Host::with_context(config, log, restored, transport, &context);
+        hosts.put(host.expect("it opens")).expect("threads");
+        let client = context.client();
+        write_until_acknowledged(&client);
+
+        *fs.control.held.lock() = Some(operation);
+        let has_stalled = || (fs.control.waited.load(Ordering::SeqCst) > 0).then_some(());
+        if operation == Operation::Read {
+            until("a scrub", has_stalled);
+        }
+        fs.disk.arm(&[crate::wal::Fault::FailWrite(1)]);
+        make(&client, "/a").wait().expect_err("the disk has failed");
+        until("the stall", has_stalled);
+        // This gives the loop time to go on, if it does not wait for the operation.
+        client.status().wait_timeout(Duration::from_millis(200));
+        let early = hosts.take_ended();
+        *fs.control.held.lock() = None;
+        fs.control.released.notify_all();
+        assert_eq!(early, None, "{operation:?}");
+
+        until("the end", || hosts.take_ended());
+        fs.disk.arm(&[]);
+        open().expect("the directory is free");
+    }
+}
+
+#[cfg(feature = "tcp")]
+#[test]
+fn frames_do_not_pile_up_while_a_member_has_no_host() {
+    let context = HostContext::new(Inbox::bounded(1, 100, 1));
+    let joining = Config::joining(ClusterId::named("trio"), id(1)).build().expect("valid");
+    let placeholder = PlaceholderEndpoint::new(joining, Arc::default()).expect("it opens");
+    for _ in 0..2 {
+        assert!(context.inbox.deliver(id(2), "frame".into()));
+        placeholder.turn(&context, context.clock.now());
+    }
+}

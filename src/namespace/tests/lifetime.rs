@@ -115,6 +115,21 @@ fn a_new_grace_period_applies_to_a_container_that_is_already_empty() {
     assert_eq!(fixture.due().len(), 1);
 }
 
+/// Members of earlier releases record no such time, and would have another digest.
+#[test]
+fn a_container_that_keeps_a_child_does_not_record_when_it_lost_another() {
+    let digests = [(0, 7), (7, 0)].map(|(before_us, after_us)| {
+        let mut fixture = Fixture::with(quick());
+        let ops = [create("/c", "", CreateMode::Container), put("/c/x", ""), put("/c/y", "")];
+        fixture.plain(Txn::all(ops)).result.unwrap();
+        fixture.advance(before_us);
+        fixture.plain(delete("/c/x", None)).result.unwrap();
+        fixture.advance(after_us);
+        fixture.ns.digest()
+    });
+    assert_eq!(digests[0], digests[1]);
+}
+
 #[test]
 fn a_wrong_date_does_not_outlast_itself() {
     let mut fixture = Fixture::new();

@@ -151,3 +151,27 @@ pub(super) fn watched_claim(watch: &Watch) -> Option<Claim> {
     let Filter::Node(path) = &watch.filter else { return None };
     Some(Claim { session: watch.caller.session()?, path: path.clone(), as_of: watch.from? })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::VecDeque, time::Duration};
+
+    use super::{super::RemoteSession, *};
+    use crate::{Boot, ClusterId, Config, NodeId, Path, SessionId, StoreId, node::Restored};
+
+    #[test]
+    fn a_claim_that_the_node_does_not_track_leaves_no_entry() {
+        let config = Config::joining(ClusterId::named("test"), NodeId::new(1).unwrap());
+        let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 });
+        let mut node = Node::open(config.build().unwrap(), restored).unwrap();
+        let session = SessionId::new(1).unwrap();
+        let attached = RemoteSession { epoch: 1, ttl: Duration::ZERO, renewals: VecDeque::new() };
+        let mut client = RemoteClient::default();
+        client.sessions.insert(session, attached);
+
+        let claim = Claim { session, path: Path::root(), as_of: Zxid::ZERO };
+        let connection = ConnectionId::remote(1, 1);
+        let status = client.track_claim(connection, 1, claim, &mut node, &mut Routes::default());
+        assert_eq!((status, client.claims.len()), (ClaimStatus::Detached, 0));
+    }
+}

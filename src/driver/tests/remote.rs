@@ -1,0 +1,346 @@
+//! A member's responses to the messages of remote clients.
+
+use super::*;
+use crate::{
+    Identities, Limits, Secret, SessionId,
+    client::{GatewayRequest, call::Call},
+    op::EventKind,
+    remote::{ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerPayload},
+    request::{
+        AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Read, ReadOp,
+        ReadOutcome, Request, Seq, Watch, WatchEnd,
+    },
+};
+
+const TTL: Duration = Duration::from_secs(3);
+const SECRET: Secret = Secret::from_bytes([7; 16]);
+/// The connection that has the session, if there is one.
+const OWNER: u64 = 1;
+const OTHER: u64 = 2;
+
+/// A host, and the queue of a transport whose clients are played by the test.
+struct Server {
+    sole: Trio,
+    queue: Arc<RemoteQueue>,
+}
+
+impl Server {
+    fn on(sole: Trio) -> Self {
+        Self { sole, queue: Arc::new(RemoteQueue::new(1, || {})) }
+    }
+
+    /// Returns a sole voter to which `OWNER` and `OTHER` are connected.
+    fn connected(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+        let mut server = Self::on(Trio::sole_voter(set));
+        server.connect(OWNER);
+        server.connect(OTHER);
+        server
+    }
+
+    fn deliver(&mut self, connection_events: Vec<(u64, ConnectionEvent)>) {
+        let call = Call::Remote { remote_queue: Arc::clone(&self.queue), connection_events };
+        self.sole.host(1).inbox().mailbox.call(call);
+        self.sole.step();
+    }
+
+    /// Takes all messages, and returns those for `connection`.
+    fn take(&self, connection: u64) -> Vec<ServerPayload> {
+        let mut messages = Vec::new();
+        self.queue.outgoing.take(&mut messages);
+        messages.retain(|(to, _)| *to == connection);
+        messages.into_iter().map(|(_, message)| message.what).collect()
+    }
+
+    fn connect(&mut self, connection: u64) -> Vec<ServerPayload> {
+        self.deliver(vec![(connection, ConnectionEvent::Connected(Identities::none()))]);
+        self.take(connection)
+    }
+
+    /// Sends a message with the number 1, and returns the immediate responses.
+    fn ask(&mut self, connection: u64, what: ClientPayload) -> Vec<ServerPayload> {
+        self.deliver(vec![(connection, message(what))]);
+        self.take(connection)
+    }
+
+    /// Runs the host for `millis`, and returns the messages for `connection`.
+    fn wait(&mut self, connection: u64, millis: u64) -> Vec<ServerPayload> {
+        self.sole.run(Duration::from_millis(millis));
+        self.take(connection)
+    }
+
+    /// Writes through a local handle, and returns the resulting messages for `OWNER`.
+    fn write(&mut self, txn: impl Into<Txn>) -> Vec<ServerPayload> {
+        let written = self.sole.client(1).txn(txn.into());
+        self.sole.wait(written).expect("written");
+        self.take(OWNER)
+    }
+
+    fn open_session(&mut self, ttl: Duration) -> SessionId {
+        let open = Request::OpenSession { secret: SECRET, ttl, identities: Identities::none() };
+        match &self.ask(OWNER, ClientPayload::Request(open))[..] {
+            [ServerPayload::Attached(attachment)] => attachment.session,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Opens a session with the ephemeral znodes `/a` and `/b`, and returns their claims.
+    fn claims(&mut self) -> [Claim; 2] {
+        let session = self.open_session(TTL);
+        let paths = ["/a", "/b"].map(path);
+        let txn = Txn::all(paths.iter().map(|path| Op::Create {
+            path: path.clone().into(),
+            data: "".into(),
+            mode: CreateMode::Ephemeral,
+            acl: None,
+        }));
+        let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+        self.ask(OWNER, ClientPayload::Request(Request::SessionTxn { seq, txn }));
+        let as_of = self.sole.host(1).node().status().zxid;
+        paths.map(|path| Claim { session, path, as_of })
+    }
+
+    fn loads(&mut self) -> ClientLoads {
+        match &self.ask(OWNER, ClientPayload::Admin(AdminRequest::Loads))[..] {
+            [ServerPayload::Chunk { data, last: true }] => {
+                ClientLoads::decode(data).expect("valid")
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn set_address(&self, address: &str) {
+        self.queue.addresses.lock().insert(id(1), address.to_owned());
+    }
+}
+
+fn message(what: ClientPayload) -> ConnectionEvent {
+    ConnectionEvent::Message(Box::new(ClientMessage { number: 1, what }))
+}
+
+fn put(at: &str, bytes: usize) -> Op {
+    Op::Put { path: path(at), data: vec![0; bytes].into() }
+}
+
+fn delete(claim: &Claim) -> Op {
+    Op::Delete { path: claim.path.clone(), version: None }
+}
+
+fn watch(watch: Watch, content: bool, is_claim: bool) -> ClientPayload {
+    ClientPayload::Watch { watch, content, in_parts: false, is_claim, takes_edits: false }
+}
+
+fn keep_alive(session: SessionId) -> ClientPayload {
+    ClientPayload::Request(Request::KeepAlive { session, epoch: 1, acked: 0 })
+}
+
+#[test]
+fn the_removal_of_a_claim_is_reported_to_its_owner_while_it_is_tracked() {
+    let mut server = Server::connected(|config| config);
+    let [first, second] = server.claims();
+    let track = |claim: &Claim| ClientPayload::Claim(claim.clone());
+    let checked = |status| [ServerPayload::ClaimChecked(status)];
+    assert_eq!(server.ask(OTHER, track(&first)), checked(ClaimStatus::Detached));
+
+    // The second claim takes the number of the first.
+    for claim in [&first, &second] {
+        assert_eq!(server.ask(OWNER, track(claim)), checked(ClaimStatus::Present));
+    }
+    assert_eq!(server.write(delete(&first)), []);
+    assert_eq!(server.write(delete(&second)), [ServerPayload::ClaimRemoved]);
+    assert_eq!(server.ask(OWNER, track(&second)), checked(ClaimStatus::Removed));
+}
+
+#[test]
+fn a_client_of_release_0_5_gets_the_messages_of_a_watch_for_its_claim() {
+    use ServerPayload::{Armed, Events, Progress, Refused, WatchEnded};
+    let mut server = Server::connected(|config| config);
+    let [first, second] = server.claims();
+    let track = |claim: &Claim| {
+        let caller = Caller::Session(claim.session);
+        let of_znode = Watch::of(Filter::Node(claim.path.clone()), 1);
+        watch(Watch { caller, from: Some(claim.as_of), ..of_znode }, false, true)
+    };
+    let is_deletion = |messages: &[ServerPayload]| match messages {
+        [Events { events, .. }, WatchEnded(WatchEnd::Fired)] => events
+            .iter()
+            .map(|event| (event.kind, &event.path))
+            .eq([(EventKind::Deleted, &first.path)]),
+        _ => false,
+    };
+    assert!(matches!(server.ask(OTHER, track(&first))[..], [Refused(_)]));
+    assert!(matches!(server.ask(OWNER, track(&first))[..], [Armed { .. }]));
+    assert!(matches!(server.ask(OWNER, ClientPayload::Progress)[..], [Progress(_)]));
+    assert!(is_deletion(&server.write(delete(&first))));
+    assert_eq!(server.ask(OWNER, ClientPayload::Progress), []);
+
+    let messages = server.ask(OWNER, track(&first));
+    assert!(matches!(messages[0], Armed { .. }) && is_deletion(&messages[1..]), "{messages:?}");
+
+    server.ask(OWNER, track(&second));
+    let identities = Identities::none();
+    let attach = Request::Attach { session: second.session, secret: SECRET, epoch: 2, identities };
+    server.deliver(vec![(OTHER, message(ClientPayload::Request(attach)))]);
+    assert!(server.take(OWNER).contains(&WatchEnded(WatchEnd::Detached)));
+}
+
+#[test]
+fn a_burst_of_keep_alives_is_confirmed_once() {
+    let mut server = Server::connected(|config| config);
+    let session = server.open_session(TTL);
+    server.deliver(vec![(OWNER, message(keep_alive(session))); 100]);
+    assert_eq!(server.wait(OWNER, 200), [ServerPayload::Renewed]);
+}
+
+#[test]
+fn only_its_owner_can_shorten_a_session() {
+    const SHORT: Duration = Duration::from_millis(200);
+    let mut server = Server::connected(|config| config.fast_takeover(SHORT));
+    let session = server.open_session(Duration::ZERO);
+    for (connection, confirmation) in
+        [(OTHER, ServerPayload::Renewed), (OWNER, ServerPayload::RenewedFor(SHORT))]
+    {
+        server.wait(OWNER, 50);
+        server.ask(connection, ClientPayload::Shorten { session, epoch: 1, ttl: SHORT });
+        server.deliver(vec![(OWNER, message(keep_alive(session)))]);
+        assert_eq!(server.wait(OWNER, 120), [confirmation]);
+    }
+}
+
+#[test]
+fn only_the_client_of_a_scan_can_end_it() {
+    let mut server = Server::connected(|config| {
+        config.limits(Limits { history_count_max: 8, ..Limits::default() })
+    });
+    let scan = |server: &mut Server, snapshot| {
+        let op = ReadOp::Scan { list: Box::new(List::of(Path::root()).limit(1)), snapshot };
+        let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+        match server.ask(OWNER, ClientPayload::Read(read)).pop() {
+            Some(ServerPayload::Found {
+                outcome: ReadOutcome::Scanned { snapshot, .. }, ..
+            }) => Some(snapshot),
+            _ => None,
+        }
+    };
+    server.write(Txn::all([put("/a", 0), put("/b", 0)]));
+    let snapshot = scan(&mut server, None).expect("a page");
+    // The history must not be able to rebuild the snapshot.
+    server.write(Txn::all(vec![put("/a", 0); 20]));
+    for (connection, is_kept) in [(OTHER, true), (OWNER, false)] {
+        server.ask(connection, ClientPayload::EndScan(snapshot.1));
+        assert_eq!(scan(&mut server, Some(snapshot)).is_some(), is_kept);
+    }
+}
+
+#[test]
+fn the_initial_content_of_a_watch_comes_in_chunks_and_before_any_event() {
+    use ServerPayload::{Armed, Content, Events};
+    let mut server = Server::connected(|config| config);
+    server.write(Txn::all([put("/a", 300_000), put("/b", 0)]));
+    let messages =
+        server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
+    assert!(matches!(messages[..], [Armed { .. }, Content { last: false, .. }]));
+    assert_eq!(server.write(put("/c", 0)), []);
+    let messages = server.ask(OWNER, ClientPayload::More);
+    assert!(matches!(messages[..], [Content { last: true, .. }, Events { .. }]), "{messages:?}");
+}
+
+#[test]
+fn an_image_is_refused_to_a_client_that_is_no_superuser() {
+    let mut server = Server::connected(|config| config);
+    match &server.ask(OWNER, ClientPayload::Admin(AdminRequest::Image))[..] {
+        [ServerPayload::Reply { result: Err(RequestError::Op(OpError::NoAuth { .. })), .. }] => {}
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_load_report_describes_each_client_and_has_a_bounded_number_of_names() {
+    let mut server = Server::connected(|config| config);
+    server.write(put("/a", 1_000));
+    let read = server.sole.client(1).get(&path("/a"), Consistency::Linearizable);
+    server.sole.wait(read).expect("it exists");
+    server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
+    let mut events = vec![(OWNER, ConnectionEvent::Address("worker:1".to_owned()))];
+    for connection in 10..1_100 {
+        events.push((connection, ConnectionEvent::Connected(Identities::none())));
+        events.push((connection, message(ClientPayload::Name("named".to_owned()))));
+    }
+    server.deliver(events);
+
+    let clients = server.loads().clients;
+    assert_eq!(clients[0].address, "worker:1");
+    assert!(clients[0].load.read_bytes > 1_000);
+    let local = clients.iter().find(|client| client.kind == ClientKind::Local).expect("a row");
+    assert!(local.load.writes == 1 && local.load.read_bytes >= 1_000, "{local:?}");
+    let names = clients.iter().filter(|client| client.name.is_some()).count();
+    assert!((1_000..=1_024).contains(&names), "{names} names");
+}
+
+/// Returns the addresses in `messages`, each of which must be a state.
+fn addresses(messages: Vec<ServerPayload>) -> Vec<String> {
+    let of_state = |message| match message {
+        ServerPayload::State(state) => state.addresses,
+        other => panic!("{other:?}"),
+    };
+    messages.into_iter().flat_map(of_state).collect()
+}
+
+#[test]
+fn every_client_learns_the_current_addresses_whenever_it_has_connected() {
+    for (last, told) in [("new", OWNER), ("old", OTHER)] {
+        let mut server = Server::on(Trio::sole_voter(|config| config));
+        server.set_address("old");
+        assert_eq!(addresses(server.connect(OWNER)), ["old"]);
+        server.set_address("new");
+        assert_eq!(addresses(server.connect(OTHER)), ["new"]);
+        server.set_address(last);
+        assert_eq!(addresses(server.wait(told, 1_000)), [last]);
+    }
+}
+
+#[test]
+fn a_member_that_has_not_joined_keeps_naming_the_peers_that_it_knows() {
+    let config = Config::joining(ClusterId::named("trio"), id(2));
+    let mut server = Server::on(Trio::of_one(config, |builder| builder));
+    server.set_address("peer");
+    assert_eq!(addresses(server.connect(OWNER)), ["peer"]);
+    assert_eq!(addresses(server.wait(OWNER, 2_100)), ["peer"]);
+}
+
+#[test]
+fn a_member_that_stops_tells_its_clients_once() {
+    let mut server = Server::connected(|config| config);
+    server
+        .sole
+        .until("the clients had time", |sole| (!sole.host(1).prepare_to_stop()).then_some(()));
+    match &server.take(OWNER)[..] {
+        [ServerPayload::State(state)] => assert!(state.refusal.is_some()),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[cfg(feature = "sim")]
+#[test]
+fn a_server_that_takes_a_new_id_disconnects_its_clients() {
+    let config = Config::founding(ClusterId::named("trio"), id(1), [1, 2, 3].map(id));
+    let mut server = Server::on(Trio::of_one(config, HostBuilder::self_healing));
+    server.connect(OWNER);
+    server.sole.host(1).node_mut().end_with_violation("a gap".to_owned());
+    server.sole.until("a new id", |sole| (sole.host(1).node().status().id != id(1)).then_some(()));
+    assert!(server.queue.outgoing.is_over());
+}
+
+#[test]
+fn the_load_report_still_counts_a_client_that_has_left_a_gateway() {
+    let mut server = Server::connected(|config| config);
+    let gateway = server.sole.client(1).gateway(|| {});
+    let identities = Identities::none();
+    let open = GatewayRequest::Open { secret: SECRET, ttl: TTL, identities, seen: Zxid::ZERO };
+    for request in [open, GatewayRequest::Leave] {
+        gateway.send(vec![(7, request)]);
+        server.sole.step();
+    }
+    let clients = server.loads().clients;
+    let closed = clients.iter().find(|client| client.kind == ClientKind::Closed).expect("a row");
+    assert_eq!(closed.load.writes, 1);
+}
