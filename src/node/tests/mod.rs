@@ -27,6 +27,7 @@ mod reads;
 mod reaping;
 mod releases;
 mod reserved;
+mod responsiveness;
 mod restores;
 mod run_loop;
 mod sessions;

@@ -220,6 +220,29 @@ fn a_restored_cluster_waits_only_once() {
 }
 
 #[test]
+fn a_restored_cluster_that_starts_with_enough_voters_is_in_service_without_a_write() {
+    let (_, backup, _) = old();
+    let mut new = restore_alone(&backup, 11, 1, |_, config| config.configured_voters(1));
+    new.configure = |_, config| config.configured_voters(3);
+    new.restart(id(1));
+    new.elect();
+    assert_eq!(waiting(&new, 1), None);
+}
+
+/// A server that loses its disk may restore the backup again, and so count in two majorities.
+#[test]
+fn a_restored_cluster_of_numbered_servers_waits_for_all_of_its_voters() {
+    let (_, backup, _) = old();
+    let mut new = restore_alone(&backup, 11, 1, |_, config| config.configured_voters(3));
+    let id_modulus = std::num::NonZeroU64::new(100);
+    let config = Config { id_modulus, addresses_by_number: true, ..new.config(id(1)) };
+    let restored = new.disks.get_mut(&id(1)).expect("a disk").open();
+    new.nodes.insert(id(1), Node::open(config, restored).expect("opens"));
+    new.elect();
+    assert_eq!(waiting(&new, 1), Some(Waiting::RestoredVoters { voters: 1, required: 3 }));
+}
+
+#[test]
 fn rescues_and_clusters_in_service_do_not_wait() {
     let (_, backup, _) = old();
     let mut rescued = restore_alone(&backup, 11, 1, |_, it| it.configured_voters(3).rescued());

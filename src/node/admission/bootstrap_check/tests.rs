@@ -148,3 +148,61 @@ fn a_permit_without_its_evidence_is_detected() {
         ],
     );
 }
+
+#[test]
+fn an_answer_with_data_forbids_founding() {
+    let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
+    check.answered(&name("seed"), ProcessId(3), Report::Data, seconds(0));
+    assert_eq!(decide(&mut check, 60), Err(Wait::HasMet(Some(name("seed")))));
+}
+
+#[test]
+fn the_first_answer_of_another_founder_does_not_restart_the_period() {
+    let mut check = check(OPTIONS);
+    check.answered(&name("a"), OWN, Report::Empty, seconds(0));
+    decide(&mut check, 3).unwrap();
+}
+
+#[test]
+fn a_restart_of_another_founder_does_not_start_the_period() {
+    let mut check = check(OPTIONS);
+    for process in [9, 2] {
+        check.answered(&name("b"), ProcessId(process), Report::Empty, seconds(0));
+    }
+    assert_eq!(decide(&mut check, 10), Err(Wait::Listening(OPTIONS.period)));
+}
+
+#[test]
+fn a_repeated_objection_stands_for_another_period() {
+    let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
+    for second in [10, 11] {
+        check.contacted(&name("c"), Report::Unknown, seconds(second));
+    }
+    assert_eq!(decide(&mut check, 13), Err(Wait::Contacted(name("c"))));
+    decide(&mut check, 14).unwrap();
+}
+
+#[test]
+fn the_wait_names_a_second_objector_only_if_the_first_has_fallen_silent() {
+    let mut check = check(OPTIONS);
+    check.contacted(&name("first"), Report::Unknown, seconds(10));
+    for (second, named) in [(11, "first"), (12, "second")] {
+        check.contacted(&name("second"), Report::Unknown, seconds(second));
+        assert_eq!(decide(&mut check, second), Err(Wait::Contacted(name(named))));
+    }
+}
+
+#[test]
+fn a_bounded_number_of_the_latest_holders_of_a_name_is_remembered() {
+    let mut check = check(OPTIONS);
+    for process in 2..1_000 {
+        check.claimed(&name("b"), ProcessId(process), seconds(0));
+    }
+    assert_eq!(check.shared_names(seconds(0), RECENT).count(), 0);
+
+    for process in [900, 999, 900, 999] {
+        check.claimed(&name("b"), ProcessId(process), seconds(0));
+    }
+    assert_eq!(check.decide(seconds(0)), Err(Wait::Shared(name("b"))));
+    assert_eq!(check.founders[&name("b")].holders.len(), HOLDERS_MAX);
+}

@@ -1,8 +1,8 @@
 //! The transitions of a founder, from an empty store to a cluster or to waiting for one.
 
-use std::time::Duration;
-
 use super::*;
+#[cfg(feature = "driver")]
+use crate::net::log_capture::LogCapture;
 
 /// Returns a `Hello` with the pins of the founders 1, 2 and 3.
 fn hello_with_all_pins() -> Hello {
@@ -28,9 +28,6 @@ impl Fixture {
         }
     }
 }
-
-/// Longer than any listening period.
-const LONG: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_founder_probes_and_greets_the_others() {
@@ -92,7 +89,7 @@ fn a_founder_without_a_permit_still_adopts_a_completed_bootstrap() {
     let mut fixture = Fixture::open(founding(&[1, 2, 3]).never_found(true), None);
     fixture.run_with_agreement(LONG);
     assert!(!fixture.admission.takes_part());
-    assert!(fixture.admission.presence(&fixture.node.context()).only_joins);
+    assert!(fixture.only_joins());
 
     fixture.greeted_by(2, Hello { founded: true, ..hello_with_all_pins() });
     assert!(fixture.admission.takes_part());
@@ -160,4 +157,277 @@ fn a_sole_founder_listens_unless_it_founds_at_once() {
     }
     let ticks = u32::try_from(fixture.node.tick).expect("it is small");
     assert!(fixture.node.config.tick_interval * ticks >= Duration::from_secs(5));
+}
+
+#[test]
+fn a_founder_probes_everyone_that_it_knows_once_per_heartbeat_until_the_bootstrap() {
+    let mut fixture = Fixture::open(founding(&[1]).configured_members([id(1), id(4)]), None);
+    fixture.dial(5);
+    for _ in 0..2 {
+        assert_eq!(describe(&fixture.tick()), "probe 4, probe 5");
+        assert_eq!(describe(&fixture.tick()), "");
+    }
+
+    fixture.pass(LONG);
+    assert!(fixture.admission.takes_part());
+    assert_eq!(describe(&fixture.tick()), "");
+}
+
+#[test]
+fn a_founder_that_founds_at_once_probes_only_a_founder_that_disagrees() {
+    let mut fixture = Fixture::open(founding(&[1, 2]).found_at_once(true), None);
+    fixture.dial(5);
+    assert_eq!(describe(&fixture.tick()), "greet 2");
+
+    // The founder may belong to a cluster that this one must join.
+    fixture.receive_all(&[frame(2, boot(2, 1), rejection(Refusal::NotAMember, boot(1, 1), None))]);
+    fixture.tick();
+    assert_eq!(describe(&fixture.tick()), "probe 2, greet 2");
+}
+
+#[test]
+fn a_founder_does_not_agree_unless_every_founder_has_answered_as_an_empty_one() {
+    let joiner = Hello { founder: false, founded: true, ..founder_hello() };
+    for (name, body, agrees) in [
+        ("an empty founder", Body::Hello(founder_hello()), true),
+        ("a founder of another cluster", Body::Hello(member_hello(9)), false),
+        ("a joiner", Body::Hello(joiner), false),
+        ("a member's traffic", traffic(), false),
+    ] {
+        let mut fixture = Fixture::open(founding(&[1, 2, 3]).found_at_once(true), None);
+        fixture.receive_all(&[frame(3, boot(3, 1), body)]);
+        fixture.greeted_by(2, hello_with_all_pins());
+        fixture.persist();
+
+        let asks = Hello { reply: true, ..hello_with_all_pins() };
+        let actions = fixture.receive_all(&[greeting(2, 2, 1, asks)]);
+        let Some(Action::Send(_, Body::Hello(answer))) = actions.last() else {
+            panic!("{name}: {actions:?}");
+        };
+        assert_eq!(answer.agrees, agrees, "{name}");
+    }
+}
+
+/// A silent founder may have met a cluster since it agreed.
+#[test]
+fn the_confirmation_of_a_silent_founder_lapses_while_the_others_listen() {
+    let mut fixture = Fixture::founder();
+    fixture.run_with_agreement(Duration::from_secs(1));
+    fixture.pass(Duration::from_secs(3));
+    assert!(!fixture.admission.takes_part());
+
+    fixture.run_with_agreement(fixture.node.config.tick_interval);
+    assert!(fixture.admission.takes_part());
+}
+
+#[test]
+fn a_probe_delays_a_bootstrap_unless_its_sender_could_join_the_new_cluster() {
+    let joiner = PeerProbe { is_joining: true, ..empty_probe() };
+    for (name, probe, wait) in [
+        ("a joiner", joiner, Waiting::Calls),
+        ("an unlisted founder", empty_probe(), Waiting::OtherBootstrap(id(8))),
+        ("a member", leaderless_probe(OTHER_LINEAGE), Waiting::LivingCluster(id(8))),
+    ] {
+        let mut fixture = Fixture::open(founding(&[1]), None);
+        fixture.receive_all(&[probing(8, probe)]);
+        assert_eq!(fixture.admission.waits_for_permit(), Some(wait), "{name}");
+    }
+}
+
+#[test]
+fn a_frame_for_another_id_of_the_server_delays_a_bootstrap_but_not_a_restore() {
+    for (fixture, wait) in [
+        (Fixture::open(founding(&[1]), None), Waiting::LivingCluster(id(2))),
+        (Fixture::restorer(), Waiting::Calls),
+    ] {
+        let mut fixture = numbered(fixture);
+        fixture.receive_all(&[Frame { to: id(201), ..plain(2, 2, 1) }]);
+        assert_eq!(fixture.admission.waits_for_permit(), Some(wait));
+        fixture.pass(LONG);
+        assert!(fixture.admission.takes_part());
+    }
+}
+
+#[test]
+fn only_a_cluster_with_a_leader_delays_a_restore() {
+    let forbidden = PeerProbe { only_joins: true, ..empty_probe() };
+    for (name, probe, wait) in [
+        ("an empty founder", empty_probe(), Waiting::Calls),
+        ("a process that has met a cluster", forbidden, Waiting::Calls),
+        ("a survivor", leaderless_probe(OTHER_LINEAGE), Waiting::Calls),
+        ("a running cluster", probe(OTHER_LINEAGE), Waiting::LivingCluster(id(8))),
+    ] {
+        let mut fixture = Fixture::restorer();
+        fixture.receive_all(&[probing(8, probe)]);
+        assert_eq!(fixture.admission.waits_for_permit(), Some(wait), "{name}");
+    }
+}
+
+#[test]
+fn a_restore_yields_only_to_a_cluster_that_has_shown_its_leader() {
+    let founder = || greeting(2, 2, 1, founder_hello());
+    let claim = || greeting(8, 8, 1, member_hello(9));
+    check(
+        Fixture::restorer,
+        vec![
+            ("an empty founder", vec![founder()], NOT_A_MEMBER, "reject 2 as NotAMember"),
+            ("an unknown cluster", vec![claim()], NOT_A_MEMBER, "probe 8, reject 8 as NotAMember"),
+            (
+                "a survivor",
+                vec![probing(8, leaderless_probe(OTHER_LINEAGE)), claim()],
+                "a restore has replaced its cluster",
+                "probe 8",
+            ),
+            (
+                "a running cluster",
+                vec![probing(8, probe(OTHER_LINEAGE)), claim()],
+                NOT_A_MEMBER,
+                "probe 8, end as Wiped, reject 8 as NotAMember",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_server_that_restores_a_backup_ignores_the_empty_servers() {
+    let founder = || vec![greeting(2, 2, 1, founder_hello())];
+    check(
+        || numbered(Fixture::restorer()),
+        vec![
+            ("an empty founder", founder(), "this server is restoring a backup", ""),
+            (
+                "an unknown process",
+                vec![plain(2, 2, 1)],
+                NOT_A_MEMBER,
+                "greet 2, probe 2, reject 2 as NotAMember",
+            ),
+        ],
+    );
+    check(
+        || numbered(Fixture::open(founding(&[1]), None)),
+        vec![("without a backup", founder(), NOT_A_MEMBER, "reject 2 as NotAMember")],
+    );
+}
+
+#[test]
+fn a_founder_that_is_rejected_as_wiped_never_bootstraps() {
+    let mut fixture = Fixture::founder();
+    let wiped = rejection(Refusal::Wiped, boot(1, 1), Some(boot(9, 1)));
+    assert_eq!(describe(&fixture.receive_all(&[frame(2, boot(2, 1), wiped)])), "end as Wiped");
+    fixture.persist();
+
+    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
+    reopened.run_with_agreement(LONG);
+    assert!(!reopened.admission.takes_part());
+}
+
+#[test]
+fn a_founder_reports_only_the_founders_that_do_not_list_it() {
+    for (reason, wait) in [
+        (Refusal::NotAMember, Waiting::Unlisted(vec![id(2)])),
+        (Refusal::RolledBack, Waiting::Founders(vec![id(2), id(3)])),
+    ] {
+        let mut fixture = Fixture::founder();
+        fixture.receive_all(&[frame(2, boot(2, 1), rejection(reason, boot(1, 1), None))]);
+        assert_eq!(fixture.admission.waiting(), Some(wait));
+    }
+}
+
+#[test]
+fn a_process_only_joins_if_it_has_no_data_and_could_otherwise_become_a_founder() {
+    let member = || probing(8, probe(OTHER_LINEAGE));
+    let named = || greeting(2, 2, 1, member_hello(1));
+    let adoption = greeting(2, 2, 1, Hello { founded: true, ..hello_with_all_pins() });
+    for (name, mut fixture, frames, only_joins) in [
+        ("a founder", Fixture::founder(), vec![member()], true),
+        ("a founder that gets data", Fixture::founder(), vec![member(), adoption], false),
+        ("a joiner", Fixture::joiner(), vec![member()], false),
+        ("`never_found`", Fixture::open(joining().never_found(true), None), vec![], false),
+        ("a probed server", empty_server(), vec![member()], true),
+        ("a greeted server", empty_server(), vec![named()], true),
+    ] {
+        fixture.receive_all(&frames);
+        assert_eq!(fixture.only_joins(), only_joins, "{name}");
+    }
+}
+
+#[test]
+fn a_member_with_data_does_not_record_that_it_has_met_a_cluster() {
+    for frame in [probing(8, probe(OTHER_LINEAGE)), greeting(8, 8, 1, member_hello(9))] {
+        let mut fixture = Fixture::sole_voter();
+        fixture.receive_all(&[frame]);
+        assert!(!fixture.admission.has_record());
+    }
+}
+
+/// A late founder reopens its store as a joiner, so no cluster may have been bootstrapped with it.
+#[test]
+fn a_founder_is_late_only_if_a_cluster_exists_that_cannot_include_it() {
+    let member = |from| probing(from, probe(OWN_LINEAGE));
+    let founder = |from: u8| greeting(from.into(), from, 1, founder_hello());
+    let unlisted = || frame(2, boot(2, 1), rejection(Refusal::NotAMember, boot(1, 1), None));
+    let other_checksum = greeting(3, 3, 1, Hello { bootstrap: CHECKSUM + 1, ..founder_hello() });
+    // The member ids 202 and 204 are replacements, of which only the first is dialed.
+    for (name, heals, frames, is_late) in [
+        ("other founders with data", false, vec![member(2), unlisted()], true),
+        ("another configuration", false, vec![member(2), other_checksum], true),
+        ("other founders without data", false, vec![unlisted()], false),
+        ("a founder with data", true, vec![member(2)], false),
+        ("a replacement", true, vec![member(202)], true),
+        ("a host that does not heal", false, vec![member(202)], false),
+        ("a caller", true, vec![member(204)], false),
+        ("an empty replacement", true, vec![member(2), probing(202, empty_probe())], false),
+        ("all founders are pinned", true, vec![founder(2), founder(3), member(202)], false),
+    ] {
+        let mut fixture = numbered(Fixture::founder());
+        fixture.node.config.heals = heals;
+        fixture.dial(2);
+        fixture.receive_all(&frames);
+        assert_eq!(fixture.admission.is_late_founder(&fixture.node.context()), is_late, "{name}");
+    }
+}
+
+#[cfg(feature = "driver")]
+#[test]
+fn a_bootstrap_is_logged_once_with_the_members_that_were_silent() {
+    let joiner = PeerProbe { is_joining: true, ..empty_probe() };
+    for (answering, has_silent) in [(vec![4, 5], false), (vec![4], true)] {
+        let log = LogCapture::default();
+        let config = || founding(&[1]).configured_members(ids(&[1, 4, 5])).logger(log.logger());
+        let mut fixture = Fixture::open(config(), None);
+        for member in answering {
+            fixture.receive_all(&[probing(member, joiner)]);
+        }
+        fixture.pass(LONG);
+        fixture.persist();
+        Fixture::open(config(), fixture.record).tick();
+
+        let text = log.text();
+        let [line] = text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
+        assert!(line.starts_with("bootstrapping a new cluster"), "{line}");
+        assert_eq!(line.contains("silent="), has_silent, "{line}");
+        assert_eq!(line.contains("member 5"), has_silent, "{line}");
+        assert!(!line.contains("member 4"), "{line}");
+    }
+}
+
+#[cfg(feature = "driver")]
+#[test]
+fn an_objection_is_logged_once() {
+    let log = LogCapture::default();
+    let mut fixture = Fixture::open(founding(&[1]).logger(log.logger()), None);
+    fixture.receive_all(&[probing(8, probe(OTHER_LINEAGE))]);
+    fixture.pass_elections(1);
+    assert_eq!(log.text().matches("bootstrap is delayed").count(), 1, "{}", log.text());
+}
+
+#[cfg(feature = "tcp")]
+#[test]
+fn a_bootstrap_that_the_owner_has_permitted_is_left_for_the_owner_to_log() {
+    let log = LogCapture::default();
+    let config = founding(&[1]).checked_by_owner(true).logger(log.logger());
+    let mut fixture = Fixture::open(config, None);
+    fixture.tick();
+    assert!(fixture.admission.takes_part());
+    assert_eq!(log.text(), "");
 }

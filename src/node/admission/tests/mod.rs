@@ -1,9 +1,16 @@
 //! Tests of [`Admission`] alone, without a node, a log or a network.
 
 mod bootstrap;
+mod callers;
+#[cfg(feature = "tcp")]
+mod findings;
+mod local_record;
+mod pins;
+mod replacements;
+mod strangers;
 mod verdicts;
 
-use std::{collections::BTreeMap, num::NonZeroU64};
+use std::{collections::BTreeMap, num::NonZeroU64, time::Duration};
 
 use super::*;
 use crate::{
@@ -22,6 +29,18 @@ const OWN_LINEAGE: Lineage = Lineage::from_bytes([1; 16]);
 const OTHER_LINEAGE: Lineage = Lineage::from_bytes([2; 16]);
 /// The checksum of the founders' bootstrap snapshot.
 const CHECKSUM: u32 = 7;
+/// Longer than any listening period.
+const LONG: Duration = Duration::from_secs(10);
+
+const ACCEPTED: &str = "accepted";
+const RESTARTED: &str = "accepted after a restart";
+const CONSUMED: &str = "consumed";
+const WIPED: &str = "its store differs from the one recorded for its id";
+const ROLLED_BACK: &str = "its store was rolled back to an older copy";
+const REMOVED: &str = "it was removed from the cluster";
+const NOT_A_MEMBER: &str = "it is not a member";
+const UNANSWERED: &str = "it has restarted and has not answered a hello message yet";
+const UNREACHED: &str = "no configured server has answered for its cluster";
 
 fn id(id: u64) -> NodeId {
     NodeId::new(id).expect("ids are not 0")
@@ -91,6 +110,15 @@ fn founding(founders: &[u64]) -> ConfigBuilder {
     Config::founding(cluster(), id(1), founders.iter().copied().map(id))
 }
 
+fn joining() -> ConfigBuilder {
+    Config::joining(cluster(), id(1))
+}
+
+/// Returns the configuration of a sole founder that restores a backup.
+fn restoring() -> ConfigBuilder {
+    Config::restoring(cluster(), id(1), [id(1)], [Bytes::from_static(b"backup")])
+}
+
 /// The admission of member 1, with the parts of a node that it reads.
 struct Fixture {
     admission: Admission,
@@ -106,6 +134,7 @@ struct NodeState {
     activity: PeerActivity,
     ancestry: Ancestry,
     lineage: Lineage,
+    rules: Release,
     leader: Option<NodeId>,
     tick: u64,
 }
@@ -122,7 +151,7 @@ impl NodeState {
             wall_ms: 5_000 + self.tick,
             lineage: self.lineage,
             ancestry: &self.ancestry,
-            rules: Release::NEWEST_RULES,
+            rules: self.rules,
             leader: self.leader,
             followed_leader: self.leader,
             leader_known_tick: if self.leader.is_some() { self.tick } else { 0 },
@@ -137,7 +166,8 @@ impl Fixture {
     fn open(config: ConfigBuilder, record: Option<Bytes>) -> Self {
         let config = config.build().expect("the configuration is valid");
         let own = boot(1, if record.is_some() { 2 } else { 1 });
-        let mut identity = Identity::new(id(1), own, CHECKSUM, None, config.founders.clone());
+        let backup = config.backup.as_ref().map(|backup| backup.crc);
+        let mut identity = Identity::new(id(1), own, CHECKSUM, backup, config.founders.clone());
         if let Some(record) = record {
             identity.restore(record).expect("the record is usable");
         }
@@ -151,6 +181,7 @@ impl Fixture {
             activity: PeerActivity::default(),
             ancestry: Ancestry::default(),
             lineage: Lineage::NONE,
+            rules: Release::NEWEST_RULES,
             leader: None,
             tick: 0,
         };
@@ -166,7 +197,24 @@ impl Fixture {
 
     /// Returns an empty member that waits to be added.
     fn joiner() -> Self {
-        Self::open(Config::joining(cluster(), id(1)), None)
+        Self::open(joining(), None)
+    }
+
+    /// Returns a sole founder that has yet to bootstrap from a backup of another cluster.
+    fn restorer() -> Self {
+        let mut fixture = Self::open(restoring(), None);
+        fixture.node.ancestry.predecessors = [OTHER_LINEAGE].into();
+        fixture
+    }
+
+    /// Returns the only voter of a cluster that it has bootstrapped alone.
+    fn sole_voter() -> Self {
+        let mut fixture = Self::open(founding(&[1]).found_at_once(true), None);
+        fixture.node.lineage = OWN_LINEAGE;
+        fixture.node.leader = Some(id(1));
+        fixture.tick();
+        fixture.persist();
+        fixture
     }
 
     /// Returns a follower of member 2.
@@ -194,6 +242,15 @@ impl Fixture {
         let mut actions = Vec::new();
         let verdict = self.try_receive(frame, &mut actions);
         (verdict, actions)
+    }
+
+    /// Receives frames whose verdicts do not matter, and returns the actions for the last one.
+    fn receive_all(&mut self, frames: &[Frame]) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for frame in frames {
+            actions = self.receive(frame).1;
+        }
+        actions
     }
 
     fn try_receive(&mut self, frame: &Frame, out: &mut Vec<Action>) -> Result<Verdict, StepError> {
@@ -227,6 +284,22 @@ impl Fixture {
         }
     }
 
+    fn pass(&mut self, duration: Duration) {
+        for _ in 0..duration.as_millis() / self.node.config.tick_interval.as_millis() {
+            self.tick();
+        }
+    }
+
+    /// Gives the transport an address for `peer`, and a connection to it.
+    fn dial(&mut self, peer: u64) {
+        self.node.peers.insert(id(peer), Peer::new(format!("server-{peer}:1"), true));
+    }
+
+    /// Returns `true` if this member tells others that it waits for an existing cluster.
+    fn only_joins(&self) -> bool {
+        self.admission.presence(&self.node.context()).only_joins
+    }
+
     fn persist(&mut self) {
         while let Some(record) = self.admission.take_record() {
             self.record = Some(record);
@@ -254,4 +327,108 @@ fn describe(actions: &[Action]) -> String {
         });
     }
     words.join(", ")
+}
+
+/// A name, frames that arrive in one tick, and the verdict and the actions for the last of them.
+type Case = (&'static str, Vec<Frame>, &'static str, &'static str);
+
+/// Runs each case on a new receiver.
+fn check(receiver: impl Fn() -> Fixture, cases: Vec<Case>) {
+    for (name, frames, expected_verdict, expected_actions) in cases {
+        let mut fixture = receiver();
+        let mut results: Vec<_> = frames.iter().map(|frame| fixture.receive(frame)).collect();
+        let (verdict, actions) = results.pop().expect("a case has a frame");
+        let verdict = match verdict {
+            Ok(Verdict::Accept { has_restarted: false }) => ACCEPTED,
+            Ok(Verdict::Accept { has_restarted: true }) => RESTARTED,
+            Ok(Verdict::Consumed) => CONSUMED,
+            Err(StepError::Refused { why, .. }) => why,
+            Err(StepError::OtherCluster) => "other cluster",
+            Err(StepError::Address { .. }) => "wrong address",
+            Err(other) => panic!("{name}: {other}"),
+        };
+        let actions = describe(&actions);
+        assert_eq!((verdict, actions.as_str()), (expected_verdict, expected_actions), "{name}");
+    }
+}
+
+/// Returns ordinary traffic from a boot of a store.
+fn plain(from: u64, store: u8, counter: u64) -> Frame {
+    frame(from, boot(store, counter), traffic())
+}
+
+fn greeting(from: u64, store: u8, counter: u64, hello: Hello) -> Frame {
+    frame(from, boot(store, counter), Body::Hello(hello))
+}
+
+/// Returns a probe from the first boot of a member's original store.
+fn probing(from: u8, probe: PeerProbe) -> Frame {
+    frame(from.into(), boot(from, 1), Body::PeerProbe(probe))
+}
+
+fn request(lineage: Lineage) -> PeerProbe {
+    PeerProbe { is_response: false, ..probe(lineage) }
+}
+
+/// Returns a rejection of the boot `of`, with the incarnation that the sender knows for member 1.
+fn rejection(reason: Refusal, of: Incarnation, known: Option<Incarnation>) -> Body {
+    let known = known.map(|known| pin(1, known));
+    Body::Refused { reason, known, promise: Promise::default(), answers: Some(of.boot.nonce) }
+}
+
+fn removal(from: u64, store: u8) -> Frame {
+    frame(from, boot(store, 2), rejection(Refusal::Removed, boot(1, 1), None))
+}
+
+/// Returns the response to a `Hello` of member 1, from a boot that follows `earlier`.
+fn answer_after(earlier: Incarnation) -> Hello {
+    let before = Openings { earlier: vec![earlier.boot], since: 0 };
+    let opening = Opening { before, ..Opening::default() };
+    Hello { opening, answers: Some(boot(1, 1).boot.nonce), ..member_hello(1) }
+}
+
+/// Returns a member whose leader has long been lost.
+fn leaderless() -> Fixture {
+    let mut fixture = Fixture::follower();
+    fixture.node.leader = None;
+    fixture.pass_elections(2);
+    fixture
+}
+
+fn numbered(mut fixture: Fixture) -> Fixture {
+    fixture.node.config.heals = true;
+    fixture.node.config.id_modulus = NonZeroU64::new(100);
+    fixture.node.config.addresses_by_number = true;
+    fixture
+}
+
+/// Returns an empty numbered server that waits to be added, and dials server 2.
+fn empty_server() -> Fixture {
+    let mut fixture = numbered(Fixture::joiner());
+    fixture.dial(2);
+    fixture
+}
+
+/// Returns the probe of an empty founder.
+fn empty_probe() -> PeerProbe {
+    leaderless_probe(Lineage::NONE)
+}
+
+fn leaderless_probe(lineage: Lineage) -> PeerProbe {
+    PeerProbe { lacks_leader: true, ..probe(lineage) }
+}
+
+fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
+    ids.iter().copied().map(id).collect()
+}
+
+/// Returns the last probe among `actions` that goes to `to`.
+fn probe_sent_to(to: u64, actions: &[Action]) -> PeerProbe {
+    for action in actions.iter().rev() {
+        match action {
+            Action::Send(peer, Body::PeerProbe(probe)) if *peer == id(to) => return *probe,
+            _ => {}
+        }
+    }
+    panic!("no probe goes to {to}: {actions:?}");
 }

@@ -2,89 +2,6 @@
 
 use super::*;
 
-const ACCEPTED: &str = "accepted";
-const RESTARTED: &str = "accepted after a restart";
-const CONSUMED: &str = "consumed";
-const WIPED: &str = "its store differs from the one recorded for its id";
-const ROLLED_BACK: &str = "its store was rolled back to an older copy";
-const REMOVED: &str = "it was removed from the cluster";
-const NOT_A_MEMBER: &str = "it is not a member";
-const UNANSWERED: &str = "it has restarted and has not answered a hello message yet";
-const UNREACHED: &str = "no configured server has answered for its cluster";
-
-/// A name, frames that arrive in one tick, and the verdict and the actions for the last of them.
-type Case = (&'static str, Vec<Frame>, &'static str, &'static str);
-
-/// Runs each case on a new receiver.
-fn check(receiver: fn() -> Fixture, cases: Vec<Case>) {
-    for (name, frames, expected_verdict, expected_actions) in cases {
-        let mut fixture = receiver();
-        let mut results: Vec<_> = frames.iter().map(|frame| fixture.receive(frame)).collect();
-        let (verdict, actions) = results.pop().expect("a case has a frame");
-        let verdict = match verdict {
-            Ok(Verdict::Accept { has_restarted: false }) => ACCEPTED,
-            Ok(Verdict::Accept { has_restarted: true }) => RESTARTED,
-            Ok(Verdict::Consumed) => CONSUMED,
-            Err(StepError::Refused { why, .. }) => why,
-            Err(StepError::OtherCluster) => "other cluster",
-            Err(StepError::Address { .. }) => "wrong address",
-            Err(other) => panic!("{name}: {other}"),
-        };
-        let actions = describe(&actions);
-        assert_eq!((verdict, actions.as_str()), (expected_verdict, expected_actions), "{name}");
-    }
-}
-
-/// Returns ordinary traffic from a boot of a store.
-fn plain(from: u64, store: u8, counter: u64) -> Frame {
-    frame(from, boot(store, counter), traffic())
-}
-
-fn greeting(from: u64, store: u8, counter: u64, hello: Hello) -> Frame {
-    frame(from, boot(store, counter), Body::Hello(hello))
-}
-
-/// Returns a probe from the first boot of a member's original store.
-fn probing(from: u8, probe: PeerProbe) -> Frame {
-    frame(from.into(), boot(from, 1), Body::PeerProbe(probe))
-}
-
-fn request(lineage: Lineage) -> PeerProbe {
-    PeerProbe { is_response: false, ..probe(lineage) }
-}
-
-/// Returns a rejection of the boot `of`, with the incarnation that the sender knows for member 1.
-fn rejection(reason: Refusal, of: Incarnation, known: Option<Incarnation>) -> Body {
-    let known = known.map(|known| pin(1, known));
-    Body::Refused { reason, known, promise: Promise::default(), answers: Some(of.boot.nonce) }
-}
-
-fn removal(from: u64, store: u8) -> Frame {
-    frame(from, boot(store, 2), rejection(Refusal::Removed, boot(1, 1), None))
-}
-
-/// Returns the response to a `Hello` of member 1, from a boot that follows `earlier`.
-fn answer_after(earlier: Incarnation) -> Hello {
-    let before = Openings { earlier: vec![earlier.boot], since: 0 };
-    let opening = Opening { before, ..Opening::default() };
-    Hello { opening, answers: Some(boot(1, 1).boot.nonce), ..member_hello(1) }
-}
-
-/// Returns a member whose leader has long been lost.
-fn leaderless() -> Fixture {
-    let mut fixture = Fixture::follower();
-    fixture.node.leader = None;
-    fixture.pass_elections(2);
-    fixture
-}
-
-fn numbered(mut fixture: Fixture) -> Fixture {
-    fixture.node.config.heals = true;
-    fixture.node.config.id_modulus = NonZeroU64::new(100);
-    fixture.node.config.addresses_by_number = true;
-    fixture
-}
-
 #[test]
 fn a_frame_must_name_this_cluster_and_this_member() {
     let elsewhere = Frame { cluster: ClusterId::named("other"), ..plain(2, 2, 2) };
@@ -116,6 +33,7 @@ fn a_member_checks_the_store_of_each_sender() {
             ("a recorded store without a pin", vec![plain(3, 3, 1)], ACCEPTED, ""),
             ("the first store of a learner", vec![plain(4, 4, 1)], ACCEPTED, ""),
             ("a replaced pinned store", vec![plain(2, 9, 1)], WIPED, "reject 2 as Wiped"),
+            ("a later boot of another store", vec![plain(2, 9, 3)], WIPED, "reject 2 as Wiped"),
             ("a replaced recorded store", vec![plain(3, 9, 1)], WIPED, "reject 3 as Wiped"),
             (
                 "the second store of a learner",
@@ -133,10 +51,13 @@ fn a_member_checks_the_store_of_each_sender() {
 fn a_member_checks_the_boot_of_each_sender() {
     let unsolicited = Hello { answers: None, ..answer_after(boot(2, 2)) };
     let of_old_release = Hello { release: Release::V0_5, ..unsolicited.clone() };
+    let mut twin = plain(2, 2, 2);
+    twin.incarnation.boot.nonce += 100;
     check(
         Fixture::follower,
         vec![
             ("an earlier boot", vec![plain(2, 2, 1)], ROLLED_BACK, "reject 2 as RolledBack"),
+            ("another boot with that counter", vec![twin], ROLLED_BACK, "reject 2 as RolledBack"),
             ("a new boot", vec![plain(2, 2, 3)], UNANSWERED, "greet 2"),
             ("a second request in a tick", vec![plain(2, 2, 3), plain(2, 2, 3)], UNANSWERED, ""),
             ("a copy that greets", vec![greeting(2, 2, 3, unsolicited)], UNANSWERED, "greet 2"),
@@ -251,15 +172,34 @@ fn a_member_stops_only_for_a_rejection_by_its_own_cluster() {
                 "end as RolledBack",
             ),
             ("this boot is pinned", by_leader(Refusal::RolledBack, own, Some(own)), CONSUMED, ""),
+            ("this store is recorded", by_leader(Refusal::Wiped, own, Some(own)), CONSUMED, ""),
+            (
+                "another store is rolled back",
+                by_leader(Refusal::RolledBack, own, Some(boot(9, 2))),
+                CONSUMED,
+                "",
+            ),
             ("a copy is rejected", by_leader(Refusal::Removed, boot(1, 2), None), CONSUMED, ""),
             ("by another store", vec![removal(2, 9)], CONSUMED, ""),
             ("by a stranger", vec![probing(8, probe(OWN_LINEAGE)), removal(8, 8)], CONSUMED, ""),
         ],
     );
     let after_probe = |lineage| vec![probing(8, probe(lineage)), removal(8, 8)];
+    let by_second_store = vec![plain(4, 9, 1), probing(4, probe(OWN_LINEAGE)), removal(4, 4)];
     check(
-        leaderless,
+        || {
+            let mut fixture = leaderless();
+            fixture.node.config.configured_members = ids(&[1, 2, 3]);
+            fixture
+        },
         vec![
+            ("by a learner's second store", by_second_store, CONSUMED, ""),
+            (
+                "by another store than the probed one",
+                vec![probing(8, probe(OWN_LINEAGE)), removal(8, 9)],
+                CONSUMED,
+                "probe 8",
+            ),
             ("by a stranger", vec![removal(8, 8)], CONSUMED, "probe 8"),
             ("by a neighbor", after_probe(OTHER_LINEAGE), CONSUMED, "probe 8"),
             ("by a newcomer", after_probe(OWN_LINEAGE), CONSUMED, "probe 8, end as Removed"),
@@ -294,6 +234,13 @@ fn an_empty_founder_accepts_only_its_founders() {
                 NOT_A_MEMBER,
                 "greet 8, probe 8, reject 8 as NotAMember",
             ),
+            ("its second frame in a tick", vec![plain(8, 8, 1), plain(8, 8, 1)], NOT_A_MEMBER, ""),
+            (
+                "a cluster that has this store for this id",
+                vec![greeting(8, 8, 1, member_hello(1))],
+                NOT_A_MEMBER,
+                "greet 8, probe 8, reject 8 as NotAMember",
+            ),
             (
                 "a cluster that has another store for this id",
                 vec![greeting(8, 8, 1, member_hello(9))],
@@ -306,10 +253,18 @@ fn an_empty_founder_accepts_only_its_founders() {
 
 #[test]
 fn an_empty_member_joins_one_cluster() {
+    let unsolicited = Hello { answers: None, ..answer_after(boot(8, 1)) };
     check(
         Fixture::joiner,
         vec![
             ("any caller", vec![plain(8, 8, 1)], ACCEPTED, ""),
+            ("a caller that names it", vec![greeting(8, 8, 1, member_hello(1))], ACCEPTED, ""),
+            (
+                "a new boot that greets",
+                vec![plain(8, 8, 1), greeting(8, 8, 2, unsolicited)],
+                RESTARTED,
+                "",
+            ),
             ("its cluster", vec![probing(8, probe(OWN_LINEAGE)), plain(8, 8, 1)], ACCEPTED, ""),
             (
                 "a second cluster",
@@ -330,11 +285,7 @@ fn an_empty_server_follows_only_a_cluster_that_its_probes_have_reached() {
     let caller = |answer| vec![answer, probing(8, request(OWN_LINEAGE)), plain(8, 8, 1)];
     let old_release = greeting(8, 8, 1, Hello { release: Release::V0_2, ..member_hello(9) });
     check(
-        || {
-            let mut fixture = numbered(Fixture::joiner());
-            fixture.node.peers.insert(id(2), Peer::new("b:1".to_owned(), true));
-            fixture
-        },
+        empty_server,
         vec![
             ("a caller", vec![plain(8, 8, 1)], UNREACHED, "probe 2, probe 8"),
             ("a caller's rejection", vec![removal(8, 8)], UNREACHED, "probe 2, probe 8"),
@@ -421,4 +372,48 @@ fn an_empty_server_may_join_only_a_cluster_that_has_answered_at_an_address_that_
         assert_eq!(fixture.admission.may_join_cluster(&cx, OWN_LINEAGE), may_join, "{case:?}");
         assert!(!fixture.admission.may_join_cluster(&cx, OTHER_LINEAGE), "{case:?}");
     }
+}
+
+#[test]
+fn a_rejection_and_a_request_are_repeated_in_the_next_tick() {
+    let mut fixture = Fixture::follower();
+    for _ in 0..2 {
+        assert_eq!(describe(&fixture.receive(&plain(5, 5, 1)).1), "reject 5 as Removed");
+        assert_eq!(describe(&fixture.receive(&plain(2, 2, 3)).1), "greet 2");
+        fixture.tick();
+    }
+}
+
+/// The learners of a `Member` need not have met, so a copy could be the first to call.
+#[test]
+fn a_later_boot_of_a_recorded_store_must_answer_even_if_it_has_no_pin() {
+    check(
+        || {
+            let mut fixture = Fixture::follower();
+            fixture.node.config.owner_chooses_voters = true;
+            fixture
+        },
+        vec![
+            ("a later boot", vec![plain(3, 3, 2)], UNANSWERED, "greet 3"),
+            ("its answer", vec![greeting(3, 3, 2, answer_after(boot(3, 1)))], ACCEPTED, ""),
+            ("the first boot", vec![plain(3, 3, 1)], ACCEPTED, ""),
+            ("a pinned boot", vec![plain(2, 2, 2)], ACCEPTED, ""),
+            ("an unrecorded store", vec![plain(4, 4, 2)], ACCEPTED, ""),
+            ("another store", vec![plain(3, 9, 2)], WIPED, "reject 3 as Wiped"),
+        ],
+    );
+}
+
+#[test]
+fn only_a_server_with_data_that_dials_member_ids_waits_to_dial_a_new_boot() {
+    let healing = |mut fixture: Fixture| {
+        fixture.node.config.heals = true;
+        fixture
+    };
+    let restart =
+        || vec![greeting(2, 2, 2, member_hello(1)), greeting(2, 2, 3, answer_after(boot(2, 2)))];
+    let undialed = "it has restarted, and this member does not dial it yet";
+    check(|| healing(Fixture::follower()), vec![("by id", restart(), undialed, "")]);
+    check(|| numbered(Fixture::follower()), vec![("by number", restart(), RESTARTED, "")]);
+    check(|| healing(Fixture::joiner()), vec![("without data", restart(), RESTARTED, "")]);
 }

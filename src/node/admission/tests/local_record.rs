@@ -1,0 +1,183 @@
+//! The contents of the local record, and the changes of it for which a node must wait.
+
+use prost::Message as _;
+
+use super::*;
+use crate::{node::Restored, proto};
+
+/// Returns the identity of a joiner in the boot with that `counter`.
+fn reopen(counter: u64, record: Option<Bytes>) -> Identity {
+    let mut identity = Identity::new(id(1), boot(1, counter), CHECKSUM, None, None);
+    if let Some(record) = record {
+        identity.restore(record).expect("the record is usable");
+    }
+    identity
+}
+
+#[test]
+fn a_record_of_another_version_is_refused() {
+    let record = Fixture::joiner().record.expect("a record was written");
+    let mut record = proto::LocalRecord::decode(record).expect("the record is valid");
+    record.version += 1;
+    let result = reopen(2, None).restore(record.encode_to_vec().into());
+    assert_eq!(result, Err(LocalRecordError::Malformed { version: record.version }));
+}
+
+#[test]
+fn a_store_remembers_its_backup_through_a_boot_without_it() {
+    let restored = Fixture::restorer();
+    let without_backup = Fixture::open(founding(&[1]), restored.record);
+    let with_backup = Fixture::open(restoring(), without_backup.record);
+    assert!(with_backup.admission.identity.is_of_backup());
+}
+
+#[test]
+fn a_store_that_has_abandoned_its_restore_joins_like_an_empty_one() {
+    let own = boot(1, 2);
+    let mut restored = Restored::new(own.store, own.boot);
+    restored.local = Fixture::restorer().record;
+    restored.abandon_bootstrap();
+    check(
+        || numbered(Fixture::open(joining(), restored.local.clone())),
+        vec![("a caller", vec![plain(8, 8, 1)], UNREACHED, "probe 8")],
+    );
+}
+
+#[test]
+fn a_joiner_records_the_time_at_which_it_first_becomes_a_member() {
+    let mut empty = Fixture::joiner();
+    empty.tick();
+    empty.persist();
+    assert_eq!(empty.admission.member_since_ms(), 0);
+
+    let mut record = empty.record;
+    let mut times = Vec::new();
+    for start_tick in [100, 200] {
+        let mut member = Fixture::open(joining(), record);
+        member.node.membership = Membership::founding(&ids(&[1, 2]));
+        member.node.tick = start_tick;
+        member.tick();
+        member.persist();
+        times.push(member.admission.member_since_ms());
+        record = member.record;
+    }
+    assert_ne!(times[0], 0);
+    assert_eq!(times[0], times[1]);
+}
+
+#[test]
+fn a_founder_rejects_a_replaced_store_even_after_a_restart() {
+    let hello_of = |store| greeting(2, store, 1, founder_hello());
+    let mut fixture = Fixture::founder();
+    fixture.receive_all(&[hello_of(2)]);
+    fixture.pass_elections(1);
+    fixture.receive_all(&[hello_of(9)]);
+    fixture.persist();
+
+    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
+    assert_eq!(describe(&reopened.receive_all(&[hello_of(2)])), "reject 2 as Wiped");
+}
+
+#[test]
+fn the_start_and_the_end_of_a_recovery_are_durable_before_the_node_continues() {
+    let mut fixture = Fixture::follower();
+    for is_recovering in [true, false] {
+        fixture.admission.set_recovering(is_recovering);
+        assert!(fixture.admission.needs_barrier());
+        fixture.persist();
+        assert_eq!(reopen(2, fixture.record.clone()).is_recovering(), is_recovering);
+    }
+}
+
+/// Returns whether a store stops for a peer that has pinned the boot whose record it has lost with
+/// the tail of its log. It had `boots_before` boots before that one, and has since recovered and
+/// restarted.
+fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
+    let mut record = None;
+    for counter in 1..=boots_before {
+        record = reopen(counter, record).take_record();
+    }
+    let lost = boots_before + 1;
+    let mut recovering = reopen(lost + 1, record);
+    recovering.set_tail_cut();
+    recovering.set_recovering(false);
+
+    let mut restarted = reopen(lost + 2, recovering.take_record());
+    restarted.set_start(1, 0, 1);
+    let known = Some(pin(1, boot(1, lost)));
+    restarted.check_rejection(Refusal::RolledBack, known, Promise::default()).is_some()
+}
+
+#[test]
+fn a_boot_whose_record_was_in_a_cut_tail_is_not_taken_for_that_of_a_copy() {
+    for boots_before in [1] {
+        assert!(!stops_for_boot_in_cut_tail(boots_before), "after {boots_before} boots");
+    }
+}
+
+#[test]
+fn a_pin_counts_as_durable_only_when_the_record_that_contains_it_is() {
+    for is_taken_early in [true, false] {
+        let mut fixture = Fixture::follower();
+        fixture.node.leader = Some(id(3));
+        fixture.receive_all(&[plain(4, 4, 1)]);
+        fixture.admission.take_record().expect("the learner is pinned");
+
+        fixture.receive_all(&[greeting(2, 2, 3, answer_after(boot(2, 2)))]);
+        if is_taken_early {
+            fixture.admission.take_record().expect("the new boot is pinned");
+        }
+        fixture.admission.record_persisted();
+        assert!(!fixture.admission.has_pinned(id(2), boot(2, 3)), "{is_taken_early}");
+        assert!(fixture.admission.is_unrecorded(id(2)), "{is_taken_early}");
+    }
+}
+
+#[test]
+fn only_the_first_pin_of_a_learner_is_written_in_the_background() {
+    let mut fixture = leaderless();
+    for (name, frame, needs_barrier) in [
+        ("a learner", plain(4, 4, 1), false),
+        ("its restart", greeting(4, 4, 2, answer_after(boot(4, 1))), true),
+        ("a voter", plain(3, 3, 1), true),
+    ] {
+        fixture.persist();
+        fixture.receive(&frame).0.expect("a member is accepted");
+        assert_eq!(fixture.admission.needs_barrier(), needs_barrier, "{name}");
+        fixture.persist();
+        assert!(fixture.admission.has_pinned(frame.from, frame.incarnation), "{name}");
+    }
+}
+
+#[test]
+fn the_restart_of_a_peer_does_not_lift_the_barrier_of_another_change() {
+    let mut fixture = Fixture::follower();
+    fixture.node.leader = Some(id(3));
+    fixture.admission.set_diverged_at(7);
+    fixture.receive(&greeting(2, 2, 3, answer_after(boot(2, 2)))).0.expect("it has answered");
+    assert!(fixture.admission.needs_barrier());
+}
+
+/// Members come and go for as long as a cluster runs.
+#[test]
+fn a_removed_member_leaves_nothing_behind() {
+    const REMOVED_ID: u64 = 987_654;
+    let report = |counter| {
+        let pins = vec![pin(REMOVED_ID, boot(8, counter))];
+        greeting(2, 2, 2, Hello { pins, ..member_hello(1) })
+    };
+    let mut fixture = Fixture::follower();
+    fixture.node.membership.apply(MembershipChange::AddLearner(id(REMOVED_ID)));
+    fixture.receive_all(&[report(1), greeting(REMOVED_ID, 8, 1, member_hello(1)), report(2)]);
+    fixture.admission.record_promise(id(REMOVED_ID), Promise { term: 5, vote: 0, index: 0 });
+    fixture.persist();
+
+    fixture.admission.forget(&ids(&[REMOVED_ID]));
+    assert!(fixture.admission.has_pinned(id(2), boot(2, 2)));
+    let state = format!("{:?}", fixture.admission);
+    assert!(!state.contains(&REMOVED_ID.to_string()), "{state}");
+
+    fixture.persist();
+    let reopened = reopen(2, fixture.record);
+    assert_eq!(reopened.pinned_members().collect::<BTreeSet<_>>(), ids(&[1, 2]));
+}

@@ -1,0 +1,93 @@
+//! Tests of the signs of life on which a membership change or the trust in a leader depends
+//! (docs/design/membership.md, "Keeping a quorum"; docs/design/elections.md, "Large frames").
+
+use super::*;
+use crate::{node::cluster::fragments::Fragments, wire::Body};
+
+/// Returns a cluster, its leader, and the other voters.
+fn elected(voters: u64) -> (Cluster, NodeId, Vec<NodeId>) {
+    let mut cluster = Cluster::elected(voters);
+    cluster.run(3);
+    let leader = cluster.leader().expect("elected");
+    let followers = (1..=voters).map(id).filter(|member| *member != leader).collect();
+    (cluster, leader, followers)
+}
+
+/// Stops `down`, and asserts that the leader refuses to remove `healthy` immediately afterwards.
+fn assert_removal_is_refused(cluster: &mut Cluster, down: NodeId, healthy: NodeId) {
+    let leader = cluster.leader().expect("elected");
+    cluster.kill(down);
+    let ticket = cluster.submit(leader, Request::Remove(healthy));
+    cluster.run(40);
+    let result = cluster.changed(leader, ticket);
+    assert!(matches!(result, Some(Err(RequestError::NoMajorityLeft { .. }))), "{result:?}");
+}
+
+#[test]
+fn the_responses_for_one_change_do_not_confirm_the_quorum_of_the_next() {
+    let (mut cluster, leader, followers) = elected(4);
+    assert_eq!(cluster.change(leader, Request::Remove(followers[2])), Ok(()));
+    assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
+}
+
+#[test]
+fn the_responses_since_an_abandoned_change_do_not_confirm_the_quorum_of_the_next() {
+    let (mut cluster, _, followers) = elected(3);
+    cluster.submit(followers[1], Request::Remove(followers[1]));
+    cluster.settle();
+    // The leader has asked for a retry, which the restart prevents.
+    cluster.restart(followers[1]);
+    cluster.run(25);
+    assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
+}
+
+#[test]
+fn the_response_of_a_voter_that_lags_does_not_confirm_a_quorum() {
+    let (mut cluster, leader, followers) = elected(4);
+    let lagging = followers[2];
+    cluster.lose = Box::new(move |frame| {
+        let has_entries = matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty());
+        frame.to == lagging && has_entries
+    });
+    cluster.write(leader, create("/missed")).expect("written");
+    cluster.run(35);
+    assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
+}
+
+#[test]
+fn the_activity_of_a_removed_member_is_forgotten() {
+    let (mut cluster, leader, followers) = elected(3);
+    assert_eq!(cluster.change(leader, Request::Remove(followers[0])), Ok(()));
+    assert!(!cluster.nodes[&leader].is_responsive(followers[0]));
+}
+
+#[test]
+fn a_follower_shows_its_leader_that_it_is_alive_while_a_frame_of_that_leader_arrives() {
+    let (mut cluster, leader, followers) = elected(3);
+    cluster.node(followers[0]).partial_frame(leader);
+    let now = Now { mono: cluster.now, wall_ms: 0 };
+    assert_eq!(cluster.node(followers[0]).tick(now), Err(Misuse::NotDrained));
+    cluster.drain(followers[0]);
+    let (_, to, bytes) = cluster.network.pop_front().expect("it sends a frame");
+    let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
+    assert!(to == leader && matches!(frame.body, Body::ReadIndex { .. }), "{frame:?}");
+}
+
+#[test]
+fn a_follower_keeps_its_leader_while_the_pieces_of_a_frame_arrive() {
+    let (mut cluster, leader, followers) = elected(3);
+    let follower = followers[0];
+    cluster.nodes.retain(|member, _| *member == follower);
+    let mut pieces = Vec::new();
+    let frame = Message::new(follower, Bytes::from(vec![0; 16_384]));
+    Fragments::new(Some(256), 0).send(frame, &mut pieces);
+
+    // One piece arrives in each tick of four election timeouts.
+    for piece in &pieces[..40] {
+        cluster.node(follower).step(leader, piece.bytes.clone()).expect("a valid piece");
+        cluster.drain(follower);
+        cluster.now += TICK;
+        cluster.tick_all();
+        assert_eq!(cluster.nodes[&follower].status().leader, Some(leader));
+    }
+}
