@@ -195,7 +195,9 @@ impl Openings {
     pub(crate) fn push(&mut self, boot: Boot) {
         self.earlier.push(boot);
         if self.earlier.len() > EARLIER_MAX {
-            self.since = self.earlier.remove(0).counter.saturating_add(1);
+            let evicted = self.earlier.remove(0);
+            // After a cut tail, `since` is beyond the oldest boots, because a later one is missing.
+            self.since = self.since.max(evicted.counter.saturating_add(1));
         }
     }
 

@@ -110,7 +110,8 @@ fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
 
 #[test]
 fn a_boot_whose_record_was_in_a_cut_tail_is_not_taken_for_that_of_a_copy() {
-    for boots_before in [1] {
+    // The record lists only the 16 latest boots.
+    for boots_before in [1, 20] {
         assert!(!stops_for_boot_in_cut_tail(boots_before), "after {boots_before} boots");
     }
 }
