@@ -324,6 +324,7 @@ mod tests {
             ("8 9", &"8 ".repeat(65), RecordError::Field("applicants")),
             ("[::1]:2", "nowhere", RecordError::Field("members")),
             ("[::1]:2", "\u{1b}:2", RecordError::Field("members")),
+            ("[::1]:2", "\u{e9}:2", RecordError::Field("members")),
             (TEXT, &" ".repeat(BYTES_MAX), RecordError::TooLong(BYTES_MAX)),
         ] {
             assert_eq!(Record::parse(&TEXT.replace(old, new), "orders"), Err(error));
@@ -341,6 +342,16 @@ mod tests {
         assert_eq!(parsed.state, State::Running);
         assert_eq!(parsed.applicants, Vec::from_iter(35..99));
         assert!(parsed.members.len() > 40);
+
+        // The last address that is tried ends just below, at and just above the limit of the size.
+        record.members = parsed.members;
+        let room = BYTES_MAX - record.to_text(&cluster).len();
+        let last = record.members.pop().unwrap();
+        for extra in room - 1..=room + 1 {
+            let mut full = record.clone();
+            full.members.push(format!("{}{last}", "a".repeat(extra)));
+            assert!(Record::parse(&full.to_text(&cluster), &cluster).is_ok(), "{extra}");
+        }
     }
 
     #[test]

@@ -219,4 +219,19 @@ mod tests {
         assert_eq!(changes(restarting, member(4, 7)), []);
         assert_eq!(changes(member(3, 0), MemberView { machine: None, ..member(4, 7) }), []);
     }
+
+    #[test]
+    fn a_learner_on_the_machine_of_a_leaving_voter_is_preferred_to_one_beside_a_staying_voter() {
+        let on = |machine, member| MemberView { machine: Some(machine), ..member };
+        let members = vec![
+            on(1, member(1, 0)),
+            on(2, member(2, 0)),
+            on(3, member(3, 2)),
+            on(1, member(4, 1)),
+            on(3, member(5, 1)),
+        ];
+        let expected = Change::Promote(members[4].id);
+        let cluster = ClusterView { leader: members[0].id, members, applicants: Vec::new() };
+        assert_eq!(cluster.changes()[0], expected);
+    }
 }

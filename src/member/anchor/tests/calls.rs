@@ -1,0 +1,124 @@
+//! Calls to the anchor that are slow, fail or lose a race.
+
+use super::{super::register::Register, *};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+
+fn at(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+fn record() -> Record {
+    Record::new(State::Running, vec![OLD], 7)
+}
+
+fn found() -> Reply {
+    Reply::Read(Some(record().to_text("a")))
+}
+
+/// Answers the call that is due at `now` with `reply`.
+fn answer(register: &mut Register, reply: Reply, now: Duration) {
+    let call = register.next_call(Duration::ZERO, now).expect("a call is due");
+    register.receive(call.number, reply, now);
+}
+
+/// Returns a register that has read the record at time 0, and whose write has had this `reply`.
+fn after_write(reply: Reply) -> Register {
+    let mut register = Register::new("a".to_owned(), NONCE);
+    answer(&mut register, found(), at(0));
+    assert!(register.amend(record()));
+    answer(&mut register, reply, at(0));
+    register
+}
+
+#[test]
+fn a_call_that_hangs_is_replaced_after_five_seconds_and_its_reply_is_ignored() {
+    let mut register = Register::new("a".to_owned(), NONCE);
+    let first = register.next_call(INTERVAL, at(0)).unwrap();
+    register.expire(at(4));
+    assert_eq!(register.next_call(Duration::ZERO, at(4)), None);
+    register.expire(at(5));
+    assert!(register.error().is_some_and(|error| error.contains("no answer within 5s")));
+
+    let second = register.next_call(INTERVAL, at(5)).unwrap();
+    register.receive(first.number, found(), at(6));
+    assert_eq!(register.record(), None);
+    // The process may have been paused, so that it took no turn at the deadline.
+    register.receive(second.number, found(), at(11));
+    assert_eq!(register.record(), None);
+}
+
+#[test]
+fn the_protocol_reports_an_anchor_that_does_not_answer() {
+    let mut protocol = Protocol::new(&settings());
+    let mut turn = |now| {
+        let standing = Standing::Outside { former: None };
+        let address = String::new();
+        protocol.turn(&Facts { standing, address, peers: Vec::new(), seed_with_data: None, now })
+    };
+    assert!(turn(at(0)).call.is_some());
+    let decision = turn(at(5));
+    assert!(decision.call.is_some());
+    assert!(decision.waiting.unwrap().contains("no answer"));
+}
+
+#[test]
+fn a_write_proves_for_five_seconds_that_the_record_is_current() {
+    let register = after_write(Reply::Replaced(true));
+    assert!(register.reading().unwrap().is_latest(at(4)));
+    assert!(!register.reading().unwrap().is_latest(at(5)));
+}
+
+#[test]
+fn a_lost_race_or_a_request_makes_a_read_due_soon_but_not_at_once() {
+    let lost = after_write(Reply::Replaced(false));
+    let mut asked = after_write(Reply::Replaced(true));
+    asked.read_soon();
+    for mut register in [lost, asked] {
+        assert_eq!(register.next_call(INTERVAL, at(0)), None);
+        assert_eq!(register.next_call(INTERVAL, at(1)).unwrap().request, Request::Read);
+    }
+}
+
+#[test]
+fn a_failed_write_is_reported_until_another_is_answered_or_none_is_needed() {
+    for next in [Some(Reply::Replaced(true)), Some(Reply::Replaced(false)), None] {
+        let mut register = after_write(Reply::Failed("read\nonly".to_owned()));
+        answer(&mut register, found(), at(1));
+        assert_eq!(register.error(), Some("read only"));
+        match next {
+            Some(reply) => {
+                register.amend(record());
+                answer(&mut register, reply, at(1));
+            }
+            None => assert_eq!(register.next_call(INTERVAL, at(1)), None),
+        }
+        assert_eq!(register.error(), None);
+    }
+}
+
+#[test]
+fn a_record_does_not_count_as_abandoned_while_the_anchor_may_have_been_down() {
+    let abandoned_for = |register: &Register| register.reading().unwrap().abandoned_for();
+    let mut register = Register::new("a".to_owned(), NONCE);
+    answer(&mut register, found(), at(0));
+    answer(&mut register, found(), at(4));
+    assert_eq!(abandoned_for(&register), at(4));
+    answer(&mut register, found(), at(10));
+    assert_eq!(abandoned_for(&register), at(0), "the reads have paused");
+
+    answer(&mut register, found(), at(14));
+    register.amend(record());
+    answer(&mut register, Reply::Failed("read only".to_owned()), at(14));
+    answer(&mut register, found(), at(15));
+    assert_eq!(abandoned_for(&register), at(1), "no member could write either");
+}
+
+#[test]
+fn a_foreign_text_is_reported_and_voids_the_earlier_record() {
+    let mut register = after_write(Reply::Replaced(true));
+    answer(&mut register, Reply::Read(Some("a note".to_owned())), at(1));
+    assert!(register.reading().is_none());
+    assert!(register.error().is_some_and(|error| error.contains("a note")));
+    assert!(!register.replace(record()));
+}

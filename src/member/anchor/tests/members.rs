@@ -1,0 +1,218 @@
+//! The decisions of an instance whose store has the data of a member.
+
+use super::*;
+use crate::{member::introduction::Stage, namespace::RESTORE_JUMP};
+
+#[test]
+fn a_voter_renews_the_record_every_five_seconds_and_keeps_its_generations() {
+    let mut voter = Instance::voter(Some(2));
+    voter.record().generations = 2;
+    for _ in 0..3 {
+        let renewal = voter.record().renewal;
+        voter.run(5);
+        assert_ne!(voter.record().renewal, renewal);
+    }
+    assert_eq!(voter.writes, 3);
+    assert_eq!(voter.record().members, ["own:1"]);
+    assert_eq!(voter.record().generations, 2);
+}
+
+#[test]
+fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
+    let mut learner = Instance::voter(Some(2));
+    learner.member().status.members.values_mut().for_each(|entry| entry.voter = false);
+    for _ in 0..4 {
+        learner.record().renewal += 1;
+        learner.run(5);
+    }
+    assert_eq!(learner.writes, 0);
+    learner.run(10);
+    assert_eq!(learner.writes, 1);
+
+    learner.record().state = State::Rescuing { allows_empty: false };
+    learner.record().renewal = 0;
+    learner.run(5);
+    assert_eq!(learner.record().state, State::Running);
+}
+
+#[test]
+fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
+    for (stage, lineage, remaining) in [
+        (Stage::Joining, OLD, &[8, 9][..]),
+        (Stage::Member, OTHER, &[8, 9]),
+        (Stage::Member, OLD, &[9]),
+    ] {
+        let mut voter = Instance::voter(Some(2));
+        voter.record().applicants = vec![NONCE, 8, 9];
+        let lineage = Some(lineage);
+        voter.peer = Some(Introduction { nonce: 8, stage, lineage, ..Introduction::default() });
+        voter.run(1);
+        assert_eq!(voter.record().applicants, remaining, "{stage:?} in {lineage:?}");
+    }
+}
+
+#[test]
+fn a_member_reads_every_second_only_while_it_has_a_reason() {
+    let reads = |leader, prepare: fn(&mut Instance)| {
+        let mut voter = Instance::voter(leader);
+        prepare(&mut voter);
+        voter.run(5);
+        voter.reads
+    };
+    assert_eq!(reads(None, |_| {}), 5);
+    assert_eq!(reads(Some(1), |_| {}), 1);
+    assert_eq!(reads(Some(1), |leader| leader.fails_reads = true), 5);
+    assert_eq!(reads(Some(2), |follower| follower.fails_reads = true), 1);
+    assert_eq!(reads(Some(1), |leader| leader.record().lineages = vec![OTHER]), 1);
+    assert_eq!(reads(Some(2), |follower| drop(follower.request_rescue(false))), 5);
+}
+
+#[test]
+fn the_leader_records_a_new_member_within_a_second() {
+    let mut leader = Instance::voter(Some(1));
+    leader.run(1);
+    leader.member().addresses.push("new:1".to_owned());
+    leader.run(1);
+    assert_eq!(leader.record().members, ["own:1", "new:1"]);
+}
+
+#[test]
+fn a_failing_anchor_is_only_a_warning_for_a_member_that_has_a_leader() {
+    let mut voter = Instance::voter(Some(2));
+    voter.fails_writes = true;
+    assert_eq!(voter.run(3), None);
+    assert_eq!(voter.waiting, None);
+    assert!(voter.warning.as_ref().is_some_and(|warning| warning.contains("it is down")));
+    voter.fails_writes = false;
+    voter.run(5);
+    assert_eq!(voter.warning, None);
+}
+
+#[test]
+fn a_member_without_a_leader_adds_its_address_but_does_not_renew_the_record() {
+    let mut voter = Instance::voter(None);
+    let before = voter.record().clone();
+    assert_eq!(voter.run(5), None);
+    let nonce = voter.record().nonce;
+    assert_ne!(nonce, before.nonce, "no text is written twice");
+    assert_eq!(*voter.record(), Record { members: vec!["own:1".to_owned()], nonce, ..before });
+    assert_eq!(voter.writes, 1);
+    assert_eq!(voter.waiting, None);
+
+    voter.member().is_isolated = true;
+    voter.run(1);
+    voter.assert_waits_for("quorate rescue");
+}
+
+#[test]
+fn a_member_restores_a_deleted_record_even_without_a_leader() {
+    let mut voter = Instance::voter(None);
+    voter.record = None;
+    voter.run(1);
+    assert_eq!(voter.record().state, State::Running);
+    assert_eq!(voter.record().lineages, [OLD]);
+}
+
+#[test]
+fn a_working_cluster_reports_an_unrelated_one_and_replaces_it_only_once_that_has_closed() {
+    let mut voter = Instance::voter(Some(2));
+    voter.record().lineages = vec![OTHER];
+    voter.record().generations = 3;
+    assert_eq!(voter.run(10), None);
+    assert_eq!(voter.writes, 0);
+    assert!(voter.warning.as_ref().is_some_and(|warning| warning.contains("split brain")));
+
+    voter.record().state = State::Closed;
+    assert_eq!(voter.run(5), None);
+    assert_eq!(voter.record().lineages, [OLD]);
+    assert_eq!(voter.record().generations, 1);
+    assert_eq!(voter.warning, None);
+}
+
+#[test]
+fn a_member_gives_way_to_an_unrelated_cluster_only_after_it_has_been_isolated() {
+    for state in [State::Running, State::Closed] {
+        let mut voter = Instance::voter(None);
+        voter.record = Some(Record::new(state, vec![OTHER], 7));
+        voter.hear_leader(OTHER);
+        assert_eq!(voter.run(3), None, "it may be in an election");
+        assert_eq!(voter.writes, 0);
+        assert_eq!(voter.warning, None);
+
+        voter.member().is_isolated = true;
+        if state == State::Running {
+            assert_eq!(voter.run(3), None, "the record may be a copy");
+            voter.assert_waits_for("split brain");
+            assert_eq!(voter.record().applicants, [NONCE]);
+            assert!(voter.record().members.is_empty(), "it has no data of that cluster");
+            voter.protocol.set_proven(OTHER);
+        }
+        assert_eq!(voter.run(1), Some(Step::Retire));
+    }
+}
+
+#[test]
+fn the_leader_of_its_own_cluster_does_not_count_for_the_one_in_the_record() {
+    let mut voter = Instance::voter(Some(2));
+    voter.record().lineages = vec![OTHER];
+    let outcome = voter.request_rescue(false);
+    voter.run(20);
+    assert_eq!(outcome.try_recv(), Ok(Err(RescueError::NoSurvivor)));
+}
+
+#[test]
+fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
+    for (recorded, own) in [(50, 90), (90, 50)] {
+        let mut voter = Instance::voter(None);
+        voter.member().status.zxid = Zxid::new(own);
+        voter.record().state = State::Rescuing { allows_empty: false };
+        voter.record().zxid = recorded;
+        voter.run(1);
+        assert_eq!(voter.record().state, State::Founding);
+        assert_eq!(voter.record().zxid, 90 + RESTORE_JUMP);
+    }
+}
+
+#[test]
+fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
+    let short = Duration::from_secs(8);
+    let long = Duration::from_secs(100);
+    for (patience, expects_successor, wait) in [
+        (LEAVE_TIMEOUT, false, 20),
+        (LEAVE_TIMEOUT, true, 30),
+        (short, false, 4),
+        (long, false, 20),
+    ] {
+        let mut voter = Instance::voter(Some(1));
+        voter.member().is_last_voter = true;
+        voter.member().expects_successor = expects_successor;
+        voter.protocol.leave(patience, voter.now);
+        assert_eq!(voter.run(wait - 1), None);
+        assert!(!voter.protocol.is_closing());
+        assert_eq!(voter.run(1), Some(Step::Retire));
+        assert!(voter.protocol.is_closing());
+    }
+
+    let mut one_of_several = Instance::voter(Some(1));
+    one_of_several.protocol.leave(short, Duration::ZERO);
+    assert_eq!(one_of_several.run(10), None);
+}
+
+#[test]
+fn a_restarted_member_resumes_only_after_a_write_or_beside_a_leader() {
+    let restarted =
+        || Instance { position: Position::Restarting, ..Instance::new(State::Running, 0) };
+    assert_eq!(restarted().run(1), Some(Step::Resume));
+
+    let mut replaced = restarted();
+    replaced.stale_record = replaced.record.clone();
+    replaced.record().lineages.insert(0, OTHER);
+    assert_eq!(replaced.run(5), None, "the read is stale");
+    replaced.stale_record = None;
+    assert_eq!(replaced.run(2), Some(Step::Retire));
+
+    let mut without_anchor = Instance { fails_reads: true, ..restarted() };
+    assert_eq!(without_anchor.run(5), None);
+    without_anchor.hear_leader(OLD);
+    assert_eq!(without_anchor.run(1), Some(Step::Resume));
+}

@@ -1,0 +1,274 @@
+//! Decisions of the protocol that depend on exact sequences of replies.
+
+mod calls;
+mod members;
+mod outsiders;
+mod rescues;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::*;
+use crate::{
+    config::Config,
+    id::{Boot, ClusterId, Lineage, NodeId, StoreId, Zxid},
+    member::{
+        RescueError,
+        introduction::{Anchored, Introduction, LogPosition},
+        settings::Settings,
+    },
+    node::{MemberEntry, Node, Restored, Status},
+};
+
+const OLD: Lineage = Lineage::from_bytes([1; 16]);
+const OTHER: Lineage = Lineage::from_bytes([2; 16]);
+const LOG_END: LogPosition = LogPosition { term: 2, index: 9 };
+const NONCE: u64 = 1;
+
+/// The protocol of one instance, its inputs and its anchor. Steps are not carried out.
+struct Instance {
+    protocol: Protocol,
+    position: Position,
+    record: Option<Record>,
+    /// The result of every read in place of `record`, as from a replica that lags.
+    stale_record: Option<Record>,
+    peer: Option<Introduction>,
+    fails_reads: bool,
+    fails_writes: bool,
+    now: Duration,
+    reads: usize,
+    /// The number of writes that have taken effect.
+    writes: usize,
+    waiting: Option<String>,
+    warning: Option<String>,
+}
+
+/// The owned form of a [`Standing`].
+enum Position {
+    Outside { former: Option<Lineage> },
+    Restarting,
+    Joining,
+    Member(Box<Member>),
+}
+
+/// The owned form of [`MemberFacts`].
+struct Member {
+    status: Status,
+    addresses: Vec<String>,
+    is_isolated: bool,
+    is_last_voter: bool,
+    expects_successor: bool,
+}
+
+impl Instance {
+    /// Returns an instance without a node, whose anchor describes the cluster `OLD`.
+    fn new(state: State, wait: u64) -> Self {
+        let wait = Some(Duration::from_secs(wait));
+        Self {
+            protocol: Protocol::new(&settings()),
+            position: Position::Outside { former: None },
+            record: Some(Record { wait, ..Record::new(state, vec![OLD], 7) }),
+            stale_record: None,
+            peer: None,
+            fails_reads: false,
+            fails_writes: false,
+            now: Duration::ZERO,
+            reads: 0,
+            writes: 0,
+            waiting: None,
+            warning: None,
+        }
+    }
+
+    /// Returns voter 1 of the running cluster `OLD`, which follows `leader`.
+    fn voter(leader: Option<u64>) -> Self {
+        let id = NodeId::new(1).unwrap();
+        let config = Config::joining(ClusterId::named("a"), id).build().unwrap();
+        let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
+        let mut status = Node::open(config, restored).unwrap().status();
+        status.lineage = OLD;
+        status.zxid = Zxid::new(7);
+        status.leader = leader.and_then(NodeId::new);
+        status.members = [(id, MemberEntry::new(true, None))].into();
+        let member = Member {
+            status,
+            addresses: vec!["own:1".to_owned()],
+            is_isolated: false,
+            is_last_voter: false,
+            expects_successor: false,
+        };
+        Self { position: Position::Member(Box::new(member)), ..Self::new(State::Running, 0) }
+    }
+
+    fn member(&mut self) -> &mut Member {
+        let Position::Member(member) = &mut self.position else { panic!("it is not a member") };
+        member
+    }
+
+    fn record(&mut self) -> &mut Record {
+        self.record.as_mut().expect("the anchor has a record")
+    }
+
+    /// Gives the instance the data of the cluster `OLD`, which has ended in this `state`.
+    fn keep_data(&mut self, state: State) {
+        let kept = KeptData { record: Record::new(state, vec![OLD], 7), log_end: LOG_END };
+        self.protocol.set_saved(Some(kept), None);
+    }
+
+    fn hear(&mut self, anchored: Anchored) {
+        let anchored = Some(anchored);
+        self.peer = Some(Introduction { lineage: Some(OLD), anchored, ..Introduction::default() });
+    }
+
+    /// Lets a peer report that the cluster `lineage` has a leader.
+    fn hear_leader(&mut self, lineage: Lineage) {
+        let anchored = Some(Anchored { leader: NodeId::new(2), ..Anchored::default() });
+        let lineage = Some(lineage);
+        self.peer = Some(Introduction { lineage, anchored, ..Introduction::default() });
+    }
+
+    /// Takes turns for this time, and returns the last step.
+    fn run(&mut self, seconds: u32) -> Option<Step> {
+        let mut last = None;
+        for _ in 0..seconds * 10 {
+            last = self.turn().or(last);
+        }
+        last
+    }
+
+    /// Takes one turn after 100 ms, and answers its call at once.
+    fn turn(&mut self) -> Option<Step> {
+        self.now += Duration::from_millis(100);
+        let standing = match &self.position {
+            Position::Outside { former } => Standing::Outside { former: *former },
+            Position::Restarting => Standing::Restarting(OLD),
+            Position::Joining => Standing::Joining(OLD),
+            Position::Member(member) => Standing::Member(MemberFacts {
+                status: &member.status,
+                addresses: member.addresses.clone(),
+                is_isolated: member.is_isolated,
+                is_last_voter: member.is_last_voter,
+                expects_successor: member.expects_successor,
+            }),
+        };
+        let decision = self.protocol.turn(&Facts {
+            standing,
+            address: "own:1".to_owned(),
+            peers: self.peer.iter().collect(),
+            seed_with_data: None,
+            now: self.now,
+        });
+        self.waiting = decision.waiting;
+        self.warning = decision.warning;
+        if let Some(call) = decision.call {
+            let reply = self.answer(call.request);
+            self.protocol.receive(call.number, reply, self.now);
+        }
+        decision.step
+    }
+
+    fn answer(&mut self, request: Request) -> Reply {
+        let text = self.record.as_ref().map(|record| record.to_text("a"));
+        let failure = Reply::Failed("it is down".to_owned());
+        match request {
+            Request::Read => {
+                self.reads += 1;
+                let stale = self.stale_record.as_ref().map(|record| record.to_text("a"));
+                if self.fails_reads { failure } else { Reply::Read(stale.or(text)) }
+            }
+            Request::Replace { .. } if self.fails_writes => failure,
+            Request::Replace { old, .. } if old != text => Reply::Replaced(false),
+            Request::Replace { new, .. } => {
+                self.record = Some(Record::parse(&new, "a").unwrap());
+                self.writes += 1;
+                Reply::Replaced(true)
+            }
+        }
+    }
+
+    fn founds_within(&mut self, seconds: u32) -> bool {
+        matches!(self.run(seconds), Some(Step::Found(_)))
+    }
+
+    #[track_caller]
+    fn assert_waits_for(&self, text: &str) {
+        let reason = self.waiting.as_deref().unwrap_or_default();
+        assert!(reason.contains(text), "{reason:?} lacks {text:?}");
+    }
+}
+
+fn settings() -> Settings {
+    Settings {
+        cluster: "a".to_owned(),
+        founders: BTreeSet::new(),
+        seeds: BTreeSet::new(),
+        found_at_once: false,
+        never_found: false,
+        is_in_process: false,
+        advertise: None,
+        listen: ([127, 0, 0, 1], 1).into(),
+        session_ttl: Duration::ZERO,
+        nonce: NONCE,
+        anchor: None,
+    }
+}
+
+#[test]
+fn a_survivor_lists_itself_and_waits_only_for_better_data() {
+    for (index, founds) in [(8, true), (9, true), (10, false)] {
+        let mut survivor = Instance::new(State::Rescuing { allows_empty: false }, 30);
+        survivor.keep_data(State::Running);
+        let data = Some((OLD, LogPosition { index, ..LOG_END }));
+        survivor.hear(Anchored { data, ..Anchored::default() });
+        assert_eq!(survivor.founds_within(35), founds, "beside a log of {index}");
+        assert_eq!(survivor.record.unwrap().members, ["own:1"]);
+    }
+}
+
+#[test]
+fn the_wait_for_leases_counts_from_the_last_sign_of_a_leader() {
+    let mut instance = Instance::new(State::Rescuing { allows_empty: true }, 30);
+    instance.hear(Anchored { leader: NodeId::new(1), ..Anchored::default() });
+    assert!(!instance.founds_within(60));
+    instance.peer = None;
+    assert!(!instance.founds_within(31));
+    assert!(instance.founds_within(3));
+}
+
+#[test]
+fn a_blank_record_keeps_the_zxid_and_its_wait_restarts_after_an_outage() {
+    let mut instance = Instance::new(State::Running, 0);
+    instance.run(2);
+    instance.record = None;
+    assert!(!instance.founds_within(14));
+    assert_eq!(instance.record.as_ref().map(|it| (it.state, it.zxid)), Some((State::Blank, 7)));
+    instance.fails_reads = true;
+    instance.run(2);
+    instance.fails_reads = false;
+    assert!(!instance.founds_within(16));
+    assert!(instance.founds_within(4));
+}
+
+#[test]
+fn an_instance_does_not_stop_while_its_founding_may_take_effect() {
+    let mut instance = Instance::new(State::Closed, 0);
+    instance.fails_writes = true;
+    assert!(matches!(instance.run(1), Some(Step::SaveIntent(_))));
+    instance.protocol.leave(LEAVE_TIMEOUT, instance.now);
+    assert_eq!(instance.run(5), None);
+    let rival = vec![OTHER, OLD];
+    instance.record = Some(Record::new(State::Founding, rival, 1 << 40));
+    assert_eq!(instance.run(2), Some(Step::Stop));
+}
+
+#[test]
+fn only_an_equal_request_shares_the_outcome_of_a_rescue() {
+    let mut instance = Instance::new(State::Running, 0);
+    let outcomes = [false, false, true].map(|allows_empty| {
+        let (requester, outcome) = crossbeam_channel::bounded(1);
+        instance.protocol.request_rescue(allows_empty, requester, Duration::ZERO);
+        outcome
+    });
+    instance.run(20);
+    let expected = [RescueError::NoSurvivor, RescueError::NoSurvivor, RescueError::InProgress];
+    assert_eq!(outcomes.map(|outcome| outcome.try_recv().unwrap().unwrap_err()), expected);
+}
