@@ -1,14 +1,25 @@
 //! Decisions of the controller that depend on exact sequences of statuses and probes.
 
+mod addresses;
+mod anchors;
+mod connections;
+mod harness;
+mod impostors;
+mod joining;
+mod leading;
+mod recovery;
+mod warnings;
+
 use std::net::IpAddr;
 
+use self::harness::Harness;
 use super::*;
 use crate::{
     config::Config,
     id::{Boot, ClusterId, StoreId},
     member::introduction::{Introduction, LogPosition, PeerEntry, Stage},
     node::{MemberEntry, Node, Restored},
-    tcp::{Answer, ProbeOutcome},
+    tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
 const OWN: Lineage = Lineage::from_bytes([1; 16]);
@@ -75,6 +86,45 @@ fn hear(controller: &mut Controller, address: &str, response: &Introduction, now
     controller.probe_finished(address, outcome, now);
 }
 
+/// Lets a probe of `address` reach the controller's own process.
+fn hear_itself(controller: &mut Controller, address: &str, now: Duration) {
+    hear(controller, address, &Introduction { nonce: 1, ..Introduction::default() }, now);
+}
+
+/// Lets a probe of `address` fail.
+fn miss(controller: &mut Controller, address: &str, now: Duration) {
+    let result = Err(ProbeError::silent("the lookup has failed"));
+    let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
+    controller.probe_finished(address, outcome, now);
+}
+
+/// Returns the controller of an instance without a store.
+fn empty(settings: Settings) -> Controller {
+    let mut controller = Controller::new(settings);
+    controller.store_absent(false, at(0));
+    controller
+}
+
+/// Returns the entry that a peer reports for a member at `address`.
+fn entry(number: u64, address: &str) -> PeerEntry {
+    PeerEntry {
+        id: id(number),
+        location: Location::at(address),
+        is_member: true,
+        is_synced: false,
+        is_unreachable: false,
+    }
+}
+
+/// Returns the address that the controller knows for a member.
+fn address_of(controller: &Controller, number: u64) -> Option<&str> {
+    controller.directory.get(id(number)).map(|location| location.address.as_str())
+}
+
+fn warns(controller: &Controller, text: &str) -> bool {
+    controller.report.warnings.iter().any(|warning| warning.contains(text))
+}
+
 /// Returns whether the controller stops its node, given this status and response from `b:1`.
 fn stops(controller: &mut Controller, status: &Status, peer: &Introduction, now: Duration) -> bool {
     hear(controller, "b:1", peer, now);
@@ -114,7 +164,7 @@ fn a_member_that_cannot_vote_moves_to_a_successor_unless_it_has_a_leader() {
 }
 
 #[test]
-fn a_cluster_is_not_its_own_successor() {
+fn neither_a_cluster_itself_nor_an_unrelated_one_is_its_successor() {
     let mut controller = controller();
     let mut isolated = status();
     isolated.waiting = Some(Waiting::Voters([3, 4, 5].map(id).into()));
@@ -122,6 +172,7 @@ fn a_cluster_is_not_its_own_successor() {
         let peer = Introduction { succeeded: [OWN].into(), lineage, ..member(2, OWN) };
         assert!(!stops(&mut controller, &isolated, &peer, at(now)));
     }
+    assert!(!stops(&mut controller, &isolated, &member(9, OTHER), at(60)), "it is unrelated");
 }
 
 #[test]
@@ -145,14 +196,8 @@ fn another_cluster_is_reported_and_its_addresses_are_ignored() {
 #[test]
 fn members_that_only_peers_know_of_are_dialed() {
     let mut controller = controller();
-    let entry = |number, address, is_member| PeerEntry {
-        id: id(number),
-        location: Location::at(address),
-        is_member,
-        is_synced: false,
-        is_unreachable: false,
-    };
-    let peers = vec![entry(8, "new:1", true), entry(9, "applicant:1", false)];
+    let applicant = PeerEntry { is_member: false, ..entry(9, "applicant:1") };
+    let peers = vec![entry(8, "new:1"), applicant];
     hear(&mut controller, "b:1", &Introduction { peers, ..member(2, OWN) }, at(0));
     let actions = controller.turn(Some(status()), Links::default(), at(0));
     let dial = |number, address: &str| {
@@ -338,9 +383,7 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     controller.turn(Some(status()), connected, at(3));
     assert!(controller.report.warnings.iter().any(|it| it.contains("10.0.0.7 runs on a copy")));
 
-    let result = Err(crate::tcp::ProbeError::silent("the lookup has failed"));
-    let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
-    controller.probe_finished("b:1", outcome, at(4));
+    miss(&mut controller, "b:1", at(4));
     call(&mut controller, &moved, at(4));
     assert_eq!(address(&controller), "b:1", "the connection still works");
     controller.turn(None, Links::default(), at(5));

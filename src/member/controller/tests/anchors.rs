@@ -1,0 +1,151 @@
+//! The controller of an instance with an anchor.
+
+use super::{harness::anchored_settings, *};
+use crate::member::{anchor::State, introduction::Anchored};
+
+const MEMBERS: [&str; 4] = ["10.0.0.1:1", "b:1", "c:1", "x:1"];
+
+/// Returns an instance without a store, beside a cluster whose leader is at `b:1`.
+fn newcomer() -> Harness {
+    let mut cluster = Harness::anchored(&MEMBERS, 3);
+    cluster.controller = empty(anchored_settings());
+    let members = vec!["b:1".to_owned()];
+    let record = Record { members, ..Record::new(State::Running, vec![OWN], 7) };
+    cluster.record = Some(record.to_text("a"));
+    cluster.peer("b:1").anchored = Some(Anchored { leader: Some(id(2)), ..Anchored::default() });
+    cluster
+}
+
+fn joins(actions: &[Action]) -> bool {
+    actions.iter().any(|action| matches!(action, Action::Join(_)))
+}
+
+fn record(cluster: &Harness) -> Record {
+    Record::parse(cluster.record.as_ref().unwrap(), "a").unwrap()
+}
+
+#[test]
+fn a_newcomer_joins_only_after_a_member_has_found_it_in_the_anchor() {
+    let mut cluster = newcomer();
+    let actions = cluster.run(2);
+    assert!(!joins(&actions));
+    assert!(!actions.contains(&Action::RememberCluster));
+    assert!(harness::probes(&actions)["b:1"].has_applied());
+    cluster.peer("b:1").anchored.as_mut().unwrap().lists_caller = true;
+    assert!(joins(&cluster.run(1)));
+}
+
+#[test]
+fn a_former_member_waits_before_it_rejoins_but_not_before_it_leaves() {
+    let former_member = || {
+        let mut cluster = newcomer();
+        cluster.controller.directory().set_lineage(OWN);
+        cluster.controller.store_absent(true, at(3));
+        assert!(!joins(&cluster.run(2)));
+        cluster
+    };
+    assert!(joins(&former_member().run(2)));
+
+    let mut cluster = former_member();
+    cluster.controller.leave_within(at(9), cluster.now);
+    cluster.turn();
+    assert_eq!(cluster.controller.has_left(), Some(true));
+}
+
+#[test]
+fn the_leader_looks_for_an_applicant_at_once_but_only_once() {
+    let calls_anchor = |actions: Vec<Action>| {
+        actions
+            .iter()
+            .any(|action| matches!(action, Action::Transport(TransportAction::CallAnchor(_))))
+    };
+    for leads in [false, true] {
+        let mut cluster = Harness::anchored(&MEMBERS, 3);
+        if leads {
+            cluster = cluster.leading();
+        }
+        cluster.run(2);
+        let anchored = Some(Anchored { has_applied: true, ..Anchored::default() });
+        let mut caller =
+            Introduction { nonce: 9, stage: Stage::Joining, anchored, ..Introduction::default() };
+        let mut lists = |cluster: &mut Harness, nonce| {
+            caller.nonce = nonce;
+            call(&mut cluster.controller, &caller, cluster.now).anchored.unwrap().lists_caller
+        };
+        cluster.record = Some(Record { applicants: vec![9], ..record(&cluster) }.to_text("a"));
+        assert!(!lists(&mut cluster, 9));
+        cluster.run(1);
+        assert_eq!(lists(&mut cluster, 9), leads);
+
+        // This caller has applied in the anchor of another environment.
+        assert!(!lists(&mut cluster, 8));
+        assert_eq!(calls_anchor(cluster.run(1)), leads);
+        assert!(!lists(&mut cluster, 8));
+        assert!(!calls_anchor(cluster.turn()));
+    }
+}
+
+#[test]
+fn only_an_applicant_that_names_this_cluster_is_added() {
+    for (lineage, change) in
+        [(Some(OWN), Some(Change::Add(id(9)))), (Some(OTHER), None), (None, None)]
+    {
+        let mut cluster = Harness::anchored(&MEMBERS, 3).leading();
+        cluster.turn();
+        let anchored = Some(Anchored::default());
+        let caller = Introduction { stage: Stage::Joining, lineage, anchored, ..member(9, OWN) };
+        call(&mut cluster.controller, &caller, cluster.now);
+        assert_eq!(cluster.next_change(1), change);
+    }
+}
+
+#[test]
+fn the_record_lists_the_voters_first_and_its_renewal_wakes_an_idle_controller() {
+    let mut cluster = Harness::anchored(&MEMBERS, 4);
+    cluster.status.members.insert(id(3), MemberEntry::new(false, None));
+    cluster.run(1);
+    assert_eq!(record(&cluster).members, ["10.0.0.1:1", "b:1", "x:1", "c:1"]);
+    assert!(cluster.controller.next_probe_at() < at(6));
+}
+
+#[test]
+fn a_voter_that_lags_is_replaced_although_it_responds_and_a_learner_is_kept() {
+    let mut cluster = Harness::anchored(&MEMBERS, 3).leading();
+    cluster.status.synced.remove(&id(4));
+    assert_eq!(cluster.next_change(35), None);
+
+    cluster.status.synced = [id(2), id(4)].into();
+    assert_eq!(cluster.next_change(5), None);
+    cluster.turn();
+    assert_eq!(cluster.controller.changing(), Some(id(3)));
+}
+
+#[test]
+fn a_leader_that_leaves_hands_over_to_a_synced_voter_even_if_no_probe_reaches_that() {
+    let mut cluster = Harness::anchored(&MEMBERS[..2], 2).leading();
+    cluster.peers.remove("b:1");
+    cluster.controller.leave_within(at(40), at(0));
+    assert_eq!(cluster.next_change(1), Some(Change::HandOver(id(2))));
+}
+
+#[test]
+fn a_new_learner_awaits_its_promotion_while_fewer_than_three_voters_are_alive() {
+    for (synced, awaits) in [(4, false), (3, true)] {
+        let mut cluster = Harness::anchored(&MEMBERS, 4);
+        cluster.status.members.insert(id(1), MemberEntry::new(false, None));
+        cluster.kill("x:1");
+        cluster.peer("b:1").peers.push(PeerEntry { is_synced: true, ..entry(synced, "") });
+        cluster.run(1);
+        assert_eq!(cluster.controller.awaits_promotion(&cluster.status), awaits);
+    }
+}
+
+#[test]
+fn a_peer_that_claims_to_be_the_successor_is_ignored() {
+    let mut cluster = Harness::anchored(&MEMBERS, 3);
+    cluster.status.leader = None;
+    cluster.status.waiting = Some(Waiting::Voters(vec![id(2), id(3)]));
+    cluster.peer("b:1").lineage = Some(OTHER);
+    cluster.peer("b:1").succeeded.insert(OWN);
+    assert!(!cluster.run(12).contains(&Action::StopNode(id(1))));
+}
