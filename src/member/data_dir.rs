@@ -350,6 +350,7 @@ mod tests {
             fs.crash(Keep::Nothing);
             fs.arm(&[]);
             dir.prepare().expect("the move is completed");
+            assert_eq!(dir.read_text(MOVING).expect("readable"), None);
             let moved = fs.list(&dir.aside(1)).expect("the disk works");
             match dir.open_store().expect("no store is left in pieces") {
                 Some(_) => assert!(moved.is_empty() && !is_complete),
@@ -360,5 +361,25 @@ mod tests {
                 break;
             }
         }
+    }
+
+    #[test]
+    fn a_new_store_sets_the_old_one_aside_and_a_failed_removal_is_an_error() {
+        let fs = MemoryFs::new();
+        let mut dir = DataDir {
+            fs: Arc::new(fs.clone()),
+            path: "/data".into(),
+            cluster: ClusterId::named("a"),
+            random: Box::new(|| Ok([7; 16])),
+        };
+        for number in [1, 2] {
+            drop(dir.create_store(NodeId::new(number).expect("not 0")).expect("the disk works"));
+        }
+        assert_eq!(dir.owner().expect("readable"), NodeId::new(2));
+        assert!(fs.contents(&dir.aside(1).join(wal::MANIFEST)).is_some());
+
+        dir.write(JOINS, b"").expect("the disk works");
+        fs.arm(&[Fault::Fail(1)]);
+        assert!(dir.remove(JOINS).is_err());
     }
 }

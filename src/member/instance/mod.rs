@@ -8,6 +8,8 @@
 
 mod anchored;
 mod stores;
+#[cfg(test)]
+mod tests;
 
 use std::{fmt, sync::Arc, time::Duration};
 
