@@ -245,4 +245,13 @@ mod tests {
             assert_eq!(loaded.get(id(1)), Some(&location("moved:1", 2)), "bit {bit}");
         }
     }
+
+    #[test]
+    fn a_message_names_every_member_by_its_address_or_else_by_its_id() {
+        let mut directory = Directory::default();
+        directory.set(id(1), location("b:1", 1));
+        directory.set(id(2), location("a:1", 1));
+        assert_eq!(directory.name(&[id(1)]), "b:1");
+        assert_eq!(directory.name(&[id(1), id(2), id(3)]), "a:1, b:1 and member 3");
+    }
 }

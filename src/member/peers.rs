@@ -328,3 +328,55 @@ const CONTACTS_MAX: usize = 512;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of addresses that are probed at a time. It is below the transport's limit.
 const IN_FLIGHT_MAX: usize = 60;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Lineage;
+
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn silent() -> Responder {
+        Responder::None(ProbeError::silent("refused"))
+    }
+
+    #[test]
+    fn the_number_of_probes_in_flight_is_limited() {
+        let intervals = (0..99).map(|port| (format!("a:{port}"), at(1))).collect();
+        let mut peers = Peers::default();
+        let first = peers.start_probes(&intervals, at(0));
+        assert_eq!(first.len(), IN_FLIGHT_MAX);
+        peers.end_probe(&first[0]);
+        assert_eq!(peers.start_probes(&intervals, at(1)).len(), 1);
+    }
+
+    #[test]
+    fn a_failure_at_one_socket_does_not_refresh_the_answer_at_another() {
+        for (other, is_suspicious) in [("10.0.0.2:1", true), ("[::1]:1", false)] {
+            let sockets = ["10.0.0.1:1", other].map(|socket| socket.parse().ok());
+            let mut peers = Peers::default();
+            peers.record_probe("a:1", &sockets, sockets[0], Responder::Itself, at(1));
+            peers.record_probe("a:1", &sockets, sockets[1], silent(), at(2));
+            assert_eq!(peers.result("a:1").unwrap().at, at(1));
+            // Only an address of another machine could hide a member.
+            assert_eq!(peers.has_silent_socket("a:1"), is_suspicious);
+
+            peers.record_probe("a:1", &sockets[1..], sockets[1], silent(), at(3));
+            assert!(peers.has_silent_socket("a:1"));
+        }
+    }
+
+    #[test]
+    fn an_introduction_replaces_that_of_the_same_id_only_within_a_cluster() {
+        let mut peers = Peers::default();
+        for (nonce, byte) in [(1, 1), (2, 2), (3, 1)] {
+            let lineage = Some(Lineage::from_bytes([byte; 16]));
+            let peer =
+                Introduction { nonce, id: NodeId::new(1), lineage, ..Introduction::default() };
+            peers.record_contact(peer, at(0));
+        }
+        assert_eq!(Vec::from_iter(peers.introductions().map(|peer| peer.nonce)), [2, 3]);
+    }
+}

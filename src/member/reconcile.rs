@@ -395,6 +395,7 @@ mod tests {
         let alone = |members| Membership { members, ..cluster(&[]) }.will_promote(id(4));
         assert!(!alone(vec![voter(1, "a"), learner(4, "c")]), "new voters come in pairs");
         assert!(alone(vec![voter(1, "a"), learner(2, "b"), learner(4, "c")]));
+        assert!(!will_vote(&[learner(3, "c"), learner(4, "x")]), "another learner is promoted");
     }
 
     #[test]
@@ -456,6 +457,8 @@ mod tests {
         assert_eq!(full.changes(), []);
         full.applicants.push(id(99));
         assert_eq!(full.changes()[0], Remove(id(3)));
+        full.members.pop();
+        assert_eq!(full.changes(), [Add(id(99))]);
     }
 
     #[test]
@@ -493,5 +496,103 @@ mod tests {
         let dead = silent(learner(4, "x"), REPLACED_SILENCE_MAX);
         assert_eq!(changes(&[voter(3, "c"), dead.clone()]), []);
         assert_eq!(changes(&[voter(3, "c"), dead, learner(5, "x")]), [Remove(id(4))]);
+    }
+
+    fn leaving(member: MemberState<'static>) -> MemberState<'static> {
+        MemberState { leaves: true, ..member }
+    }
+
+    #[test]
+    fn members_are_the_same_machine_only_if_they_share_a_known_address_or_claim() {
+        let dead = silent(learner(4, "x"), REPLACED_SILENCE_MAX);
+        assert_eq!(changes(&[voter(3, "c"), dead.clone(), learner(5, "y")]), []);
+        let unlocated = |member| MemberState { address: None, ..member };
+        assert_eq!(
+            changes(&[voter(3, "c"), unlocated(dead.clone()), unlocated(learner(5, "y"))]),
+            []
+        );
+        let also_dead = silent(learner(5, "x"), REPLACED_SILENCE_MAX);
+        assert_eq!(changes(&[voter(3, "c"), dead, also_dead]), []);
+
+        let moved = MemberState { address: Some("10.0.0.4"), ..learner(4, "c") };
+        assert_eq!(changes(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX), moved]), [Remove(id(3))]);
+    }
+
+    #[test]
+    fn only_a_healthy_learner_on_another_machine_than_the_voters_is_promoted() {
+        let lagging = |member| MemberState { is_synced: false, ..member };
+        assert_eq!(changes(&[lagging(learner(4, "c"))]), []);
+        assert_eq!(changes(&[leaving(learner(4, "c"))]), [Remove(id(4))]);
+        assert_eq!(changes(&[leaving(voter(3, "x")), lagging(learner(4, "y"))]), []);
+        assert_eq!(changes(&[leaving(voter(3, "x")), learner(4, "b")]), []);
+        assert_eq!(changes(&[voter(3, "x"), learner(4, "b")]), []);
+
+        // A leaving voter may share its machine with its successor only if it is sure to go next.
+        assert_eq!(changes(&[leaving(voter(3, "x")), learner(4, "x")]), [Promote(id(4))]);
+        let members = vec![voter(1, "a"), lagging(leaving(voter(2, "b"))), learner(4, "b")];
+        assert_eq!(Membership { members, ..cluster(&[]) }.changes(), []);
+    }
+
+    #[test]
+    fn a_vacancy_is_filled_if_that_adds_tolerance_or_completes_the_founders() {
+        let with = |founders, other| Membership { founders, ..cluster(&[other]) }.changes();
+        assert_eq!(with(5, learner(4, "c")), [Promote(id(4))]);
+        assert_eq!(with(2, learner(4, "c")), []);
+        let members = vec![voter(1, "a"), learner(2, "b")];
+        assert_eq!(Membership { members, founders: 2, ..cluster(&[]) }.changes(), [Promote(id(2))]);
+
+        let complete = cluster(&[voter(3, "c"), learner(4, "x")]);
+        assert_eq!(Membership { lacks_stand_in: true, ..complete }.changes(), []);
+    }
+
+    #[test]
+    fn a_leader_that_knows_no_founders_takes_no_vote_away() {
+        for third in [voter(3, "x"), silent(voter(3, "x"), STAND_IN_SILENCE_MAX)] {
+            assert_eq!(Membership { founders: 0, ..cluster(&[third]) }.changes(), []);
+        }
+    }
+
+    #[test]
+    fn a_surplus_voter_is_removed_only_if_it_is_gone() {
+        let with = |others: &[MemberState<'static>]| {
+            Membership { founders: 2, ..cluster(others) }.changes()
+        };
+        let dead = |address| silent(voter(3, address), STAND_IN_SILENCE_MAX);
+        assert_eq!(with(&[dead("c")]), [], "a founder may return");
+        assert_eq!(with(&[dead("c"), learner(4, "c")]), [Remove(id(3))]);
+        assert_eq!(with(&[dead("c"), MemberState { is_synced: false, ..learner(4, "c") }]), []);
+        let unverified = MemberState { verified_for: Duration::ZERO, ..learner(4, "c") };
+        assert_eq!(with(&[dead("c"), unverified]), []);
+        let replaced = silent(voter(3, "x"), REPLACED_SILENCE_MAX);
+        assert_eq!(with(&[replaced, learner(4, "x")]), [Remove(id(3))]);
+    }
+
+    #[test]
+    fn a_founder_whose_address_a_stranger_has_taken_keeps_its_vote() {
+        let dead =
+            MemberState { address: Some("x"), ..silent(voter(3, "c"), STAND_IN_SILENCE_MAX) };
+        assert_eq!(changes(&[dead, learner(4, "x")]), []);
+    }
+
+    #[test]
+    fn a_vote_moves_to_a_founder_only_in_a_stable_cluster() {
+        let recent = MemberState { verified_for: VERIFIED_MIN, ..learner(4, "c") };
+        assert_eq!(changes(&[voter(3, "x"), recent]), []);
+
+        let mut degraded = cluster(&[voter(3, "x"), learner(4, "c")]);
+        degraded.members[1].is_synced = false;
+        assert_eq!(degraded.changes(), []);
+        assert_eq!(changes(&[voter(3, "x"), voter(5, "y"), learner(4, "c")]), [Demote(id(3))]);
+    }
+
+    #[test]
+    fn only_healthy_voters_are_demoted_or_get_the_leadership() {
+        let lagging = MemberState { is_synced: false, ..voter(3, "x") };
+        assert_eq!(changes(&[lagging, voter(4, "y"), voter(5, "c")]), [Demote(id(4))]);
+
+        let mut cluster = cluster(&[voter(3, "c"), voter(4, "x")]);
+        cluster.members[0].leaves = true;
+        cluster.members[1].is_synced = false;
+        assert_eq!(cluster.changes(), [HandOver(id(3))]);
     }
 }

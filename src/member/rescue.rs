@@ -352,13 +352,16 @@ pub(crate) const ALLOW_EMPTY: &str = "allow-empty";
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
     use crate::{
         config::Config,
-        id::{Boot, ClusterId, StoreId},
+        id::{Boot, ClusterId, Lineage, StoreId},
         node::{MemberEntry, Node, Restored},
     };
 
+    const LINEAGE: Lineage = Lineage::from_bytes([1; 16]);
     const TTL: Duration = Duration::from_secs(30);
     const CUT_LOG: LogPosition = LogPosition { term: 2, index: 7 };
     const OWN_LOG: LogPosition = LogPosition { term: 2, index: 9 };
@@ -367,16 +370,35 @@ mod tests {
         NodeId::new(number).expect("not 0")
     }
 
-    /// Runs a rescue on member 2 of five voters, while the members in `alive` respond with the
-    /// given end of their logs. Returns the time at which the new cluster may start.
-    fn rescue(lost: &[&str], alive: &[(u64, LogPosition)]) -> Result<Duration, RescueError> {
+    fn location(number: u64) -> Location {
+        Location::at(&format!("m{number}:1"))
+    }
+
+    fn survivor(number: u64, log_end: LogPosition) -> Introduction {
+        Introduction {
+            nonce: number,
+            stage: Stage::Member,
+            id: Some(id(number)),
+            location: location(number),
+            log_end,
+            cannot_vote: log_end == CUT_LOG,
+            ..Introduction::default()
+        }
+    }
+
+    /// Runs a rescue on member 2 of five voters. In each second, `observe` may change the status
+    /// and the directory, and returns the peers that respond. Returns the outcome and its second.
+    fn decide(
+        lost: &[&str],
+        observe: impl Fn(u64, &mut Status, &mut Directory) -> Vec<Introduction>,
+    ) -> (Result<(), RescueError>, u64) {
         let config = Config::joining(ClusterId::named("a"), id(2)).build().expect("valid");
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
         let mut status = Node::open(config, restored).expect("it is empty").status();
+        status.lineage = LINEAGE;
         status.last_term = OWN_LOG.term;
         status.last_index = OWN_LOG.index;
         status.members = (1..=5).map(|it| (id(it), MemberEntry::new(true, None))).collect();
-        let location = |number: u64| Location::at(&format!("m{number}:1"));
         let mut directory = Directory::default();
         for number in 1..=5 {
             directory.set(id(number), location(number));
@@ -385,27 +407,28 @@ mod tests {
         let lost = lost.iter().map(|it| (*it).to_owned()).collect();
         let mut rescue = Rescue::new(lost, crossbeam_channel::bounded(1).0, Duration::ZERO);
         let mut peers = Peers::default();
-        for now in (0..60).map(Duration::from_secs) {
-            for &(nonce, log_end) in alive {
-                let introduction = Introduction {
-                    nonce,
-                    stage: Stage::Member,
-                    id: Some(id(nonce)),
-                    location: location(nonce),
-                    log_end,
-                    cannot_vote: log_end == CUT_LOG,
-                    ..Introduction::default()
-                };
+        for second in 0..60 {
+            let now = Duration::from_secs(second);
+            for introduction in observe(second, &mut status, &mut directory) {
                 peers.record_contact(introduction, now);
             }
             let survivor =
                 Survivor { status: &status, directory: &directory, peers: &peers, successor: None };
-            if rescue.poll(&survivor, now)? {
-                return Ok(now);
+            match rescue.poll(&survivor, now) {
+                Ok(false) => rescue.set_longest_ttl(TTL),
+                outcome => return (outcome.map(drop), second),
             }
-            rescue.set_longest_ttl(TTL);
         }
         panic!("the rescue is never decided");
+    }
+
+    /// Runs a rescue while the members in `alive` respond with the given end of their logs. Returns
+    /// the time at which the new cluster may start.
+    fn rescue(lost: &[&str], alive: &[(u64, LogPosition)]) -> Result<Duration, RescueError> {
+        let (outcome, second) = decide(lost, |_, _, _| {
+            alive.iter().map(|&(number, log_end)| survivor(number, log_end)).collect()
+        });
+        outcome.map(|()| Duration::from_secs(second))
     }
 
     #[test]
@@ -433,5 +456,66 @@ mod tests {
         assert_eq!(quorum, Err(RescueError::Majority));
         let cut = rescue(&["m1:1", "m5:1"], &[(3, OWN_LOG), (4, CUT_LOG)]);
         assert!(cut.is_ok(), "a member with a cut tail does not vote: {cut:?}");
+    }
+
+    #[test]
+    fn the_survivors_are_checked_after_five_seconds_and_again_at_the_end() {
+        let responding = |seconds: Range<u64>| {
+            decide(&["m1:1", "m4:1", "m5:1"], |second, _, _| {
+                Vec::from_iter(seconds.contains(&second).then(|| survivor(3, OWN_LOG)))
+            })
+        };
+        let silent = Err(RescueError::Silent { places: "m3:1".into() });
+        assert_eq!(responding(5..60), (Ok(()), 32));
+        assert_eq!(responding(6..60), (silent.clone(), 5));
+        assert_eq!(responding(0..25), (silent, 32));
+    }
+
+    #[test]
+    fn a_leader_extends_the_wait_in_the_first_seconds_and_ends_the_rescue_later() {
+        let with_leader_at = |leader_second| {
+            decide(&["m1:1", "m3:1", "m4:1", "m5:1"], |second, status, _| {
+                status.leader = (second == leader_second).then_some(id(1));
+                Vec::new()
+            })
+        };
+        assert_eq!(with_leader_at(4), (Ok(()), 36));
+        assert_eq!(with_leader_at(9), (Err(RescueError::HasLeader { leader: id(1) }), 9));
+    }
+
+    #[test]
+    fn a_longer_log_counts_only_if_it_is_of_this_cluster() {
+        let other = Lineage::from_bytes([2; 16]);
+        for (number, stage, lineage, counts) in [
+            (9, Stage::Member, Some(LINEAGE), true),
+            (9, Stage::Member, None, false),
+            (9, Stage::Joining, Some(LINEAGE), false),
+            (3, Stage::Member, Some(other), false),
+        ] {
+            let longer = survivor(number, LogPosition { index: 99, ..OWN_LOG });
+            let peer = Introduction { stage, lineage, ..longer };
+            let (outcome, _) =
+                decide(&["m1:1", "m3:1", "m4:1", "m5:1"], |_, _, _| vec![peer.clone()]);
+            let behind = Err(RescueError::Behind { place: "m9:1".into() });
+            assert_eq!(outcome, if counts { behind } else { Ok(()) }, "{peer:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_that_has_lost_its_store_or_its_address_to_another_is_accounted_for() {
+        let (outcome, _) = decide(&["m1:1", "m5:1"], |_, _, directory| {
+            directory.set(id(4), location(3));
+            vec![Introduction { stage: Stage::Joining, ..survivor(3, LogPosition::default()) }]
+        });
+        assert_eq!(outcome, Ok(()));
+    }
+
+    #[test]
+    fn half_of_the_voters_and_a_learner_are_no_quorum() {
+        let (outcome, _) = decide(&["m1:1", "m5:1"], |_, status, _| {
+            status.members.insert(id(4), MemberEntry::new(false, None));
+            vec![survivor(3, OWN_LOG), survivor(4, OWN_LOG)]
+        });
+        assert_eq!(outcome, Ok(()));
     }
 }
