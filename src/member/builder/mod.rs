@@ -1,6 +1,8 @@
 //! The options of an instance, and its startup.
 
 mod anchor;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, thread, time::Duration};
 

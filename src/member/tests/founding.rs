@@ -222,3 +222,13 @@ fn a_host_waits_for_a_configured_member_that_rejects_its_secret() {
     drop(old);
     until_ok("it is ready", || is_ready(&new));
 }
+
+#[test]
+fn a_service_that_is_created_before_the_bootstrap_gets_the_fast_takeover() {
+    let at: [String; 1] = addresses();
+    let world = World::new(&at);
+    let ttl = Duration::from_secs(3);
+    let member = world.builder("1", &at[0]).never_found(true).fast_takeover(ttl).start().unwrap();
+    // `Service::new` takes its TTL from here.
+    assert_eq!(*member.client().shared().fast_takeover.lock(), Some(ttl));
+}

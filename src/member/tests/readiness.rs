@@ -86,3 +86,18 @@ async fn the_async_probes_leave_the_runtime_free_and_agree_with_the_blocking_one
     assert_eq!(probe.await.check_alive(), Err(Unhealthy::Unresponsive));
     resume.send(()).expect("the task waits");
 }
+
+#[test]
+#[cfg(feature = "tls-no-provider")]
+fn the_health_of_a_member_warns_of_an_expired_certificate() {
+    let member = Member::standalone().start().unwrap();
+    let expiry = crate::node::CertificateExpiry {
+        port: "member",
+        ends_at: Duration::ZERO,
+        is_due_at: Duration::ZERO,
+    };
+    member.client().shared().mailbox.set_certificate(expiry);
+    until("it warns", || {
+        member.health().warnings.into_iter().find(|warning| warning.contains("has expired"))
+    });
+}

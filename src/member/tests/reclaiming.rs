@@ -41,7 +41,32 @@ fn the_session_is_recorded_and_stays_locked_while_a_job_can_run() {
     let service = member.service().clone();
     service.with_lock_blocking("/lock", drop).expect("it runs");
     drop(member);
+    assert_eq!(service.put("/a", "").wait().err(), Some(crate::Error::ServiceClosed));
     assert!(open_file(&world).is_err());
     drop(service);
     assert!(until("the lock is free", || open_file(&world).ok()).1.is_some());
+}
+
+#[test]
+fn the_recorded_session_is_closed_even_if_the_quorum_returns_after_a_timeout() {
+    let at: [String; 2] = addresses();
+    let world = World::new(&at);
+    let path = "/held".parse().expect("a path");
+    let [first, second] = [("1", &at[0]), ("2", &at[1])].map(|(dir, at)| world.start(dir, at));
+    let session = first.client().open_session(HOUR).wait().expect("it runs");
+    session.create(&path, "", CreateMode::Ephemeral).wait().expect("it runs");
+    open_file(&world).expect("it is not locked").0.record(session.leave()).expect("it is writable");
+    drop((first, second));
+
+    let impatient = crate::Limits { request_ticks_max: 20, ..crate::Limits::default() };
+    let first = world.builder("1", &at[0]).reclaim_session(true);
+    let first = first.configure(move |config| patient(config).limits(impatient.clone()));
+    let first = first.start().expect("it starts");
+    // The first attempt to close the session has failed by the time that this request fails.
+    first.client().open_session(HOUR).wait().expect_err("there is no quorum");
+    let second = world.start("2", &at[1]);
+    until("the session is closed", || {
+        let stat = second.client().exists(&path, Consistency::Linearizable).wait().ok()?;
+        stat.is_none().then_some(())
+    });
 }

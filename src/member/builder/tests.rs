@@ -1,0 +1,30 @@
+//! The combination of options.
+
+use super::*;
+use crate::{DigestId, Identity};
+
+#[test]
+fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_they_set() {
+    let secret = |text: &str| ClusterSecret::new(text.repeat(16)).unwrap();
+    let user = |name| Identity::Digest(DigestId::of_password(name, "password").unwrap());
+    let builder = Member::builder("a").client_secret(secret("a")).superuser(user("ann"));
+
+    let builder = builder.transport(TcpOptions::default());
+    assert_eq!(builder.transport.client_secrets.len(), 1);
+    assert_eq!(builder.transport.superusers, [user("ann")]);
+
+    let builder = builder.transport(TcpOptions {
+        client_secrets: vec![secret("b"), secret("c")],
+        superusers: vec![user("bob")],
+        ..TcpOptions::default()
+    });
+    assert_eq!(builder.transport.client_secrets.len(), 2);
+    assert_eq!(builder.transport.superusers, [user("bob")]);
+}
+
+#[test]
+fn an_address_to_listen_on_is_kept_beside_the_streams_of_the_application() {
+    let streams = Member::standalone().with_implied_options().unwrap().transport.streams.unwrap();
+    let builder = Member::builder("a").streams(streams).advertise("a:1").listen("127.0.0.1:0");
+    assert_eq!(builder.with_implied_options().unwrap().listen, "127.0.0.1:0");
+}
