@@ -1,6 +1,15 @@
 //! Tests of the link's choice of cluster and member, and of its state across a failover.
 
+mod claims;
+mod connection;
+mod fixtures;
+mod followers;
+mod keep_alives;
 mod parts;
+mod refusals;
+mod requests;
+mod sessions;
+mod watches;
 mod windows;
 
 use std::time::Duration;
@@ -233,10 +242,16 @@ fn the_requests_of_0_4_are_not_sent_to_a_member_of_0_3() {
         let Some(LinkEvent::Refused(_, error)) = link.next_event() else { panic!("no refusal") };
         assert!(is_refusal(error));
     }
-    for result in [link.read(bounded), link.read(scan), link.submit(write)] {
+    for result in [link.read(bounded), link.read(scan.clone()), link.submit(write)] {
         assert!(result.is_err_and(is_refusal));
     }
     link.read(read(ReadOp::List(list))).expect("every release lists");
+
+    link.disconnected();
+    link.read(scan.clone()).expect("the next member may be newer");
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(MemberState { version: 3, ..member("a", 1, &[]) }));
+    link.read(scan).expect("release 0.4 scans");
 }
 
 /// Connects to a serving member, and submits a read or a write without a session.

@@ -346,3 +346,23 @@ const LIGHT_BYTES_MAX: u64 = 1 << 10;
 const FIRST_LIST_BYTES: u64 = 8 << 10;
 /// The approximate size of a request without its paths and data.
 const REQUEST_OVERHEAD: u64 = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flow_is_forgotten_with_its_last_response() {
+        let mut window = SendWindow::default();
+        let flow = flow_of(SessionId::new(7));
+        let sent = Sent { flow, bytes: 1, at: Duration::ZERO, is_list: false };
+        // The second request is sent twice.
+        for number in [1, 2, 2] {
+            window.sent(number, sent);
+        }
+        for number in [1, 2] {
+            window.answered(number, Duration::ZERO);
+        }
+        assert!(window.counts.is_empty() && window.bytes() == 0);
+    }
+}

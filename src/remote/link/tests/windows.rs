@@ -2,42 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
-use super::*;
+use super::{fixtures::*, *};
 use crate::{
-    op::{OpError, Txn},
+    op::{Child, List, OpError, Page},
     remote::Backlog,
     request::{Claim, ClaimStatus, RequestError},
 };
-
-const TTL: Duration = Duration::from_secs(6);
-const MS: Duration = Duration::from_millis(1);
-
-fn all_sent(link: &mut Link) -> Vec<ClientMessage> {
-    ClientMessage::all(link.send(usize::MAX).unwrap_or_default()).flatten().collect()
-}
-
-fn numbers(link: &mut Link) -> Vec<u64> {
-    all_sent(link).into_iter().map(|message| message.number).collect()
-}
-
-fn put(bytes: usize) -> Txn {
-    Op::Put { path: path("/a"), data: Bytes::from(vec![0; bytes]) }.into()
-}
-
-fn write(link: &mut Link, bytes: usize) -> u64 {
-    link.submit(Request::Txn { identities: Identities::none(), txn: put(bytes) }).unwrap().0
-}
-
-fn answer(link: &mut Link, number: u64) {
-    tell(link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result: Ok(None) });
-}
-
-fn is_renewed(link: &mut Link) -> bool {
-    let events = Vec::from_iter(std::iter::from_fn(|| link.next_event()));
-    events.iter().any(|event| matches!(event, LinkEvent::Output(Output::Renewed { .. })))
-}
 
 #[test]
 fn keep_alives_and_small_writes_of_other_flows_pass_a_backlog() {
@@ -423,4 +393,202 @@ fn lists_count_with_their_responses_and_leave_room_for_other_flows() {
     let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
     let small = link.submit(Request::SessionTxn { seq, txn: put(10) }).unwrap().0;
     assert_eq!(numbers(&mut link), [small]);
+}
+
+/// Refuses the requests, and then all that follow them, so that none is left in the window.
+fn refuse_all(link: &mut Link, mut in_flight: Vec<u64>) {
+    while let Some(number) = in_flight.pop() {
+        tell(link, number, ServerPayload::Refused(rejected()));
+        in_flight.extend(numbers(link));
+    }
+}
+
+#[test]
+fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered() {
+    for is_follower in [false, true] {
+        let request = |link: &mut Link| {
+            if is_follower {
+                follow(link, Filter::Children(path("/a")));
+            } else {
+                let op = ReadOp::List(List::of(path("/a")));
+                let consistency = Consistency::Local;
+                link.read(Read { caller: Caller::world(), op, consistency }).unwrap();
+            }
+        };
+        let submit = |link: &mut Link, count: usize| {
+            for _ in 0..count {
+                request(link);
+            }
+            let mut sent = numbers(link);
+            // The link also moves its window, and asks for the progress of a follower.
+            sent.retain(|number| *number != 0);
+            sent.dedup();
+            sent
+        };
+        let mut link = connected_link();
+        let first = submit(&mut link, 2);
+        let data = vec![0; 200_000];
+        if is_follower {
+            tell(&mut link, first[0], armed(0));
+            tell(&mut link, first[0], content(0, &[("/a/b", &data)], true));
+        } else {
+            let children = vec![Child { name: "b".into(), stat: None, data: Some(data.into()) }];
+            let page = Page { children, resume: None, stat: crate::Stat::default(), count: None };
+            let result = Ok(Some(Outcome::Listed(page)));
+            tell(&mut link, first[0], ServerPayload::Reply { zxid: Zxid::ZERO, result });
+        }
+        let second = submit(&mut link, 10);
+        assert_eq!(second.len(), 1);
+
+        // The window forgets its throughput, so that it has room for only one such list.
+        for number in [first[1], second[0]] {
+            tell(&mut link, number, ServerPayload::Refused(rejected()));
+        }
+        link.begin_turn(link.now + SECOND);
+        let third = submit(&mut link, 0);
+        assert_eq!(third.len(), 1);
+
+        refuse_all(&mut link, third);
+        link.begin_turn(link.now + SECOND);
+        // Other requests in flight do not keep the estimate alive.
+        let unanswered = write(&mut link, 1);
+        assert_eq!(numbers(&mut link), [unanswered]);
+        assert_eq!(submit(&mut link, 100).len(), 16);
+    }
+}
+
+#[test]
+fn only_a_few_small_requests_of_each_flow_pass_a_full_window() {
+    let mut link = connected_link();
+    let [light, heavy] = [7, 8].map(|id| open(&mut link, id, TTL));
+    write(&mut link, 200_000);
+    all_sent(&mut link);
+    let seq = Seq { session: heavy, epoch: 1, seq: 1, acked: 0 };
+    link.submit(Request::SessionTxn { seq, txn: put(2_000) }).unwrap();
+    let small = Vec::from_iter((1..=10).map(|seq| session_write(&mut link, light, seq)));
+    assert_eq!(numbers(&mut link), small[..4]);
+    answer(&mut link, small[0]);
+    assert_eq!(numbers(&mut link), small[4..5]);
+}
+
+#[test]
+fn many_light_flows_do_not_stop_a_member_from_reading_or_pass_a_new_watch() {
+    let mut link = connected_link();
+    let sessions = Vec::from_iter((1..=40).map(|id| open(&mut link, id, TTL)));
+    for _ in 0..900 {
+        write(&mut link, 1);
+    }
+    for session in sessions {
+        for _ in 0..4 {
+            read(&mut link, Caller::Session(session));
+        }
+    }
+    let mut member = Backlog::default();
+    let sent = all_sent(&mut link);
+    for message in &sent {
+        member.received(message);
+    }
+    assert!(member.takes_more(), "the member reads no more keep-alives");
+
+    let watch = link.watch(node_watch(1)).unwrap();
+    assert!(numbers(&mut link).is_empty());
+    answer(&mut link, sent[0].number);
+    assert_eq!(numbers(&mut link), [watch.0]);
+}
+
+#[test]
+fn the_next_room_goes_to_the_first_waiting_watch_that_is_not_cancelled() {
+    let (mut link, session) = link_with_session();
+    for _ in 0..1_024 {
+        link.watch(node_watch(1)).unwrap();
+    }
+    let in_flight = numbers(&mut link);
+    let waiting = in_flight.last().unwrap() + 1;
+    link.unwatch(WatchId(waiting));
+    all_sent(&mut link);
+    session_write(&mut link, session, 1);
+    tell(&mut link, in_flight[0], armed(0));
+    assert_eq!(numbers(&mut link), [waiting + 1]);
+}
+
+#[test]
+fn a_request_with_a_response_in_chunks_counts_until_the_last_one() {
+    let mut link = connected_link();
+    let Ticket(number) = link.admin_request(AdminRequest::Image);
+    all_sent(&mut link);
+    for last in [false, true] {
+        tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last });
+        assert_eq!(link.window.has_sent(number), !last);
+    }
+}
+
+#[test]
+fn requests_that_wait_for_room_are_not_sent_to_a_member_that_is_stopping() {
+    let mut link = connected_link();
+    let [first, _] = [(); 2].map(|()| write(&mut link, 200_000));
+    assert_eq!(numbers(&mut link), [first]);
+    tell(&mut link, 0, ServerPayload::State(stopping()));
+    answer(&mut link, first);
+    assert!(numbers(&mut link).is_empty());
+}
+
+#[test]
+fn the_window_from_the_member_begins_anew_on_each_connection() {
+    let mut link = link();
+    let first = fail_over(&mut link);
+    tell(&mut link, 9, ServerPayload::Chunk { data: vec![0; 100_000].into(), last: true });
+    assert_eq!(fail_over(&mut link), first);
+}
+
+#[test]
+fn both_windows_cover_the_round_trip_to_a_distant_member() {
+    let round_trip = 500 * MS;
+    let mut link = link();
+    link.set_dial_time(round_trip);
+    connect(&mut link);
+    for _ in 0..10 {
+        write(&mut link, 200_000);
+    }
+    let first = numbers(&mut link);
+    link.begin_turn(round_trip);
+    answer(&mut link, first[0]);
+    let chunk = ServerPayload::Chunk { data: vec![0; 200_000].into(), last: true };
+    tell(&mut link, 99, chunk.clone());
+
+    link.begin_turn(2 * round_trip);
+    tell(&mut link, 99, chunk);
+    let sent = payloads(&mut link);
+    let writes = sent.iter().filter(|what| matches!(what, ClientPayload::Request(_)));
+    assert_eq!(writes.count(), 2);
+    // The window has the bytes of both chunks, and begins behind them.
+    let is_wide = |what| matches!(what, ClientPayload::WindowEnd(end) if end > 800_000);
+    assert!(sent.into_iter().any(is_wide));
+}
+
+#[test]
+fn a_page_that_has_timed_out_keeps_a_place_only_if_it_was_sent() {
+    let scan = |link: &mut Link| {
+        let op = ReadOp::Scan { list: Box::new(List::of(path("/a"))), snapshot: None };
+        link.read(Read { caller: Caller::world(), op, consistency: Consistency::Local }).unwrap().0
+    };
+    let mut link = connected_link();
+    let first = [(); 8].map(|()| scan(&mut link));
+    assert_eq!(numbers(&mut link), first[..4]);
+    run_for(&mut link, REQUEST_TIMEOUT);
+    let second = [(); 8].map(|()| scan(&mut link));
+    assert!(numbers(&mut link).is_empty());
+    for &number in &first[..4] {
+        tell(&mut link, number, ServerPayload::Refused(rejected()));
+    }
+    assert_eq!(numbers(&mut link), second[..4]);
+}
+
+#[test]
+fn an_admin_request_that_times_out_in_the_link_is_never_sent() {
+    let mut link = connected_link();
+    let [first, _] = [(); 2].map(|()| write(&mut link, 200_000));
+    link.admin_request(AdminRequest::TransferLeader(crate::NodeId::new(2).unwrap()));
+    assert_eq!(numbers_of(&run_for(&mut link, REQUEST_TIMEOUT)), [first]);
+    answer(&mut link, first);
+    assert!(numbers(&mut link).is_empty());
 }

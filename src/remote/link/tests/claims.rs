@@ -1,0 +1,99 @@
+//! The claims of a session, on members of this release and of older ones (docs/design/claims.md).
+
+use super::{fixtures::*, *};
+use crate::request::{Claim, ClaimStatus};
+
+const PRESENT: ServerPayload = ServerPayload::ClaimChecked(ClaimStatus::Present);
+
+fn track(link: &mut Link, session: SessionId) -> u64 {
+    let claim = Claim { session, path: path("/a"), as_of: Zxid::ZERO };
+    let (WatchId(number), _) = link.track_claim(claim).unwrap();
+    all_sent(link);
+    number
+}
+
+/// Tracks a claim that the member finds present.
+fn hold(link: &mut Link, session: SessionId) -> u64 {
+    let number = track(link, session);
+    tell(link, number, PRESENT);
+    link.next_claim_update().unwrap();
+    number
+}
+
+/// Returns the state of a member that serves claims as watches.
+fn member_of_0_5() -> MemberState {
+    MemberState { version: 4, ..member_at(APPLIED) }
+}
+
+#[test]
+fn a_checked_claim_is_tracked_until_it_is_released() {
+    let (mut link, session) = link_with_session();
+    let number = hold(&mut link, session);
+    run_for(&mut link, 2 * REQUEST_TIMEOUT);
+    assert_eq!(reported(&mut link), []);
+    link.unwatch(WatchId(number));
+    assert_eq!(all_sent(&mut link), [ClientMessage { number, what: ClientPayload::Unwatch }]);
+}
+
+#[test]
+fn a_claim_that_was_never_granted_does_not_hold_back_renewals() {
+    let (mut link, session) = link_with_session();
+    track(&mut link, session);
+    move_session(&mut link, session);
+    assert!(is_renewed(&mut link));
+}
+
+#[test]
+fn a_renewal_is_reported_once_and_only_when_all_claims_are_checked() {
+    let (mut link, session) = link_with_session();
+    let [released, first, second] = [(); 3].map(|()| hold(&mut link, session));
+    move_session(&mut link, session);
+    link.disconnected();
+    link.unwatch(WatchId(released));
+    assert!(!is_renewed(&mut link));
+
+    move_session(&mut link, session);
+    tell(&mut link, first, PRESENT);
+    assert!(!is_renewed(&mut link));
+    tell(&mut link, second, PRESENT);
+    assert_eq!(reported(&mut link).len(), 1);
+}
+
+#[test]
+fn an_older_member_confirms_a_claim_by_registering_its_watch() {
+    let (mut link, session) = link_with_session();
+    move_to(&mut link, session, member_of_0_5());
+    let claim = track(&mut link, session);
+    establish(&mut link, node_watch(1));
+    assert_eq!(link.next_claim_update(), None);
+    tell(&mut link, claim, armed(5));
+    assert_eq!(link.next_claim_update(), Some((WatchId(claim), ClaimStatus::Present)));
+}
+
+#[test]
+fn the_rate_limit_of_an_older_member_does_not_hold_back_renewals() {
+    let (mut link, session) = link_with_session();
+    let number = hold(&mut link, session);
+    move_to(&mut link, session, member_of_0_5());
+    assert!(!is_renewed(&mut link));
+    tell(&mut link, number, ServerPayload::Refused(rate_limited(session, 1, SECOND)));
+    assert!(is_renewed(&mut link));
+}
+
+#[test]
+fn requests_do_not_wait_for_a_claim_that_was_catching_up_on_an_older_member() {
+    let (mut link, session) = link_with_session();
+    let claim = hold(&mut link, session);
+    move_to(&mut link, session, member_of_0_5());
+    let write = session_write(&mut link, session, 1);
+    assert_eq!(numbers_of(&move_session(&mut link, session)), [claim, write]);
+}
+
+#[test]
+fn a_member_that_takes_a_watch_for_a_claim_is_left() {
+    let mut link = connected_link();
+    let number = establish(&mut link, node_watch(1));
+    tell(&mut link, number, ServerPayload::ClaimRemoved);
+    assert!(link.reason_to_leave().is_some());
+    assert_eq!(watch_request(&connect(&mut link)).from, Some(Zxid::new(5)));
+}

@@ -1,0 +1,230 @@
+//! Watches that begin with the content of their znodes, and are loaded again after a gap.
+
+use super::{fixtures::*, *};
+use crate::remote::edits::{Base, EditEncoder};
+
+const COMPACTED: ServerPayload =
+    ServerPayload::WatchEnded(WatchEnd::Compacted { resume_at: Zxid::new(9) });
+
+/// Returns a link with a follower that has loaded its content at zxid 5, and the number of that.
+fn following() -> (Link, u64) {
+    let mut link = connected_link();
+    let number = follow(&mut link, Filter::Children(path("/a")));
+    all_sent(&mut link);
+    load(&mut link, number, 5);
+    all_sent(&mut link);
+    reported(&mut link);
+    (link, number)
+}
+
+fn load(link: &mut Link, number: u64, zxid: u64) {
+    for message in [armed(zxid), content(zxid, &[], true), progress(zxid)] {
+        tell(link, number, message);
+    }
+}
+
+/// Returns whether the messages have a request for the present content of a follower.
+fn requests_content(sent: &[ClientMessage]) -> bool {
+    sent.iter().any(|message| match &message.what {
+        ClientPayload::Watch { watch, content, .. } => *content && watch.from.is_none(),
+        _ => false,
+    })
+}
+
+#[test]
+fn content_is_fetched_in_chunks_and_reported_whole_from_one_member() {
+    let mut link = connected_link();
+    let number = follow(&mut link, Filter::Children(path("/a")));
+    all_sent(&mut link);
+    tell(&mut link, number, armed(5));
+    tell(&mut link, number, content(5, &[("/a/old", b"")], false));
+    assert_eq!(payloads(&mut link), [ClientPayload::More]);
+    reported(&mut link);
+
+    assert!(requests_content(&connect(&mut link)));
+    tell(&mut link, number, armed(7));
+    tell(&mut link, number, content(7, &[("/a/b", b"")], false));
+    tell(&mut link, number, content(7, &[("/a/c", b"")], true));
+    let nodes = entries(&[("/a/b", b""), ("/a/c", b"")]);
+    let whole = LinkEvent::Content { watch: WatchId(number), zxid: Zxid::new(7), nodes };
+    assert_eq!(reported(&mut link), [whole]);
+    assert_eq!(watch_request(&connect(&mut link)).from, Some(Zxid::new(7)));
+}
+
+#[test]
+fn a_follower_times_out_only_if_its_load_stalls() {
+    let steps = [armed(5), content(5, &[], false), content(5, &[], true), progress(5)];
+    for count in 1..=steps.len() {
+        let mut link = connected_link();
+        let number = follow(&mut link, Filter::Children(path("/a")));
+        for step in &steps[..count] {
+            run_for(&mut link, 4 * SECOND);
+            tell(&mut link, number, step.clone());
+        }
+        let mut has_failed_after = |time| {
+            run_for(&mut link, time);
+            reported(&mut link).iter().any(|event| matches!(event, LinkEvent::Unarmed(..)))
+        };
+        assert!(!has_failed_after(SECOND), "after {count} steps");
+        assert_eq!(has_failed_after(REQUEST_TIMEOUT), count < steps.len(), "after {count} steps");
+    }
+}
+
+#[test]
+fn only_a_follower_leaves_a_member_whose_tree_is_older_than_the_client_has_seen() {
+    for is_follower in [true, false] {
+        let mut link = connected_link();
+        see(&mut link, 50);
+        let number = if is_follower {
+            follow(&mut link, Filter::Node(path("/a")))
+        } else {
+            link.watch(Watch { from: Some(Zxid::new(5)), ..node_watch(1) }).unwrap().0
+        };
+        tell(&mut link, number, armed(49));
+        assert_eq!(link.reason_to_leave().is_some(), is_follower);
+        assert_eq!(reported(&mut link).is_empty(), is_follower);
+    }
+}
+
+#[test]
+fn a_follower_resumes_after_a_failover_and_requests_wait_for_it() {
+    let (mut link, number) = following();
+    let read = read(&mut link, Caller::world());
+    let sent = connect(&mut link);
+    assert!(!requests_content(&sent));
+    assert_eq!(watch_request(&sent).credit, u32::MAX, "responses would overtake its events");
+    tell(&mut link, number, armed(APPLIED));
+    tell(&mut link, number, changes(6, 5));
+    assert!(!numbers(&mut link).contains(&read));
+    tell(&mut link, number, progress(APPLIED));
+    assert!(numbers(&mut link).contains(&read));
+}
+
+#[test]
+fn a_follower_is_loaded_again_after_two_failed_replays() {
+    let (mut link, _) = following();
+    assert_eq!([(); 3].map(|()| requests_content(&connect(&mut link))), [false, false, true]);
+}
+
+#[test]
+fn a_follower_whose_events_are_gone_is_loaded_again_before_any_response() {
+    let refusal = SubmitError::Compacted { from: Zxid::new(5), resume_at: Zxid::new(9) };
+    for gap in [COMPACTED, ServerPayload::Refused(refusal)] {
+        let (mut link, number) = following();
+        let read = read(&mut link, Caller::world());
+        connect(&mut link);
+        tell(&mut link, number, gap);
+        let sent = all_sent(&mut link);
+        assert!(requests_content(&sent) && !numbers_of(&sent).contains(&read), "{sent:?}");
+        load(&mut link, number, APPLIED);
+        assert!(numbers(&mut link).contains(&read));
+    }
+
+    // Responses may be in flight that reflect the missed events, so only a move keeps the order.
+    let (mut link, number) = following();
+    tell(&mut link, number, COMPACTED);
+    assert!(link.reason_to_leave().is_some());
+    assert!(requests_content(&connect(&mut link)));
+    assert_eq!(reported(&mut link), []);
+}
+
+#[test]
+fn a_follower_ends_if_its_events_are_gone_again_before_it_has_caught_up() {
+    let (mut link, number) = following();
+    link.reload(WatchId(number));
+    let read = read(&mut link, Caller::world());
+    for message in [armed(7), content(7, &[], true), COMPACTED] {
+        tell(&mut link, number, message);
+    }
+    let last = reported(&mut link).pop();
+    assert!(matches!(last, Some(LinkEvent::Output(Output::WatchEnded { .. }))), "{last:?}");
+    assert!(numbers(&mut link).contains(&read));
+}
+
+#[test]
+fn a_reload_waits_for_the_requests_in_flight_and_holds_back_new_ones() {
+    let (mut link, number) = following();
+    let earlier = write(&mut link, 1);
+    all_sent(&mut link);
+    link.reload(WatchId(number));
+    let later = write(&mut link, 1);
+    assert_eq!(run_for(&mut link, SECOND), []);
+    answer(&mut link, earlier);
+    let sent = run_for(&mut link, SECOND);
+    assert!(requests_content(&sent) && !numbers_of(&sent).contains(&later), "{sent:?}");
+    load(&mut link, number, 7);
+    assert!(numbers(&mut link).contains(&later));
+}
+
+#[test]
+fn a_reload_requests_the_content_once() {
+    let (mut link, number) = following();
+    link.reload(WatchId(number));
+    assert!(requests_content(&all_sent(&mut link)));
+    link.reload(WatchId(number));
+    assert_eq!(run_for(&mut link, SECOND), [], "the content is on its way");
+
+    // The reload begins before or after the loss of the connection.
+    for is_connected in [true, false] {
+        let (mut link, number) = following();
+        read(&mut link, Caller::world());
+        if !is_connected {
+            link.disconnected();
+        }
+        link.reload(WatchId(number));
+        assert!(requests_content(&connect(&mut link)));
+        assert_eq!(run_for(&mut link, SECOND), []);
+    }
+}
+
+#[test]
+fn a_follower_that_ends_during_its_reload_does_not_repeat_the_requests_in_flight() {
+    let (mut link, number) = following();
+    write(&mut link, 1);
+    take_over(&mut link, SessionId::new(7).unwrap(), 1);
+    all_sent(&mut link);
+    link.reload(WatchId(number));
+    link.unwatch(WatchId(number));
+    assert_eq!(payloads(&mut link), [ClientPayload::Unwatch]);
+}
+
+#[test]
+fn only_the_follower_of_a_value_asks_for_edits() {
+    let mut link = connected_link();
+    let of_value = follow(&mut link, Filter::Node(path("/a")));
+    follow(&mut link, Filter::Children(path("/a")));
+    link.watch(node_watch(1)).unwrap();
+    let mut sent = all_sent(&mut link);
+    sent.retain(|message| matches!(message.what, ClientPayload::Watch { takes_edits: true, .. }));
+    assert_eq!(numbers_of(&sent), [of_value]);
+}
+
+#[test]
+fn edits_apply_to_the_last_data_and_invalid_ones_do_not_move_the_position() {
+    let value = |lines: u64| "a line\n".repeat(100 + lines as usize).into_bytes();
+    let mut link = connected_link();
+    let number = follow(&mut link, Filter::Node(path("/a")));
+    let first = value(5);
+    let chunks = [content(5, &[("/a", &first)], false), content(5, &[], true)];
+    for message in [armed(5)].into_iter().chain(chunks) {
+        tell(&mut link, number, message);
+    }
+    reported(&mut link);
+
+    let mut encoder = EditEncoder::default();
+    encoder.begin(number);
+    encoder.replace(number, Base::of_content(Zxid::new(5), &entries(&[("/a", &first)])));
+    let mut edits = |zxid| encoder.encode(number, &[change(zxid, &value(zxid))]).unwrap();
+    for zxid in [6, 7] {
+        tell(&mut link, number, edits(zxid));
+        let events = vec![change(zxid, &value(zxid))];
+        let restored = Output::Events { watch: WatchId(number), zxid: Zxid::new(zxid), events };
+        assert_eq!(reported(&mut link), [LinkEvent::Output(restored)]);
+    }
+
+    // The client never gets the base of the next edits.
+    edits(8);
+    tell(&mut link, number, edits(9));
+    tell(&mut link, number, progress(9));
+    assert_eq!(watch_request(&connect(&mut link)).from, Some(Zxid::new(7)));
+}
