@@ -214,6 +214,15 @@ mod tests {
     }
 
     #[test]
+    fn the_edits_for_a_line_that_was_removed_or_added_are_short() {
+        let all = lines(100);
+        let fewer = all.replace("000000003\n", "");
+        for (old, new) in [(&all, &fewer), (&fewer, &all)] {
+            assert!(diff(old.as_bytes(), new.as_bytes()).is_some_and(|edits| edits.len() < 32));
+        }
+    }
+
+    #[test]
     fn edits_beyond_the_data_or_for_another_base_are_rejected() {
         let base = Base::of(&[event(1, lines(100))]).unwrap();
         let restore = |zxid, keep, skip| {

@@ -268,6 +268,57 @@ mod tests {
     use crate::invariant::assert_detected;
     use crate::remote::LinkOptions;
 
+    const MEMBER: NodeId = NodeId::new(1).expect("not 0");
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    fn client() -> (ClientChannels, Link) {
+        let logger = Logger::root(slog::Discard, slog::o!());
+        let channels = ClientChannels::new(&[MEMBER], 1_200, 1_200, logger, || 0);
+        (channels, Link::new(LinkOptions::DEFAULT, Duration::ZERO, || None))
+    }
+
+    /// Runs the dials at `now`, and returns the nonces of the requests to open a channel.
+    fn dial(channels: &mut ClientChannels, link: &mut Link, now: Duration) -> Vec<u64> {
+        channels.dial(link, now);
+        let packets = channels.transmit(link, now).into_iter();
+        let nonces = packets.filter_map(|(_, packet)| match Packet::decode(&packet) {
+            Some(Packet::Open { nonce, .. }) => Some(nonce),
+            _ => None,
+        });
+        nonces.collect()
+    }
+
+    fn accept(channels: &mut ClientChannels, link: &mut Link, nonce: u64, now: Duration) {
+        let packet = Packet::Accept { nonce, bytes_max: 1_200, token: 7 }.encode();
+        channels.receive(MEMBER, &packet, link, now);
+        channels.dial(link, now);
+    }
+
+    #[test]
+    fn a_request_for_a_channel_is_repeated_at_an_interval() {
+        let (mut channels, mut link) = client();
+        let requests =
+            [0, 100, 200].map(|millis| dial(&mut channels, &mut link, millis * MILLISECOND).len());
+        assert_eq!(requests, [1, 0, 1]);
+    }
+
+    #[test]
+    fn a_closed_connection_is_left_and_a_late_copy_of_its_acceptance_is_ignored() {
+        let (mut channels, mut link) = client();
+        let old = dial(&mut channels, &mut link, Duration::ZERO)[0];
+        accept(&mut channels, &mut link, old, Duration::ZERO);
+        assert!(link.is_connected());
+        channels.disconnected(MEMBER, &mut link, Duration::ZERO);
+        assert!(!link.is_connected());
+
+        let now = 1_000 * MILLISECOND;
+        let new = dial(&mut channels, &mut link, now)[0];
+        accept(&mut channels, &mut link, old, now);
+        assert!(!link.is_connected());
+        accept(&mut channels, &mut link, new, now);
+        assert!(link.is_connected());
+    }
+
     #[test]
     fn broken_invariants_are_detected() {
         let link = Link::new(LinkOptions::DEFAULT, Duration::ZERO, || None);

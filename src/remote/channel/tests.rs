@@ -192,3 +192,87 @@ fn broken_invariants_are_detected() {
         ],
     );
 }
+
+#[test]
+fn a_packet_above_the_size_limit_is_ignored() {
+    for (excess, is_valid) in [(0, true), (1, false)] {
+        let bytes = vec![0; PACKET_BYTES_MAX - HEADER_BYTES + excess].into();
+        let segment = Some(Segment { number: 0, bytes, ends_frame: true });
+        let encoded = Packet::Data { token: 2, ack: Ack::default(), segment }.encode();
+        assert_eq!(Packet::decode(&encoded).is_some(), is_valid);
+    }
+}
+
+/// Sends a frame of one segment at `now`, and returns the number of packets.
+fn send_one(channel: &mut Channel, now: Duration) -> usize {
+    let mut frame = Some(Bytes::from("a"));
+    channel.transmit(now, || frame.take()).len()
+}
+
+fn acknowledge(channel: &mut Channel, next: u64, now: Duration) {
+    channel.receive(Ack::new(next, std::iter::empty()), None, now);
+}
+
+#[test]
+fn the_timeout_runs_from_the_last_acknowledgement_and_not_from_later_segments() {
+    let mut channel = Channel::new(7, LIMIT, 80 * MILLISECOND);
+    send_one(&mut channel, Duration::ZERO);
+    let deadline = channel.deadline();
+    send_one(&mut channel, 50 * MILLISECOND);
+    assert_eq!(channel.deadline(), deadline);
+    acknowledge(&mut channel, 1, 80 * MILLISECOND);
+    assert!(channel.deadline() > deadline);
+}
+
+#[test]
+fn the_timeout_doubles_up_to_half_a_second() {
+    let mut channel = Channel::new(7, LIMIT, 20 * MILLISECOND);
+    let mut now = Duration::ZERO;
+    send_one(&mut channel, now);
+    for expected in [60, 120, 240, 480, 500, 500] {
+        let deadline = channel.deadline().unwrap();
+        assert_eq!(deadline - now, expected * MILLISECOND);
+        now = deadline;
+        assert_eq!(channel.transmit(now, || None).len(), 1);
+    }
+}
+
+#[test]
+fn the_timeout_follows_the_round_trip_and_its_variation() {
+    // Returns the timeout after many of these round trips, each of which follows a lost segment.
+    let timeout_after = |round_trips: &[u32]| {
+        let mut channel = Channel::new(7, LIMIT, 20 * MILLISECOND);
+        let mut now = Duration::ZERO;
+        let mut next = 0;
+        for &round_trip in round_trips.iter().cycle().take(40) {
+            send_one(&mut channel, now);
+            now = channel.deadline().unwrap();
+            channel.transmit(now, || None);
+            acknowledge(&mut channel, next + 1, now);
+
+            send_one(&mut channel, now);
+            now += round_trip * MILLISECOND;
+            next += 2;
+            acknowledge(&mut channel, next, now);
+        }
+        send_one(&mut channel, now);
+        (channel.deadline().unwrap() - now).as_millis()
+    };
+    assert_eq!(timeout_after(&[100]), 125);
+    let varying = timeout_after(&[20, 180]);
+    assert!((400..500).contains(&varying), "{varying}");
+}
+
+#[test]
+fn heavy_loss_halves_the_segments_in_flight_and_they_then_grow_slowly() {
+    let mut channel = Channel::new(7, LIMIT, 80 * MILLISECOND);
+    let burst = |channel: &mut Channel, now| channel.transmit(now, || Some("a".into())).len();
+    assert_eq!(burst(&mut channel, Duration::ZERO), 16);
+    acknowledge(&mut channel, 16, 80 * MILLISECOND);
+    assert_eq!(burst(&mut channel, 80 * MILLISECOND), 32);
+
+    let now = channel.deadline().unwrap();
+    assert_eq!(burst(&mut channel, now), 16);
+    acknowledge(&mut channel, 32, now);
+    assert_eq!(burst(&mut channel, now), 18);
+}

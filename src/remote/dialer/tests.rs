@@ -4,11 +4,15 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use bytes::BytesMut;
 
-use super::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Socket, SocketId};
+use super::{Candidates, DialAction, Dialer, HANDSHAKE_TIMEOUT, Socket, SocketId};
 use crate::{
     Lineage,
     invariant::assert_detected,
-    remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
+    remote::{
+        Link, LinkEvent, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
+        link::ReportedAddresses,
+    },
+    request::{AdminRequest, SubmitError},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -307,4 +311,88 @@ fn broken_invariants_are_detected() {
             }),
         ],
     );
+}
+
+#[test]
+fn the_member_in_use_stays_known_although_it_does_not_list_itself() {
+    let mut scene = Scene::connected(0, vec!["b".to_owned()], 1);
+    scene.set("b", Behavior::Serves(1));
+    scene.stop_member();
+    scene.time_to_connect();
+    let socket = scene.current.take().unwrap();
+    scene.established.remove(&socket);
+    scene.dialer.failed(socket, &"closed", &mut scene.link, scene.now);
+    assert!(scene.time_to_connect() < 1_000);
+}
+
+#[test]
+fn no_more_addresses_are_learned_beyond_a_limit_but_the_known_ones_are_updated() {
+    let mut candidates = Candidates::new(Vec::new());
+    let addresses = Vec::from_iter((0..1_100).map(|number| format!("member-{number}")));
+    candidates.learn(ReportedAddresses { addresses, voters: 0, is_complete: false });
+    assert_eq!(candidates.len(), 1_024);
+    let addresses = vec!["member-500".to_owned()];
+    candidates.learn(ReportedAddresses { addresses, voters: 1, is_complete: false });
+    assert_eq!(candidates.dial(Duration::ZERO, 0.0), Some(("member-500".to_owned(), 0)));
+}
+
+#[test]
+fn the_failures_of_an_outage_are_forgotten_once_a_member_serves() {
+    let mut scene = Scene::new(0, &["a"]);
+    scene.set("a", Behavior::Refuses);
+    let ticket = scene.link.admin_request(AdminRequest::Status);
+    scene.run(Duration::from_secs(10));
+    let unreachable = SubmitError::Unreachable { tried: "a: failed".to_owned() };
+    assert_eq!(scene.link.next_event(), Some(LinkEvent::Refused(ticket, unreachable)));
+
+    scene.set("a", Behavior::Serves(1));
+    scene.time_to_connect();
+    scene.step();
+    assert_eq!(scene.dialer.candidates.describe_failures(), "");
+    scene.stop_member();
+    scene.set("a", Behavior::Serves(1));
+    assert!(scene.time_to_connect() <= 310, "the backoff starts over");
+}
+
+#[test]
+fn the_link_gives_a_distant_member_and_the_only_member_more_time() {
+    // Returns the time for which the link waits for the state of a member that hangs.
+    let patience = |given: &[&str], dial_millis| {
+        let mut scene = Scene::new(0, given);
+        let Some(DialAction::Open { socket, .. }) = scene.dialer.poll(&mut scene.link, scene.now)
+        else {
+            panic!("no dial has started")
+        };
+        let began = Duration::from_millis(dial_millis);
+        scene.link.begin_turn(began);
+        scene.dialer.established(socket, began);
+        assert_eq!(scene.dialer.poll(&mut scene.link, began), Some(DialAction::Use(socket)));
+        (0..5_000).step_by(100).find(|&millis| {
+            scene.link.begin_turn(began + Duration::from_millis(millis));
+            scene.link.tick();
+            scene.link.reason_to_leave().is_some()
+        })
+    };
+    assert_eq!(patience(&["a", "b"], 0), Some(1_000));
+    assert_eq!(patience(&["a", "b"], 400), Some(1_800));
+    assert_eq!(patience(&["a"], 0), Some(3_000));
+}
+
+#[test]
+fn a_dial_that_fails_does_not_hold_back_the_next() {
+    let mut scene = Scene::new(0, &["a", "b", "c"]);
+    for address in ["a", "b", "c"] {
+        scene.set(address, Behavior::Refuses);
+    }
+    scene.run(Duration::from_millis(100));
+    assert!(scene.dialed.len() >= 3, "{:?}", scene.dialed);
+}
+
+#[test]
+fn an_abandoned_member_is_dialed_again_soon_if_there_is_no_other() {
+    let mut scene = Scene::new(0, &["a"]);
+    scene.set("a", Behavior::Hangs);
+    scene.run(Duration::from_secs(3));
+    scene.set("a", Behavior::Serves(1));
+    assert!(scene.time_to_connect() < 500);
 }

@@ -82,3 +82,18 @@ impl<T> Outgoing<T> {
         let _ = catch_unwind(AssertUnwindSafe(&*wake));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_end_of_a_queue_adds_its_message() {
+        let outgoing = Outgoing::new(8, || {});
+        outgoing.end(Some("first"));
+        outgoing.end(Some("second"));
+        let mut messages = Vec::new();
+        outgoing.take(&mut messages);
+        assert_eq!(messages, ["first"]);
+    }
+}

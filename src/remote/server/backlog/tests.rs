@@ -1,10 +1,13 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::*;
 use crate::{
-    op::{Content, Event, EventKind, Filter, Stat},
+    op::{Content, Event, EventKind, Filter, SharedEvents, Stat},
     path::Path,
-    request::{Caller, Claim, ClaimStatus, Consistency, Read, ReadOp, Watch},
+    remote::ZnodeEntry,
+    request::{Caller, Claim, ClaimStatus, Consistency, Read, ReadOp, Watch, WatchEnd},
 };
 
 const MIB: usize = 1 << 20;
@@ -198,9 +201,10 @@ fn a_burst_of_checks_pauses_the_reading_but_does_not_open_the_window() {
 fn a_client_that_cannot_name_its_claims_gets_everything_in_order() {
     let mut backlog = Backlog::default();
     answer(&mut backlog, 2, 0, MIB);
+    answer(&mut backlog, 3, 0, MIB);
     backlog.push(deletion(1, 1, 1));
     backlog.push(renewal(9));
-    assert_eq!(sent(&mut backlog), [2, 1, 9]);
+    assert_eq!(sent(&mut backlog), [2, 3, 1, 9]);
 }
 
 #[test]
@@ -238,4 +242,246 @@ fn events_without_data_count_against_the_limit() {
         backlog.has_too_many_events()
     });
     assert!(queued.is_some_and(|transactions| transactions > 100), "{queued:?}");
+}
+
+/// Returns the request for a watch of `caller`, which stands for no claim and takes no edits.
+fn watch_of(caller: Caller) -> ClientPayload {
+    let watch = Watch { caller, ..Watch::of(Filter::Node(Path::root()), 1) };
+    ClientPayload::Watch {
+        watch,
+        content: false,
+        in_parts: true,
+        is_claim: false,
+        takes_edits: false,
+    }
+}
+
+fn all_messages(backlog: &mut Backlog) -> Vec<ServerPayload> {
+    std::iter::from_fn(|| backlog.next_message()).map(|message| message.what).collect()
+}
+
+#[test]
+fn the_events_of_a_session_keep_their_place_among_its_large_values() {
+    let mut backlog = backlog();
+    receive(&mut backlog, 9, watch_of(Caller::Session(SessionId::new(7).unwrap())));
+    let event = |zxid| ServerMessage { number: 9, ..deletion(zxid, 1, 1) };
+    backlog.push(event(1));
+    answer(&mut backlog, 2, 8, MIB);
+    answer(&mut backlog, 3, 8, MIB);
+    answer(&mut backlog, 4, 7, MIB);
+    backlog.push(event(2));
+    answer(&mut backlog, 5, 7, 1);
+    let (others, own): (Vec<u64>, Vec<u64>) =
+        sent(&mut backlog).into_iter().partition(|number| [2, 3].contains(number));
+    assert_eq!(own, [9, 4, 9, 5]);
+    assert_eq!(others, [2, 3]);
+
+    // With its values sent, a session's small responses pass those of others again.
+    answer(&mut backlog, 6, 0, MIB);
+    answer(&mut backlog, 7, 8, 1);
+    answer(&mut backlog, 8, 7, 1);
+    assert_eq!(sent(&mut backlog), [7, 8, 6]);
+}
+
+#[test]
+fn a_large_value_and_the_rest_of_a_transaction_are_sendable_on_their_own() {
+    let mut backlog = backlog();
+    answer(&mut backlog, 2, 0, MIB);
+    assert!(backlog.has_sendable());
+    sent(&mut backlog);
+    backlog.push(deletion(1, 2, MIB));
+    backlog.next_message().unwrap();
+    assert!(backlog.has_sendable());
+}
+
+#[test]
+fn nothing_is_kept_of_a_request_that_was_answered_or_of_a_watch_that_has_ended() {
+    let mut backlog = backlog();
+    answer(&mut backlog, 2, 7, 1);
+    let caller = Caller::Session(SessionId::new(7).unwrap());
+    for number in [3, 4] {
+        let mut request = watch_of(caller.clone());
+        if let ClientPayload::Watch { is_claim, .. } = &mut request {
+            *is_claim = true;
+        }
+        receive(&mut backlog, number, request);
+    }
+    receive(&mut backlog, 3, ClientPayload::Unwatch);
+    backlog.push(ServerMessage { number: 4, what: ServerPayload::WatchEnded(WatchEnd::Fired) });
+    assert!(backlog.sessions.is_empty() && backlog.claims.is_empty());
+}
+
+/// Sends a change of a value with many lines to the watch `number`. Returns whether it is edited.
+fn is_edited(backlog: &mut Backlog, number: u64, data: &Bytes) -> bool {
+    let zxid = Zxid::new(2);
+    let event = Event {
+        zxid,
+        kind: EventKind::DataChanged,
+        path: Path::root(),
+        czxid: zxid,
+        before: None,
+        after: Some(Box::new(Content { data: data.clone(), stat: Stat::default() })),
+        acl: None,
+        acl_above: None,
+    };
+    let what = ServerPayload::Events { zxid, events: vec![event].into() };
+    backlog.push(ServerMessage { number, what });
+    matches!(all_messages(backlog).pop(), Some(ServerPayload::EditedEvent { .. }))
+}
+
+/// Registers the follower `number` of a value, and sends `data` as its content.
+fn follow(backlog: &mut Backlog, number: u64, wants_edits: bool, data: &Bytes) {
+    let mut request = watch_of(Caller::world());
+    if let ClientPayload::Watch { takes_edits, .. } = &mut request {
+        *takes_edits = wants_edits;
+    }
+    receive(backlog, number, request);
+    let content = Content { data: data.clone(), stat: Stat::default() };
+    for (nodes, last) in [(vec![ZnodeEntry { path: Path::root(), content }], false), (vec![], true)]
+    {
+        let what = ServerPayload::Content { zxid: Zxid::new(1), nodes, last };
+        backlog.push(ServerMessage { number, what });
+    }
+    all_messages(backlog);
+}
+
+#[test]
+fn only_a_follower_that_asks_for_edits_gets_them_and_only_of_a_long_value_with_lines() {
+    let long = "a line\n".repeat(100);
+    for (wants_edits, data, expected) in [
+        (true, long.clone(), true),
+        (false, long, false),
+        (true, "a line\n".repeat(70), false),
+        (true, "x".repeat(700), false),
+    ] {
+        let mut backlog = backlog();
+        let data = Bytes::from(data);
+        follow(&mut backlog, 2, wants_edits, &data);
+        assert_eq!(is_edited(&mut backlog, 2, &data), expected, "{wants_edits}, {data:?}");
+    }
+}
+
+#[test]
+fn edits_go_on_while_the_client_moves_its_window_and_cancels_its_old_followers() {
+    let mut backlog = backlog();
+    let data = Bytes::from("\n".to_owned() + &"x".repeat(MIB));
+    for number in 2..22 {
+        follow(&mut backlog, number, true, &data);
+        assert!(is_edited(&mut backlog, number, &data), "follower {number}");
+        receive(&mut backlog, number, ClientPayload::Unwatch);
+        receive(&mut backlog, 0, ClientPayload::WindowEnd(u64::MAX));
+    }
+}
+
+/// Returns the events of a transaction whose paths have this many MiB in all.
+fn long_paths(mebibytes: usize) -> Vec<Event> {
+    let ServerPayload::Events { events, .. } = deletion(1, 1, 0).what else { unreachable!() };
+    let path = Path::new(&format!("/{}", "x".repeat(1_023))).unwrap();
+    vec![Event { path, ..events[0].clone() }; mebibytes << 10]
+}
+
+#[test]
+fn a_client_that_takes_no_parts_gets_a_transaction_whole_and_has_no_exemption_for_data() {
+    let mut backlog = Backlog::default();
+    let what = ServerPayload::Events { zxid: Zxid::new(1), events: long_paths(40).into() };
+    backlog.push(ServerMessage { number: 1, what });
+    assert!(!backlog.has_too_many_events(), "any transaction of paths must pass");
+    assert!(matches!(all_messages(&mut backlog)[..], [ServerPayload::Events { .. }]));
+    backlog.push(deletion(2, 33, MIB));
+    assert!(backlog.has_too_many_events());
+}
+
+#[test]
+fn the_paths_of_a_transaction_count_once_if_its_watches_share_them() {
+    let message = |zxid, events| ServerMessage {
+        number: 1,
+        what: ServerPayload::Events { zxid: Zxid::new(zxid), events },
+    };
+    // The second transaction is exempt, and the first has 20 MiB of paths.
+    let half = long_paths(20);
+    let shared_half = Arc::new(SharedEvents::new(half.clone()));
+    for is_shared in [true, false] {
+        let mut backlog = backlog();
+        for _ in 0..2 {
+            let events = if is_shared {
+                EventList::Shared(Arc::clone(&shared_half))
+            } else {
+                half.clone().into()
+            };
+            backlog.push(message(1, events));
+        }
+        backlog.push(deletion(2, 100, MIB));
+        assert_eq!(backlog.has_too_many_events(), !is_shared);
+    }
+}
+
+#[test]
+fn the_exemption_of_a_transaction_shrinks_as_its_messages_are_sent() {
+    let mut backlog = backlog();
+    for _ in 0..3 {
+        backlog.push(deletion(1, 1, 20 * MIB));
+    }
+    backlog.next_message().unwrap();
+    assert!(!backlog.has_too_many_events());
+    all_messages(&mut backlog);
+    assert!(backlog.large.is_empty());
+    assert!(!backlog.has_too_many_events());
+}
+
+#[test]
+fn only_the_result_of_a_check_makes_room_for_another_check() {
+    let mut backlog = backlog();
+    let claim =
+        Claim { session: SessionId::new(7).unwrap(), path: Path::root(), as_of: Zxid::ZERO };
+    for number in 0..UNANSWERED_MAX as u64 {
+        receive(&mut backlog, 10 + number, ClientPayload::Claim(claim.clone()));
+    }
+    backlog.push(renewal(9));
+    sent(&mut backlog);
+    assert!(!backlog.takes_more());
+}
+
+#[test]
+fn a_client_that_does_not_read_its_responses_or_confirmations_pauses_the_reading() {
+    let causes: [fn(&mut Backlog, u64); 2] = [
+        |backlog, number| answer(backlog, number, 0, 1),
+        |backlog, number| backlog.push(renewal(number)),
+    ];
+    for cause in causes {
+        let mut backlog = backlog();
+        // This answers the watch of the fixture.
+        backlog.push(ServerMessage {
+            number: 1,
+            what: ServerPayload::Armed { zxid: Zxid::ZERO, lineage: crate::Lineage::NONE },
+        });
+        sent(&mut backlog);
+        for number in 0..1_024 {
+            assert!(backlog.takes_more());
+            cause(&mut backlog, 10 + number);
+        }
+        assert!(!backlog.takes_more());
+    }
+}
+
+#[test]
+fn the_parts_of_a_transaction_have_each_event_once() {
+    let mut backlog = backlog();
+    backlog.push(deletion(1, 5, PART_BYTES / 2));
+    let sizes = all_messages(&mut backlog).into_iter().map(|what| match what {
+        ServerPayload::FirstEvents { events, .. } | ServerPayload::Events { events, .. } => {
+            events.len()
+        }
+        what => panic!("unexpected {what:?}"),
+    });
+    assert_eq!(Vec::from_iter(sizes), [2, 2, 1]);
+}
+
+#[test]
+fn a_message_at_the_threshold_of_the_exemption_leaves_nothing_behind() {
+    let mut backlog = backlog();
+    for bytes in LARGE_BYTES - 512..=LARGE_BYTES {
+        backlog.push(deletion(1, 1, bytes));
+        all_messages(&mut backlog);
+        assert!(backlog.large.is_empty() && backlog.event_bytes == 0, "{bytes}");
+    }
 }
