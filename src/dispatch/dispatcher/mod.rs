@@ -6,6 +6,8 @@
 
 mod deferred;
 mod sessions;
+#[cfg(test)]
+mod tests;
 mod watches;
 
 use std::{sync::Arc, task::Waker, time::Duration};
