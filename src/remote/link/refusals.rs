@@ -23,6 +23,8 @@ impl Link {
             self.renewal_refused(number, &error);
             return self.attach_refused(number, &error);
         };
+        // A member that has refused to open or attach a session must not be left for being late.
+        self.attempts.remove(&number);
         if matches!(error, SubmitError::OutOfSequence { .. } | SubmitError::Misuse(_)) {
             // Attaching to the next member resolves that.
             return self.leave("its state of the session differs");

@@ -41,6 +41,7 @@ impl Link {
                 self.put_back(number);
             }
             (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
+                self.attempts.remove(&number);
                 self.fail(number, error);
             }
             (Operation::Request(Request::Attach { .. }), result) => {

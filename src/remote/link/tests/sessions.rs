@@ -201,3 +201,26 @@ fn the_remaining_watches_of_a_session_end_with_it() {
         assert_eq!(numbers_of(&connect(&mut link)), [read]);
     }
 }
+
+#[test]
+fn a_member_that_rejects_a_call_for_a_session_is_not_left() {
+    let session = SessionId::new(7).unwrap();
+    let refusal = ServerPayload::Refused(SubmitError::Overloaded { what: "sessions", max: 1 });
+    let failure = OpError::SessionEnded { session };
+    let failure = ServerPayload::Reply { zxid: Zxid::ZERO, result: Err(failure.into()) };
+    for response in [refusal, failure] {
+        for is_new in [true, false] {
+            let mut link = connected_link();
+            let number = if is_new {
+                request_session(&mut link, TTL)
+            } else {
+                take_over(&mut link, session, 2)
+            };
+            all_sent(&mut link);
+            tell(&mut link, number, response.clone());
+            assert_eq!(reported(&mut link).len(), 1);
+            run_for(&mut link, 5 * SECOND);
+            assert_eq!(link.reason_to_leave(), None, "{is_new}, {response:?}");
+        }
+    }
+}
