@@ -142,14 +142,20 @@ impl Link {
 
     /// Handles a successful open or attach request, and sends all that has waited for the session.
     pub(super) fn handle_attached(&mut self, number: u64, attachment: Attachment) {
-        let Some(Attempt { secret, requested_at, .. }) = self.attempts.remove(&number) else {
+        let Some(attempt) = self.attempts.remove(&number) else {
             // The caller no longer waits, so the session is left to expire.
             return;
         };
+        let Attempt { secret, requested_at, .. } = attempt;
         self.liveness.attached_in(self.now.saturating_sub(requested_at));
         let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
 
+        // A call to attach a session ends the attachment that this link already has. The member
+        // reports that too, but this response may have overtaken the notice.
+        if attempt.session.is_some() && self.pending.contains_key(&number) {
+            self.session_over(session, Detach::Moved);
+        }
         if let Some(state) = self.sessions.get_mut(&session) {
             // The cluster has lost a write that succeeded, which proves a rollback.
             if last_seq < state.applied_seq {

@@ -224,3 +224,21 @@ fn a_member_that_rejects_a_call_for_a_session_is_not_left() {
         }
     }
 }
+
+#[test]
+fn a_call_to_attach_a_session_of_this_link_ends_the_earlier_attachment() {
+    let (mut link, session) = link_with_session();
+    let ticket = Ticket(take_over(&mut link, session, 1 << 20));
+    let (number, epoch) = attach_request(&all_sent(&mut link));
+    tell(&mut link, number, attached(session, epoch, TTL));
+    let events = reported(&mut link);
+    let [
+        LinkEvent::Output(Output::Detached { cause: Detach::Moved, .. }),
+        LinkEvent::Output(Output::Session { ticket: answered, result: Ok(_) }),
+    ] = events[..]
+    else {
+        panic!("{events:?}")
+    };
+    assert_eq!(answered, ticket);
+    assert_eq!(attach_request(&connect(&mut link)).1, epoch + 1);
+}
