@@ -127,3 +127,39 @@ impl Drop for Owned<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_load_of_a_session_is_the_sum_of_its_shares_in_the_latest_plans_of_other_groups() {
+        let groups = Groups::default();
+        let [first, second, third] = ["/a", "/b", "/c"].map(|path| Path::new(path).unwrap());
+        let member = "00000000000000070001-member";
+        let sibling = "00000000000000070002-member";
+        let stranger = "00000000000000080001-member";
+        for (group, plan, is_change, load) in [
+            (&first, format!("{member} 0 1\n{sibling} 2\n{stranger} 3"), true, 3),
+            (&second, format!("{member} 0"), true, 4),
+            (&second, format!("{member} 1"), false, 4),
+            (&third, format!("{member} 0"), true, 4),
+            (&first, String::new(), true, 1),
+            (&second, String::new(), true, 0),
+        ] {
+            let changed = pin!(groups.loads_changed());
+            groups.set_plan(group, plan.as_bytes());
+            assert_eq!(changed.now_or_never().is_some(), is_change, "{group}: {plan}");
+            assert_eq!(groups.load_elsewhere(&third, member), load, "{group}: {plan}");
+        }
+
+        // Groups and sessions come and go for as long as the service runs.
+        groups.set_plan(&third, &[]);
+        let loads = groups.loads.lock();
+        assert!(loads.by_group.is_empty() && loads.total.is_empty());
+    }
+}

@@ -400,3 +400,19 @@ pub fn is_group_member(name: &str) -> bool {
 const COUNT_MARKER: &str = "quorate:count ";
 /// The plan for this many partitions fits into one znode, and their claims into one session.
 const COUNT_MAX: u32 = 1 << 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_partitions_can_be_kept_or_raised_up_to_its_limit() {
+        let owners = Path::root();
+        let grow = |count| grown_count(&owners, Some(format!("{COUNT_MARKER}8").into()), count);
+        assert!(matches!(grow(7), Err(Error::InvalidArgument { .. })));
+        for count in [8, 9, 65_536] {
+            assert_eq!(partition_count(&grow(count).unwrap()), Some(count));
+        }
+        assert_eq!(partition_count(format!("{COUNT_MARKER}65537").as_bytes()), None);
+    }
+}

@@ -203,3 +203,113 @@ fn lines(data: &[u8]) -> str::Lines<'_> {
 fn parse_partition(word: &str) -> Option<u32> {
     word.parse().ok().filter(|partition| *partition < COUNT_MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::path::Path;
+
+    const FIRST: Option<Probation> = Some(Probation::FirstFailure);
+    const REPEATED: Option<Probation> = Some(Probation::RepeatedFailure);
+
+    /// The name of each member without its suffix, and its probation. A name is the age of the
+    /// member, and then its identity.
+    type Roster<'a> = &'a [(&'a str, Option<Probation>)];
+
+    /// Calls `check` with the plan `old`, whose names lack their suffix, and with the members.
+    fn with_plan<T>(
+        old: &[&str],
+        roster: Roster<'_>,
+        check: impl FnOnce(&Plan<'_>, &[Member<'_>]) -> T,
+    ) -> T {
+        let lines: Vec<_> = old.iter().map(|line| line.replacen(':', "-member", 1)).collect();
+        let data = lines.join("\n");
+        let names: Vec<_> = roster.iter().map(|(name, _)| format!("{name}-member")).collect();
+        let path = Path::root();
+        let address = Bytes::new();
+        let mut members = Vec::new();
+        for (name, (_, probation)) in names.iter().zip(roster) {
+            let probation = probation.map(|probation| (&path, probation));
+            members.push(Member { name, address: &address, probation });
+        }
+        check(&Plan::parse(data.as_bytes()).unwrap(), &members)
+    }
+
+    /// Returns the lines of the revised plan for four partitions.
+    fn revise(
+        old: &[&str],
+        roster: Roster<'_>,
+        placement: &Placement<'_>,
+    ) -> Result<Vec<String>, Error> {
+        let data = with_plan(old, roster, |plan, members| plan.revise(members, 4, placement))?;
+        Ok(lines(&data).map(|line| line.replace("-member", ":")).collect())
+    }
+
+    #[test]
+    fn a_plan_covers_only_its_own_members_and_its_own_number_of_partitions() {
+        let roster = [("1-a", None), ("2-b", None)];
+        for (old, count, expected) in [
+            (["1-a: 0", "2-b: 1"], 2, true),
+            (["1-a: 0", "2-b: 1"], 3, false),
+            (["1-a: 0", "3-c: 1"], 2, false),
+        ] {
+            let covers = with_plan(&old, &roster, |plan, members| plan.covers(members, count));
+            assert_eq!(covers, expected, "{old:?} for {count} partitions");
+        }
+    }
+
+    #[test]
+    fn a_member_on_probation_gets_a_share_only_if_no_working_owner_loses_one() {
+        let shared = ["1-a: 0 1", "2-b: 3 2"];
+        let cases: [(&[&str], Roster<'_>, &[&str]); 8] = [
+            // It inherits after a single failure, once its predecessor has left.
+            (&shared, &[("1-a", None), ("3-b", FIRST)], &["1-a: 0 1", "3-b: 3 2"]),
+            (&shared, &[("1-a", None), ("3-b", REPEATED)], &["1-a: 0 1 2 3", "3-b:"]),
+            (
+                &shared,
+                &[("1-a", None), ("2-b", None), ("3-b", FIRST)],
+                &["1-a: 0 1", "2-b: 3 2", "3-b:"],
+            ),
+            (
+                &["1-a: 0 1 2 3", "2-b:"],
+                &[("1-a", None), ("3-b", FIRST)],
+                &["1-a: 0 1 2 3", "3-b:"],
+            ),
+            // It keeps what it has.
+            (&shared, &[("1-a", None), ("2-b", FIRST)], &shared),
+            (&shared, &[("1-a", None), ("2-b", REPEATED)], &shared),
+            // If no member is proven, the newest of each identity counts.
+            (
+                &[],
+                &[("1-a", REPEATED), ("2-a", REPEATED), ("3-b", REPEATED)],
+                &["1-a:", "2-a: 0 1", "3-b: 2 3"],
+            ),
+            (&[], &[("1-a", None), ("2-a", Some(Probation::Over))], &["1-a: 0 1", "2-a: 2 3"]),
+        ];
+        for (old, roster, expected) in cases {
+            let new = revise(old, roster, &Placement::Balanced(&|_| 0)).unwrap();
+            assert_eq!(new, expected, "{old:?} with {roster:?}");
+        }
+    }
+
+    #[test]
+    fn a_partition_that_is_listed_twice_or_does_not_exist_is_dropped_from_the_plan() {
+        let roster = [("1-a", None), ("2-b", None)];
+        let new = revise(&["1-a: 3 9 0", "2-b: 3 1"], &roster, &Placement::Balanced(&|_| 0));
+        assert_eq!(new.unwrap(), ["1-a: 3 0", "2-b: 1 2"]);
+        assert_eq!(share_of(b"1-a-member 65535 65536", "1-a-member"), BTreeSet::from([65_535]));
+    }
+
+    #[test]
+    fn the_result_of_a_strategy_must_name_a_member_for_each_partition() {
+        let roster = [("1-a", None), ("2-b", None)];
+        let revise_with = |owners: Vec<usize>| {
+            revise(&[], &roster, &Placement::Custom(&move |_| owners.clone()))
+        };
+        assert_eq!(revise_with(vec![1, 0, 1, 1]).unwrap(), ["1-a: 1", "2-b: 0 2 3"]);
+        for owners in [vec![0; 3], vec![0; 5], vec![0, 0, 0, 2]] {
+            let result = revise_with(owners);
+            assert!(matches!(result, Err(Error::InvalidArgument { .. })), "{result:?}");
+        }
+    }
+}

@@ -257,3 +257,22 @@ const PRESENCE_TTL: Duration = Duration::from_secs(600);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(180);
 /// The time after a write that ends a probation, after which its effect is checked.
 const RECHECK_DELAY: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_presence_of_another_service_of_the_same_process_is_no_failure() {
+        for (process, earlier, expected) in [
+            (7, "2 7 1", Some(2)),
+            (7, "2 7 5", None),
+            (7, "2 8 5", Some(2)),
+            // An identity that the application has chosen names no process.
+            (0, "2 0 5", Some(2)),
+        ] {
+            let entry = Entry { path: Path::root(), failures: 0, process, service: 1 };
+            assert_eq!(entry.earlier_failures(earlier.as_bytes()), expected, "{earlier}");
+        }
+    }
+}

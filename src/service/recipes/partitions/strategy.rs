@@ -188,4 +188,27 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_group_without_members_has_no_assignment() {
+        assert_eq!(Group::new(Vec::new(), vec![None; 3]).balance(), [0; 0]);
+    }
+
+    #[test]
+    fn a_larger_share_moves_only_to_a_member_with_a_much_lower_load_in_all_groups() {
+        // The first member has the only partition, in addition to its load in other groups.
+        for (elsewhere, owner) in [
+            ([0, 0, 0], 0),
+            ([1, 0, 1], 1),
+            ([1, 1, 0], 2),
+            ([1, 1, 1], 0),
+            ([7, 5, 9], 1),
+            ([7, 6, 9], 0),
+            ([11, 10, 10], 0),
+        ] {
+            let mut shares = [vec![0], Vec::new(), Vec::new()];
+            rebalance(&mut shares, 1, &elsewhere);
+            assert_eq!(shares[owner], [0], "{elsewhere:?}");
+        }
+    }
 }

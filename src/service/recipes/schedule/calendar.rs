@@ -324,4 +324,22 @@ mod tests {
         assert_eq!(hourly.times_between(1, 999 * HOUR_MS - 1), Some(HOUR_MS..=998 * HOUR_MS));
         assert_eq!(hourly.times_between(1, u64::MAX), Some(HOUR_MS..=TIME_MAX + 1 - HOUR_MS));
     }
+
+    #[test]
+    fn the_times_end_with_the_year_9999() {
+        let frequent = Schedule::every(Duration::from_millis(1));
+        assert_eq!(frequent.next(TIME_MAX - 1), Ok(Some(TIME_MAX)));
+        assert_eq!(frequent.times_between(4, 9), Some(5..=9));
+        // A function is not asked for a later time, which a `SystemTime` may not be able to hold.
+        let failing = Schedule::new(|after| panic!("asked for a time after {after:?}"));
+        for after in [TIME_MAX, u64::MAX] {
+            assert_eq!(failing.next(after), Ok(None));
+        }
+    }
+
+    #[test]
+    fn a_notice_is_limited_to_a_year() {
+        assert_eq!(Schedule::every(HOUR).notice(HOUR).notice, HOUR);
+        assert_eq!(Schedule::every(HOUR).notice(Duration::MAX).notice, 366 * 24 * HOUR);
+    }
 }

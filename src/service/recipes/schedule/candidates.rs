@@ -198,3 +198,42 @@ const MARKER: &str = "quorate:scheduler ";
 const ID_PREFIX: &str = "v6-";
 /// Enough for two answers that agree, beside a wrong clock and a candidate that has crashed.
 const WITNESSES_MAX: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_candidate_of_an_earlier_release_ignores_a_request_for_a_given_time() {
+        let candidate = "00ab__lock__0000000007";
+        let placeholder = "~evicted-00ab__lock__0000000007";
+        for (name, data, expected) in [
+            (candidate, "quorate:scheduler v6-1-2@3", false),
+            (candidate, "quorate:scheduler 1-2@3", true),
+            (candidate, "", true),
+            (placeholder, "", false),
+            ("notes", "", false),
+        ] {
+            assert_eq!(ignores_reruns(name, data.as_bytes()), expected, "{name}: {data}");
+        }
+    }
+
+    #[test]
+    fn the_witnesses_are_the_next_four_candidates_on_other_members_in_the_order_of_the_queue() {
+        let mut znodes = std::collections::BTreeMap::new();
+        for (number, id) in ["a@1", "b@1", "c@2", "d@2", "e", "f", "g@3", "h@4"].iter().enumerate() {
+            // The names sort in the opposite order of their numbers.
+            let path = format!("/job/leader/{}__lock__{number:010}", 9 - number);
+            znodes.insert(Path::new(&path).unwrap(), Bytes::from(format!("{MARKER}{id}")));
+        }
+        let znodes = Arc::new(znodes);
+        let ids: Vec<_> = witnesses(&znodes).iter().map(|(_, data)| data.id).collect();
+        assert_eq!(ids, ["c@2", "e", "f", "g@3"]);
+    }
+
+    #[test]
+    fn an_answer_counts_only_for_its_own_question() {
+        let data = CandidateData::parse(b"quorate:scheduler a first 5 6").unwrap();
+        assert_eq!([data.answer_to("first"), data.answer_to("second")], [Some(5), None]);
+    }
+}

@@ -160,3 +160,57 @@ pub(super) fn agree(one: i128, other: i128) -> bool {
 
 /// Clocks agree within this. It covers the time in which a reading reaches the leader.
 const TOLERANCE_MS: i128 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::Trio;
+
+    const HOUR: i128 = 3_600_000;
+
+    #[test]
+    fn the_verdict_is_that_of_most_instances_or_else_the_earliest_clock_since_the_record() {
+        // This machine's offset is 0, and the last run was two hours ago by its clock.
+        let cases: [(&[i128], Option<i128>, i128, bool); 13] = [
+            (&[10_000], None, 0, true),
+            (&[10_001], None, 0, false),
+            (&[HOUR, HOUR], Some(0), HOUR, true),
+            // Two pairs of instances disagree.
+            (&[0, -HOUR, -HOUR], None, -HOUR, false),
+            (&[0, HOUR, HOUR], None, 0, false),
+            (&[-HOUR], None, -HOUR, false),
+            (&[-3 * HOUR], None, 0, false),
+            (&[-2 * HOUR - 10_000], None, -2 * HOUR - 10_000, false),
+            // The Raft leader confirms only an instance that has no witnesses.
+            (&[], Some(-5_000), 0, true),
+            (&[HOUR], Some(0), 0, false),
+            (&[], Some(HOUR), 0, false),
+            (&[], Some(-HOUR), -HOUR, false),
+            (&[], None, 0, false),
+        ];
+        for (witnesses, cluster, offset, is_confirmed) in cases {
+            let readings = Readings { own: 0, witnesses: witnesses.to_vec(), cluster };
+            let expected = Verdict { offset, is_confirmed };
+            assert_eq!(readings.verdict(-2 * HOUR), expected, "{witnesses:?}, {cluster:?}");
+        }
+    }
+
+    #[test]
+    fn a_time_is_refuted_only_if_it_was_unconfirmed_and_others_outvote_this_machine() {
+        let trio = Trio::new();
+        let service = Service::new(trio.client(1));
+        for (was_confirmed, own, is_confirmed, expected) in [
+            (false, 0, true, true),
+            (true, 0, true, false),
+            (false, 0, false, false),
+            // This machine's clock has made the step too, as after a suspension.
+            (false, HOUR, true, false),
+        ] {
+            let mut clock = Clock::new(&service);
+            let readings = |own| Readings { own, witnesses: Vec::new(), cluster: None };
+            clock.set(&readings(0), Verdict { offset: 0, is_confirmed: was_confirmed });
+            let step = clock.set(&readings(own), Verdict { offset: HOUR, is_confirmed });
+            assert_eq!((step.ms, step.is_refutation), (3_600_000, expected));
+        }
+    }
+}

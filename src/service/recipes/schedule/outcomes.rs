@@ -352,4 +352,60 @@ mod tests {
         assert_eq!(outcomes.take_unreported().len(), 16);
         assert!(!outcomes.has_unreported());
     }
+
+    /// Returns outcomes with a requested run of each of the `requested` times, which is done.
+    fn with_requests(mut outcomes: Outcomes, requested: &[u64]) -> Outcomes {
+        for &due in requested {
+            outcomes.open = Some(OpenRun { due, is_requested: true, since: 0 });
+            outcomes.close(ScheduleOutcome::Done);
+        }
+        outcomes
+    }
+
+    fn ranges(outcomes: &Outcomes) -> Vec<(u64, u64)> {
+        outcomes.entries.iter().map(|entry| (entry.first, entry.last)).collect()
+    }
+
+    #[test]
+    fn setting_back_keeps_the_requested_runs_and_limits_the_time_of_a_restore() {
+        for (restored_at, expected) in [(0, 0), (8, 6)] {
+            let mut outcomes = with_requests(Outcomes::new(9), &[8]);
+            outcomes.restored_at = restored_at;
+            outcomes.enter(7..=9, ScheduleOutcome::Missed);
+            outcomes.set_back(6);
+            assert_eq!((ranges(&outcomes), outcomes.restored_at), (vec![(8, 8)], expected));
+        }
+    }
+
+    #[test]
+    fn an_entry_is_continued_only_by_later_times_and_never_across_a_request() {
+        let mut outcomes = Outcomes::new(0);
+        outcomes.enter(1..=1, ScheduleOutcome::Done);
+        let mut outcomes = with_requests(outcomes, &[2]);
+        for times in [5..=5, 6..=7, 7..=7, 3..=4] {
+            outcomes.enter(times, ScheduleOutcome::Done);
+        }
+        assert_eq!(ranges(&outcomes), [(1, 1), (2, 2), (5, 7), (7, 7), (3, 4)]);
+    }
+
+    #[test]
+    fn sixteen_entries_are_read_back_and_a_higher_count_is_invalid() {
+        let mut outcomes = Outcomes::new(TIME_MAX);
+        for due in 1..=16 {
+            outcomes.enter(due..=due, ScheduleOutcome::GivenUp);
+        }
+        outcomes.take_unreported();
+        let mut data = outcomes.encode().to_vec();
+        assert_eq!(Outcomes::parse(&data), Some(outcomes));
+        data[MARKER.len() + HEADER_BYTES - 1] = 17;
+        assert_eq!(Outcomes::parse(&data), None);
+    }
+
+    #[test]
+    fn a_success_is_no_loss_whatever_its_flags_say() {
+        let mut outcomes = Outcomes::new(1);
+        outcomes.enter(1..=1, ScheduleOutcome::Done);
+        outcomes.entries[0].is_unreported = true;
+        assert!(!Outcomes::parse(&outcomes.encode()).unwrap().has_unreported());
+    }
 }

@@ -612,3 +612,6 @@ const WAIT_MAX_MS: u64 = 3_600_000;
 /// A record that is further ahead did not come from a clock.
 const AHEAD_MAX_MS: u64 = 1_000 * 366 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;
+
+#[cfg(test)]
+mod tests;

@@ -119,3 +119,73 @@ impl Drop for Turn<'_> {
 const TURN_RUNS: u64 = 32;
 /// The time in runs after which a turn is over, because the job then costs more than a handover.
 const TURN_RUN_TIME: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::Trio;
+
+    fn add_short_runs(turn: &mut Turn<'_>, count: u64) {
+        for _ in 0..count {
+            turn.add_run(Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn a_turn_is_over_after_32_runs_or_after_5_s_in_runs() {
+        let trio = Trio::new();
+        let share = Share::new(&trio.client(1));
+        for (runs, duration) in [(32, Duration::ZERO), (5, Duration::from_secs(1))] {
+            let mut turn = share.begin_turn();
+            for run in 1..=runs {
+                turn.add_run(duration);
+                assert_eq!(turn.begin_handover(2), run == runs, "after {run} of {runs} runs");
+            }
+        }
+    }
+
+    #[test]
+    fn a_host_hands_over_only_the_schedules_beyond_its_share() {
+        let trio = Trio::new();
+        let client = trio.client(1);
+        // A call that has ended counts neither as a call nor as a leader.
+        drop(Share::new(&client).begin_turn());
+        let shares = [(); 4].map(|()| Share::new(&client));
+        let mut turns = shares.each_ref().map(Share::begin_turn);
+        assert!(!turns[0].begin_handover(1));
+        for _ in 0..2 {
+            let ends = turns.each_mut().map(|turn| turn.begin_handover(2));
+            assert_eq!(ends, [true, true, false, false]);
+            // No successor answers, so the host still leads all four.
+            turns[0].cancel_handover();
+            turns[1].cancel_handover();
+            turns[2].cancel_handover();
+        }
+
+        let [mut leaving, mut second, mut third, _fourth] = turns;
+        assert!(leaving.begin_handover(2) && leaving.begin_handover(2));
+        drop(leaving);
+        assert!(second.begin_handover(2) && !third.begin_handover(2));
+    }
+
+    #[test]
+    fn a_call_ends_a_turn_early_once_in_32_runs_or_when_its_candidates_change() {
+        let trio = Trio::new();
+        let client = trio.client(1);
+        let [other, share] = [(); 2].map(|()| Share::new(&client));
+        let _other_turn = other.begin_turn();
+        let ends_early = |candidates| share.begin_turn().begin_handover(candidates);
+
+        let mut whole = share.begin_turn();
+        add_short_runs(&mut whole, 32);
+        whole.complete_handover(2);
+        drop(whole);
+        assert!(ends_early(2));
+
+        share.begin_turn().complete_handover(2);
+        add_short_runs(&mut share.begin_turn(), 31);
+        assert!(!ends_early(2) && ends_early(3));
+        add_short_runs(&mut share.begin_turn(), 1);
+        assert!(ends_early(2));
+    }
+}
