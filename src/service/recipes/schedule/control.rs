@@ -177,18 +177,23 @@ impl ScheduleControl {
             check_candidates(&service, &paths.election).await?;
 
             let data = encode_request(due);
-            let created = service.txn(create(paths.rerun.clone(), data.clone()).into()).await;
-            let Err(error) = created else { return Ok(()) };
-            if !matches!(error.op_cause(), Some(OpError::NodeExists { .. })) {
-                return Err(error);
-            }
+            let pending = loop {
+                let created = service.txn(create(paths.rerun.clone(), data.clone()).into()).await;
+                let Err(error) = created else { return Ok(()) };
+                if !matches!(error.op_cause(), Some(OpError::NodeExists { .. })) {
+                    return Err(error);
+                }
+                // If the znode is gone, its run has just started, and there is room again.
+                if let Some(pending) = service.get(&paths.rerun).await? {
+                    break pending;
+                }
+            };
 
             // Only one request can be pending. Repeating it is no conflict.
-            let pending = service.get(&paths.rerun).await?;
-            if pending.as_ref() == Some(&data) {
+            if pending == data {
                 return Ok(());
             }
-            let found = match pending.as_deref().and_then(parse_request) {
+            let found = match parse_request(&pending) {
                 Some(other) => format!("a request for a run of {}", UtcTime::new(other)),
                 None => "another request for a run".to_owned(),
             };
