@@ -130,11 +130,46 @@ impl Drop for Owned<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
+    use std::{
+        pin::pin,
+        sync::{
+            Arc,
+            atomic::{AtomicBool, Ordering},
+        },
+        task::{Context, Wake, Waker},
+    };
 
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::{driver::tests::Trio, service::Service};
+
+    struct WakeFlag(AtomicBool);
+
+    impl Wake for WakeFlag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_job_ends_its_term_and_removes_only_its_own_entry() {
+        let mut trio = Trio::new();
+        let service = Service::new(trio.client(1));
+        let [old, new] = ["/old", "/new"].map(|path| {
+            let mut acquired = pin!(service.lock(path).acquire());
+            trio.until("a lock", |_| acquired.as_mut().now_or_never()).unwrap()
+        });
+        let groups = Groups::default();
+        let group = Path::new("/group").unwrap();
+        let old_job = groups.own(&group, 0, old.term());
+        let new_job = groups.own(&group, 0, new.term());
+        drop(old_job);
+        assert!(!old.term().is_held());
+        assert_eq!(groups.term("/group", 0).map(|term| term.token()), Some(new.term().token()));
+        drop(new_job);
+        assert!(groups.terms.read().is_empty());
+    }
 
     #[test]
     fn the_load_of_a_session_is_the_sum_of_its_shares_in_the_latest_plans_of_other_groups() {
@@ -151,8 +186,12 @@ mod tests {
             (&first, String::new(), true, 1),
             (&second, String::new(), true, 0),
         ] {
-            let changed = pin!(groups.loads_changed());
+            let is_woken = Arc::new(WakeFlag(AtomicBool::new(false)));
+            let waker = Waker::from(Arc::clone(&is_woken));
+            let mut changed = pin!(groups.loads_changed());
+            assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
             groups.set_plan(group, plan.as_bytes());
+            assert_eq!(is_woken.0.load(Ordering::Relaxed), is_change, "{group}: {plan}");
             assert_eq!(changed.now_or_never().is_some(), is_change, "{group}: {plan}");
             assert_eq!(groups.load_elsewhere(&third, member), load, "{group}: {plan}");
         }

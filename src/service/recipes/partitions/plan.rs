@@ -303,9 +303,8 @@ mod tests {
     #[test]
     fn the_result_of_a_strategy_must_name_a_member_for_each_partition() {
         let roster = [("1-a", None), ("2-b", None)];
-        let revise_with = |owners: Vec<usize>| {
-            revise(&[], &roster, &Placement::Custom(&move |_| owners.clone()))
-        };
+        let revise_with =
+            |owners: Vec<usize>| revise(&[], &roster, &Placement::Custom(&move |_| owners.clone()));
         assert_eq!(revise_with(vec![1, 0, 1, 1]).unwrap(), ["1-a: 1", "2-b: 0 2 3"]);
         for owners in [vec![0; 3], vec![0; 5], vec![0, 0, 0, 2]] {
             let result = revise_with(owners);

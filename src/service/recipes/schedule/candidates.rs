@@ -221,7 +221,8 @@ mod tests {
     #[test]
     fn the_witnesses_are_the_next_four_candidates_on_other_members_in_the_order_of_the_queue() {
         let mut znodes = std::collections::BTreeMap::new();
-        for (number, id) in ["a@1", "b@1", "c@2", "d@2", "e", "f", "g@3", "h@4"].iter().enumerate() {
+        for (number, id) in ["a@1", "b@1", "c@2", "d@2", "e", "f", "g@3", "h@4"].iter().enumerate()
+        {
             // The names sort in the opposite order of their numbers.
             let path = format!("/job/leader/{}__lock__{number:010}", 9 - number);
             znodes.insert(Path::new(&path).unwrap(), Bytes::from(format!("{MARKER}{id}")));

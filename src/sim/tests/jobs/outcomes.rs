@@ -31,13 +31,23 @@ impl Scene {
         Self::of(Cluster::builder())
     }
 
+    /// Returns a scene with one member, which is faster to simulate.
+    pub(super) fn single() -> Self {
+        Self::of(Cluster::builder().nodes(1))
+    }
+
+    /// Like [`single`](Self::single), but each write is in flight for 50 ms.
+    pub(super) fn with_slow_writes() -> Self {
+        Self::of(Cluster::builder().nodes(1).commit_latency(50 * MS))
+    }
+
     pub(super) fn of(builder: Builder) -> Self {
         let fleet = Fleet::of(builder.start_time(at(0)));
         let log = LogCapture::default();
-        for index in 0..3 {
+        for index in 0..fleet.nodes.len() {
             fleet.client(index).shared().set_logger(log.logger());
         }
-        let control = fleet.service(2).schedule_control("/job");
+        let control = fleet.service(fleet.nodes.len() - 1).schedule_control("/job");
         Self { fleet, starts: Log::new(), terms: Log::new(), losses: Log::new(), log, control }
     }
 
@@ -68,6 +78,26 @@ impl Scene {
         Service::with_ttl(self.fleet.client(index), TTL)
     }
 
+    /// Returns a new service on the first Raft leader.
+    pub(super) fn operator(&self) -> Service {
+        self.service(self.fleet.nodes.len() - 1)
+    }
+
+    /// Takes `steps` without polling the calls that have been made so far.
+    pub(super) fn while_stalled(&mut self, steps: impl FnOnce(&mut Self)) {
+        let stalled = std::mem::take(&mut self.fleet.tasks);
+        steps(self);
+        self.fleet.tasks.extend(stalled);
+    }
+
+    /// Sets the error of a machine's wall clock.
+    pub(super) fn set_skew(&mut self, index: usize, seconds: i64) {
+        let now = self.fleet.cluster.now();
+        let clock = &mut self.fleet.cluster.machine_mut(self.fleet.nodes[index]).unwrap().clock;
+        clock.set_wall_skew(seconds * 1_000);
+        clock.advance(now);
+    }
+
     /// Runs until half a second after this many seconds from [`START`].
     pub(super) fn run_to(&mut self, seconds: u32) {
         self.fleet.run_for(seconds * SECOND + SECOND / 2 - self.fleet.cluster.now());
@@ -91,16 +121,22 @@ impl Scene {
     }
 
     pub(super) fn put(&mut self, name: &str, data: impl Into<bytes::Bytes>) {
-        self.fleet.wait(self.service(2).put(format!("/job/{name}"), data)).unwrap();
+        self.fleet.wait(self.operator().put(format!("/job/{name}"), data)).unwrap();
     }
 
     pub(super) fn set_rights(&mut self, path: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
-        self.fleet.wait(self.fleet.client(2).set_acl(&path.parse().unwrap(), acl, None)).unwrap();
+        self.fleet
+            .wait(self.operator().client().set_acl(&path.parse().unwrap(), acl, None))
+            .unwrap();
+    }
+
+    pub(super) fn delete(&mut self, path: &str) {
+        self.fleet.wait(self.operator().delete(path)).unwrap();
     }
 
     pub(super) fn get(&mut self, name: &str) -> bytes::Bytes {
-        self.fleet.wait(self.service(2).get(format!("/job/{name}"))).unwrap().unwrap()
+        self.fleet.wait(self.operator().get(format!("/job/{name}"))).unwrap().unwrap()
     }
 }
 
@@ -120,7 +156,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(at(0)).unwrap().as_secs()
 }
 
-fn millis(seconds: u64) -> u64 {
+pub(super) fn millis(seconds: u64) -> u64 {
     (START + seconds) * 1_000
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::{Log, SETTLE};
 use crate::service::fixture::{
-    Access, Members, SECOND, Sim, Task, on_member_and_remote, value, wait_until,
+    Access, Members, SECOND, Sim, Task, connect, on_member_and_remote, value, wait_until,
 };
 
 const COUNT: u32 = 6;
@@ -87,6 +87,18 @@ fn neither_an_orderly_restart_nor_a_shared_identity_delays_a_share() {
         let twin = Instance::start(&mut sim, node, "b");
         assert_eq!([restarted.share().len(), twin.share().len()], [2, 2]);
     });
+}
+
+#[test]
+fn remote_clients_on_one_machine_share_an_identity_that_is_not_that_of_their_member() {
+    let (_cluster, member) = Members::single();
+    for service in [connect(&member), connect(&member), member.service().clone()] {
+        let call = service.partitions("/ingest", 1, async |_, term| term.fail("no database"));
+        call.wait().unwrap_err();
+    }
+    // A failure leaves one znode for each identity.
+    let members = member.follow_tree("/ingest/members").wait().unwrap().latest();
+    assert_eq!(members.keys().filter(|path| path.name().ends_with("-instance")).count(), 2);
 }
 
 #[test]

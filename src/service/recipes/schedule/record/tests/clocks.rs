@@ -159,6 +159,14 @@ fn a_rewind_ends_a_change_that_the_wrong_clock_has_dated() {
 }
 
 #[test]
+fn a_change_applies_from_its_own_moment_although_an_earlier_one_is_recent() {
+    let mut job = Job::new(every(10));
+    job.deploy(every(3), 605);
+    job.deploy(every(7), 610);
+    assert_eq!(job.run_at(616), [606, 609, 616]);
+}
+
+#[test]
 fn an_at_most_once_schedule_keeps_16_periods_of_early_runs() {
     let mut job = Job::new(punctual());
     for leap in 1..=17 {
@@ -191,6 +199,7 @@ fn a_clock_that_jumps_forward_again_returns_the_schedule_to_where_it_was() {
         (every(1), 605, 615, 10, None),
         // All times after this rewind have run before, because it has left no gap.
         (every(1), 590, 630, 0, Some((625, Unknown))),
+        (every(1), 622, 630, 0, Some((625, Unknown))),
     ] {
         let mut job = Job::after_leap(schedule, 625);
         assert!(job.sets_back(back_to, true));

@@ -256,7 +256,8 @@ fn the_times_that_were_passed_without_outcomes_get_those_of_their_listed_runs() 
     ];
     job.reload(ms(606), &runs);
     let unknown = [(602, 603, Unknown), (605, 605, Unknown)];
-    let expected = [(601, 601, Done), unknown[0], (604, 604, Done), unknown[1], (606, 606, GivenUp)];
+    let expected =
+        [(601, 601, Done), unknown[0], (604, 604, Done), unknown[1], (606, 606, GivenUp)];
     assert_eq!(job.entries(), expected);
 
     // A second leader does not enter the same times again.

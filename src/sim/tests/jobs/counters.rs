@@ -1,0 +1,102 @@
+//! The counters of schedules and partitions (docs/observing.md, "Recipes").
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use metrics::{
+    Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
+    with_local_recorder,
+};
+
+use super::{
+    outcomes::{Scene, from_5_every},
+    *,
+};
+use crate::service::Schedule;
+
+/// The counters, by their names and their `outcome` labels.
+#[derive(Default)]
+struct Counters(Mutex<BTreeMap<(String, String), Arc<AtomicU64>>>);
+
+impl Counters {
+    /// Returns each series of a counter as `outcome=value`.
+    fn show(&self, name: &str) -> String {
+        let mut series = Vec::new();
+        for ((counter, outcome), value) in &*self.0.lock() {
+            if counter == name {
+                series.push(format!("{outcome}={}", value.load(Ordering::Relaxed)));
+            }
+        }
+        series.join(" ")
+    }
+}
+
+impl Recorder for Counters {
+    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
+        let outcome = key.labels().find(|label| label.key() == "outcome");
+        let series = (key.name().to_owned(), outcome.map_or("", |label| label.value()).to_owned());
+        let value = Arc::clone(self.0.lock().entry(series).or_default());
+        Counter::from_arc(value)
+    }
+
+    fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::noop()
+    }
+
+    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
+        Histogram::noop()
+    }
+}
+
+#[test]
+fn a_restart_of_a_partition_counts_as_a_failure_and_not_as_a_move() {
+    let counters = Counters::default();
+    with_local_recorder(&counters, || {
+        let mut scene = Scene::single();
+        let service = scene.service(0).with_failure_policy(Log::new().policy());
+        let _call = scene.fleet.spawn(service.partitions("/group", 1, async |_, _| {}));
+        scene.fleet.run_for(250 * MS);
+    });
+    assert_eq!(counters.show("quorate_partition_moves_total"), "=1");
+    assert_eq!(counters.show("quorate_partition_failures_total"), "=2");
+}
+
+#[test]
+fn the_runs_and_losses_of_a_schedule_are_counted_by_outcome_from_zero() {
+    let counters = Counters::default();
+    with_local_recorder(&counters, || {
+        let mut scene = Scene::single();
+        let service = scene.service(0).with_failure_policy(Log::new().policy().run_attempts(2));
+        let _call = scene.call(&service, from_5_every(1), async |due, term| match due {
+            5 => {}
+            6 => term.fail("no database"),
+            _ => pending().await,
+        });
+        scene.run_to(7);
+    });
+    let runs = "failed=2 given_up=1 interrupted=1 ok=1 timed_out=0";
+    assert_eq!(counters.show("quorate_schedule_runs_total"), runs);
+    let losses = "given_up=1 missed=0 paused=0 unknown=0";
+    assert_eq!(counters.show("quorate_schedule_losses_total"), losses);
+    assert_eq!(counters.show("quorate_schedule_clock_skips_total"), "");
+}
+
+#[test]
+fn a_schedule_that_began_on_a_slow_clock_counts_its_skip() {
+    let counters = Counters::default();
+    with_local_recorder(&counters, || {
+        let mut scene = Scene::single();
+        scene.set_skew(0, -1_000);
+        let schedule = Schedule::every(60 * SECOND).at_most_once();
+        let _call = scene.fleet.spawn(scene.service(0).schedule("/job", schedule, async |_, _| {}));
+        scene.run_to(4);
+        scene.set_skew(0, 0);
+        scene.run_to(10);
+    });
+    assert_eq!(counters.show("quorate_schedule_clock_skips_total"), "=1");
+}

@@ -1,0 +1,107 @@
+//! The count of the attempts at a due time, and the delay between them.
+
+use super::*;
+
+#[test]
+fn an_attempt_is_taken_back_if_its_call_is_dropped_but_not_after_a_failure_or_a_panic() {
+    for (fails, panics) in [(false, false), (true, false), (false, true)] {
+        let mut scene = Scene::single();
+        let policy = with_delay(60 * SECOND).run_attempts(1);
+        let call = scene.call_with_policy(&policy);
+        scene.await_starts(1);
+        if fails {
+            scene.terms.last().fail("no database");
+        }
+        let ended = catch_unwind(AssertUnwindSafe(move || {
+            let _call = call;
+            if panics {
+                resume_unwind(Box::new("another task"));
+            }
+        }));
+        assert_eq!(ended.is_err(), panics);
+
+        // No delay precedes the giving up of a time.
+        let _next = scene.call_with_policy(&policy);
+        scene.run_to(6);
+        let expected = if fails || panics { (1, vec![(5, 5, GivenUp)]) } else { (2, Vec::new()) };
+        assert_eq!((scene.starts.len(), scene.reported()), expected, "{fails}, {panics}");
+    }
+}
+
+#[test]
+fn an_attempt_that_was_taken_back_is_repeated_without_another_delay() {
+    let mut scene = Scene::single();
+    let policy = with_delay(2 * SECOND);
+    let call = scene.call_with_policy(&policy);
+    scene.await_starts(1);
+    let claim = scene.terms.last().fence().path;
+    scene.terms.last().fail("no database");
+    scene.await_starts(2);
+    assert_eq!(scene.terms.last().fence().path, claim, "the leader has resigned");
+    drop(call);
+    let _next = scene.call_with_policy(&policy);
+    scene.fleet.expect(Duration::ZERO..=PROMPT, || scene.starts.len() == 3);
+}
+
+#[test]
+fn an_attempt_and_its_delay_are_not_affected_by_a_requested_run_of_the_same_time() {
+    let mut scene = Scene::single();
+    let policy = with_delay(4 * SECOND).run_attempts(2);
+    let call = scene.call_with_policy(&policy);
+    scene.run_to(5);
+    scene.terms.last().fail("no database");
+    scene.run_to(6);
+    scene.fleet.wait(scene.control.run(at(5))).unwrap();
+    scene.run_to(7);
+    drop(call);
+    let _next = scene.call_with_policy(&policy);
+    scene.fleet.expect(about(2 * SECOND), || scene.starts.len() == 3);
+    scene.terms.last().fail("no database");
+    scene.fleet.run_for(PROMPT);
+    let loss = scene.losses.last();
+    assert_eq!((loss.outcome, loss.is_requested), (GivenUp, false));
+}
+
+#[test]
+fn an_attempt_is_stored_so_that_a_successor_does_not_report_that_the_job_has_not_run() {
+    for has_max_delay in [true, false] {
+        let mut scene = Scene::new();
+        let max_delay = if has_max_delay { SECOND } else { Duration::MAX };
+        let schedule = from_5_every(3_600).max_delay(max_delay);
+        let call = scene.call(&scene.service(0), schedule.clone(), |_, _| pending());
+        scene.await_starts(1);
+        if has_max_delay {
+            scene.fleet.restart(0);
+        } else {
+            scene.fleet.wait(scene.control.pause()).unwrap();
+            scene.fleet.wait(scene.control.resume()).unwrap();
+        }
+        drop(call);
+        let _next = scene.call_on(1, schedule);
+        scene.fleet.until(|| scene.losses.len() == 1);
+        assert_eq!(scene.reported(), [(5, 5, GivenUp)]);
+    }
+}
+
+#[test]
+fn an_attempt_whose_write_takes_too_long_is_not_made_and_does_not_count() {
+    let hourly = from_5_every(3_600).max_delay(SECOND);
+    for (schedule, attempts, expected) in [
+        (hourly.clone().at_most_once(), 0, Missed),
+        (hourly.clone(), 0, Missed),
+        (hourly, 1, GivenUp),
+    ] {
+        let mut scene = Scene::with_slow_writes();
+        let service = scene.service(0).with_failure_policy(with_delay(SECOND / 2));
+        let _call = scene.call(&service, schedule, async |_, term| term.fail("no database"));
+        if attempts == 0 {
+            scene.run_into_first_write();
+        } else {
+            scene.await_starts(1);
+            scene.fleet.run_for(SECOND / 2 + 25 * MS);
+        }
+        scene.while_stalled(|scene| scene.run_to(7));
+        scene.run_to(8);
+        assert_eq!((scene.starts.len(), scene.reported()), (attempts, vec![(5, 5, expected)]));
+    }
+}

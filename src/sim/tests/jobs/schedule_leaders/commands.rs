@@ -1,0 +1,53 @@
+//! The errors of calls and commands, and their races with the leader.
+
+use super::*;
+
+#[test]
+fn an_invalid_schedule_fails_at_once_although_another_instance_leads() {
+    let mut scene = Scene::single();
+    let _leader = scene.call_on(0, from_5_every(3_600));
+    scene.fleet.run_for(PROMPT);
+    let call = scene.call_on(0, Schedule::every(Duration::ZERO));
+    scene.fleet.run_for(PROMPT);
+    assert!(matches!(call.take(), Err(Error::InvalidArgument { .. })));
+}
+
+#[test]
+fn a_command_fails_if_it_is_denied_but_needs_no_election() {
+    let mut scene = Scene::single();
+    scene.abandon(from_5_every(3_600));
+    scene.fleet.wait(scene.control.pause()).unwrap();
+    let control = scene.control.clone();
+    for (path, rights, command) in [
+        ("/job/quorate-paused", Rights::READ, control.resume()),
+        ("/job/leader", Rights::WRITE, control.run(at(1))),
+        ("/job", Rights::READ, control.run(at(1))),
+    ] {
+        scene.set_rights(path, rights | Rights::ADMIN);
+        let error = scene.fleet.wait(command).unwrap_err();
+        assert!(matches!(error.op_cause(), Some(OpError::NoAuth { .. })), "{path}: {error}");
+        scene.set_rights(path, Rights::ALL);
+    }
+    scene.delete("/job/leader");
+    scene.fleet.wait(control.run(at(1))).unwrap();
+}
+
+#[test]
+fn a_command_succeeds_if_the_znode_in_its_way_is_deleted_meanwhile() {
+    let mut scene = Scene::with_slow_writes();
+    scene.abandon(from_5_every(3_600));
+    let operator = scene.operator();
+    scene.fleet.wait(operator.put("/opens-the-session", "")).unwrap();
+    scene.fleet.wait(scene.control.pause()).unwrap();
+    let _deletion = operator.delete("/job/quorate-paused");
+    scene.fleet.wait(scene.control.resume()).unwrap();
+
+    // The leader deletes a request when its run starts, here just after the next one is refused.
+    scene.fleet.wait(scene.control.run(at(1))).unwrap();
+    let request = scene.fleet.spawn(scene.control.run(at(2)));
+    scene.fleet.run_for(25 * MS);
+    scene.while_stalled(|scene| scene.fleet.wait(operator.delete("/job/quorate-rerun")).unwrap());
+    scene.fleet.until(|| request.is_finished());
+    assert_eq!(request.take(), Ok(()));
+    assert_eq!(scene.get("quorate-rerun"), format!("quorate:rerun {}", millis(2)));
+}

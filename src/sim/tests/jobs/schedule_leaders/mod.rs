@@ -1,0 +1,83 @@
+//! The leader of a schedule: its handovers, clocks, attempts and writes (docs/design/schedules.md).
+
+mod attempts;
+mod clocks;
+mod commands;
+mod interruptions;
+mod status;
+mod storage;
+mod turns;
+
+use std::{
+    future::ready,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+};
+
+use super::{
+    outcomes::{Scene, at, from_5_every, millis},
+    *,
+};
+use crate::{
+    op::{OpError, Rights},
+    service::{
+        Schedule,
+        ScheduleOutcome::{Done, GivenUp, Missed, Paused},
+    },
+};
+
+type Call = Task<Result<(), Error>>;
+
+impl Scene {
+    /// Runs `schedule` on a machine, with a job that logs its `name` and takes `duration`.
+    fn call_named(
+        &mut self,
+        index: usize,
+        name: char,
+        schedule: Schedule,
+        duration: Duration,
+        names: &Log<char>,
+    ) -> Call {
+        let timer = self.fleet.client(index);
+        let names = names.clone();
+        let call = self.call(&self.service(index), schedule, move |_, _| {
+            names.push(name);
+            timer.sleep(duration)
+        });
+        self.fleet.run_for(PROMPT);
+        call
+    }
+
+    /// Runs an hourly job that never returns, unless it is told to stop.
+    fn call_with_policy(&mut self, policy: &FailurePolicy) -> Call {
+        let service = self.service(0).with_failure_policy(policy.clone());
+        self.call(&service, from_5_every(3_600), |_, term| term.stopping())
+    }
+
+    /// Leaves the znodes of a schedule whose only instance has stopped at 4.5 s.
+    fn abandon(&mut self, schedule: Schedule) {
+        let _call = self.call_on(0, schedule);
+        self.run_to(4);
+    }
+
+    /// Runs until the write for the first due time is in flight.
+    fn run_into_first_write(&mut self) {
+        self.fleet.run_for(5 * SECOND + 25 * MS - self.fleet.cluster.now());
+    }
+
+    /// Returns the number of writes to the candidates' znodes in the next `seconds`.
+    fn count_candidate_writes(&mut self, seconds: u32) -> u64 {
+        let before = self.sum_candidate_versions();
+        self.fleet.run_for(seconds * SECOND);
+        self.sum_candidate_versions() - before
+    }
+
+    fn sum_candidate_versions(&mut self) -> u64 {
+        let followed = self.fleet.wait(self.operator().follow_tree("/job/leader")).unwrap();
+        let tree = self.fleet.cluster.view(self.fleet.nodes[0]).unwrap();
+        followed.latest().keys().map(|path| tree.stat(path).unwrap().unwrap().version).sum()
+    }
+}
+
+fn with_delay(delay: Duration) -> FailurePolicy {
+    Log::new().policy().delays(delay, delay)
+}

@@ -1,0 +1,75 @@
+//! The handover to another instance.
+
+use super::*;
+
+#[test]
+fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
+    let schedule = from_5_every(6);
+    let punctual = schedule.clone().max_delay(SECOND);
+    for (own, other, skew, expected) in [
+        (&schedule, &schedule, 3, 'b'),
+        (&schedule, &schedule, 11, 'a'),
+        (&punctual, &punctual, 3, 'a'),
+        (&schedule, &from_5_every(7), 0, 'a'),
+    ] {
+        let mut scene = Scene::new();
+        let names = Log::new();
+        scene.set_skew(1, skew);
+        let _first = scene.call_named(0, 'a', own.clone(), 5 * SECOND, &names);
+        let _second = scene.call_named(1, 'b', other.clone(), 5 * SECOND, &names);
+        scene.await_starts(2);
+        assert_eq!(names.entries(), ['a', expected], "{other:?}, {skew} s");
+        let leaders = scene.fleet.client(0).shared().services.schedules.lock().leaders;
+        assert_eq!(leaders, usize::from(expected == 'a'));
+    }
+}
+
+#[test]
+fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
+    for has_old_release in [false, true] {
+        // Remote clients count as machines of their own, even if they use the same member.
+        let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
+        let names = Log::new();
+        scene.run_to(4);
+        let _first = scene.call_named(0, 'a', from_5_every(1), MS, &names);
+        let _second = scene.call_named(0, 'b', from_5_every(1), MS, &names);
+        let _old = has_old_release.then(|| {
+            let service = scene.service(0);
+            scene
+                .fleet
+                .spawn(service.lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(())))
+        });
+        scene.run_to(11);
+        let expected = if has_old_release { "aaaaaab" } else { "aaaaaaa" };
+        assert_eq!(String::from_iter(names.entries()), expected);
+    }
+}
+
+#[test]
+fn a_turn_of_hosts_that_are_all_above_their_shares_ends_early_only_once() {
+    let mut scene = Scene::new();
+    let names = Log::new();
+    let mut calls = Vec::new();
+    for (index, name) in [(0, 'a'), (1, 'b')] {
+        let own = scene
+            .service(index)
+            .schedule(format!("/{name}"), from_5_every(3_600), |_, _| ready(()));
+        calls.push(scene.fleet.spawn(own));
+        calls.push(scene.call_named(index, name, from_5_every(6), MS, &names));
+    }
+    scene.await_starts(5);
+    assert_eq!(String::from_iter(names.entries()), "aabaa");
+}
+
+#[test]
+fn a_busy_leader_does_not_hand_over_if_that_would_skip_a_time() {
+    let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
+    let names = Log::new();
+    let schedule = from_5_every(60).max_delay(100 * MS);
+    let duration = 60 * SECOND - 150 * MS;
+    let _calls =
+        ['a', 'b'].map(|name| scene.call_named(0, name, schedule.clone(), duration, &names));
+    scene.fleet.cluster.poll_interval = SECOND / 20;
+    scene.await_starts(2);
+    assert_eq!(names.entries(), ['a', 'a']);
+}
