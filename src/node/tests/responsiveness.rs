@@ -54,6 +54,59 @@ fn the_response_of_a_voter_that_lags_does_not_confirm_a_quorum() {
     assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
 }
 
+/// Runs `node` beside the cluster for `ticks`, and only then completes the writes that it has
+/// issued. `requests` has the request to submit before each of some ticks. Returns its outputs.
+fn run_with_slow_disk(
+    cluster: &mut Cluster,
+    node: &mut Node,
+    ticks: usize,
+    mut requests: BTreeMap<usize, Request>,
+) -> Vec<Output> {
+    let member = node.config.id;
+    let mut tokens = Vec::new();
+    let mut outputs = Vec::new();
+    cluster.record = true;
+    for tick in 0..ticks {
+        if let Some(request) = requests.remove(&tick) {
+            node.submit(request).expect("taken");
+        }
+        for bytes in std::mem::take(&mut cluster.sent) {
+            let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
+            if frame.to == member {
+                node.step(frame.from, bytes).expect("a valid frame");
+            }
+        }
+        while let Some(ready) = node.ready() {
+            let frames = ready.messages.into_iter().map(|sent| (member, sent.to, sent.bytes));
+            cluster.network.extend(frames);
+            tokens.extend(ready.write.map(|(_, token)| token));
+            outputs.extend(ready.outputs);
+        }
+        cluster.run(1);
+        node.tick(Now { mono: cluster.now, wall_ms: 0 }).expect("drained");
+    }
+    for token in tokens {
+        node.confirm(token).expect("its own token");
+    }
+    outputs
+}
+
+#[test]
+fn a_leader_counts_for_the_quorum_of_a_change_while_its_slow_disk_is_behind() {
+    let (mut cluster, leader, followers) = elected(3);
+    let mut node = cluster.nodes.remove(&leader).expect("it runs");
+    let write = |path: &str| (0, plain(create(path)));
+    // A disk that is always slow may take several election timeouts for one write.
+    for number in 0..8 {
+        run_with_slow_disk(&mut cluster, &mut node, 7, [write(&format!("/{number}"))].into());
+    }
+    let requests = [write("/slowest"), (35, Request::Remove(followers[0]))];
+    let outputs = run_with_slow_disk(&mut cluster, &mut node, 40, requests.into());
+    run_with_slow_disk(&mut cluster, &mut node, 7, BTreeMap::new());
+    run_with_slow_disk(&mut cluster, &mut node, 7, BTreeMap::new());
+    assert!(!node.status().members.contains_key(&followers[0]), "{outputs:?}");
+}
+
 #[test]
 fn the_activity_of_a_removed_member_is_forgotten() {
     let (mut cluster, leader, followers) = elected(3);
