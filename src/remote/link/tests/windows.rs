@@ -426,6 +426,9 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
             sent
         };
         let mut link = connected_link();
+        // Other requests in flight do not keep the estimate alive.
+        let unanswered = write(&mut link, 1);
+        assert_eq!(numbers(&mut link), [unanswered]);
         let first = submit(&mut link, 2);
         let data = vec![0; 200_000];
         if is_follower {
@@ -450,9 +453,6 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
 
         refuse_all(&mut link, third);
         link.begin_turn(link.now + SECOND);
-        // Other requests in flight do not keep the estimate alive.
-        let unanswered = write(&mut link, 1);
-        assert_eq!(numbers(&mut link), [unanswered]);
         assert_eq!(submit(&mut link, 100).len(), 16);
     }
 }
