@@ -73,7 +73,8 @@ fn run_with_slow_disk(
         for bytes in std::mem::take(&mut cluster.sent) {
             let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
             if frame.to == member {
-                node.step(frame.from, bytes).expect("a valid frame");
+                // The frames of a removed member are refused.
+                let _ = node.step(frame.from, bytes);
             }
         }
         while let Some(ready) = node.ready() {
