@@ -28,6 +28,7 @@ use self::{
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
+    command::{Batch, Command},
     config::{Config, Limits},
     flow::{FairQueue, Flow, QueueTime},
     id::{LeaseId, SessionId, Zxid},
@@ -453,6 +454,35 @@ impl PendingCommands {
         self.last_ticket_before_snapshot = Some(self.last_ticket);
     }
 
+    /// Fails the requests to attach a session that an installed snapshot may include, because the
+    /// session has their epoch. A copy would be refused as if another client had attached it. Call
+    /// this before [`answer_installed`](Self::answer_installed), which resends the others.
+    pub(crate) fn fail_installed_attaches(
+        &mut self,
+        epoch_of: impl Fn(SessionId) -> Option<u64>,
+        zxid: Zxid,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(last) = self.last_ticket_before_snapshot else {
+            return;
+        };
+        let mut in_doubt = Vec::new();
+        for (&ticket, plain) in self.plain.range(..=last) {
+            if plain.sent.is_none() || !matches!(plain.flow, Flow::Session(_)) {
+                continue;
+            }
+            let command = Batch(plain.command.clone()).next_command();
+            if let Some(Ok(Command::AttachSession { session, epoch, .. })) = command {
+                if epoch_of(session) == Some(epoch) {
+                    in_doubt.push(ticket);
+                }
+            }
+        }
+        for ticket in in_doubt {
+            self.fail_plain(ticket, RequestError::Unknown(Unknown::SnapshotInstalled), zxid, out);
+        }
+    }
+
     /// Resolves the sessionless commands sent before a snapshot was installed, after the session
     /// commands have been answered. It is unknown whether the snapshot includes them.
     pub(crate) fn answer_installed(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
@@ -466,8 +496,8 @@ impl PendingCommands {
             .map(|(&ticket, plain)| (ticket, plain.session_requested_at.is_some()))
             .collect();
         for (ticket, is_idempotent) in sent {
-            // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
-            // attaching").
+            // A copy of a request to open or attach a session has no further effect
+            // (docs/design/sessions.md, "Opening and attaching").
             if is_idempotent || Mutant::PlainInstalledAgain.active() {
                 self.queue_plain(ticket);
                 continue;

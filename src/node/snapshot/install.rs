@@ -131,6 +131,8 @@ impl Node {
             }
         }
         self.pending.keep_alives.renumber(self.clock.now.mono);
+        let epoch_of = |session| self.namespace.session(session).map(|state| state.epoch);
+        self.pending.fail_installed_attaches(epoch_of, zxid, &mut self.drain.outputs);
         self.pending.answer_installed(zxid, &mut self.drain.outputs);
     }
 }

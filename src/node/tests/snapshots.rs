@@ -33,6 +33,12 @@ pub(super) fn fill(cluster: &mut Cluster, at: NodeId, name: &str, count: usize) 
     }
 }
 
+/// Returns a write that pushes all earlier entries out of the log of [`cluster`].
+pub(super) fn overflow_log() -> Request {
+    let data = vec![0; 2 * small().log_tail_bytes_max].into();
+    plain(Op::Set { path: crate::Path::root(), data, version: None }.into())
+}
+
 fn watch_all(credit: u32) -> Watch {
     let filter = Filter::Subtree(crate::Path::root());
     Watch::of(filter, credit)
@@ -266,6 +272,31 @@ fn replies_from_an_installed_snapshot_follow_the_earlier_events() {
     assert!(cluster.reply(at, first).is_ok() && cluster.reply(at, second).is_ok());
     let unknown = Err(RequestError::Unknown(Unknown::SnapshotInstalled));
     assert_eq!(cluster.reply(at, plain), unknown);
+}
+
+/// A copy of an attach request that has taken effect is refused as if another client had attached.
+#[test]
+fn an_attach_request_is_sent_again_only_if_the_installed_snapshot_lacks_its_epoch() {
+    for has_arrived in [false, true] {
+        let mut cluster = cluster();
+        let leader = cluster.leader().expect("elected");
+        let at = follower(&cluster);
+        let session = cluster.open_session(leader, 1, Duration::from_secs(600)).session;
+        cluster.lose = Box::new(move |frame| frame.to == at || (frame.from == at && !has_arrived));
+        let ticket = cluster.submit(at, attach(session, Secret::from_bytes([1; 16]), 2));
+        cluster.settle();
+        cluster.submit(leader, overflow_log());
+        cluster.settle();
+        cluster.lose = Box::new(|_| false);
+        cluster.run(9);
+
+        let Some(Output::Session { result, .. }) = cluster.answer(at, ticket) else {
+            panic!("no response");
+        };
+        let unknown = RequestError::Unknown(Unknown::SnapshotInstalled);
+        let expected = if has_arrived { Err(unknown) } else { Ok(2) };
+        assert_eq!(result.clone().map(|attachment| attachment.epoch), expected);
+    }
 }
 
 #[test]
