@@ -514,42 +514,4 @@ pub(in crate::node) fn count_fitting(parts: &[Bytes], bytes_max: usize) -> usize
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{flow::QueueTime, id::ClusterId};
-
-    #[test]
-    fn what_is_larger_than_the_bound_is_taken_when_nothing_else_waits() {
-        let mut leadership = Leadership::default();
-        assert!(leadership.has_room(10, 4), "or its origin would send it for ever");
-        leadership.push(Bytes::from_static(b"0123456789"));
-        assert!(!leadership.has_room(1, 4));
-        assert!(
-            leadership
-                .take_entry(1 << 20, Now { mono: Duration::ZERO, wall_ms: 0 }, false)
-                .is_some()
-        );
-        assert!(leadership.has_room(10, 4));
-    }
-
-    #[test]
-    fn renewals_do_not_wait_for_a_slow_member_and_the_commands_of_clients_do() {
-        let now = Now { mono: Duration::ZERO, wall_ms: 0 };
-        let slow = NodeId::new(2).unwrap();
-        let mut leadership = Leadership::default();
-        let id = NodeId::new(1).unwrap();
-        let config = Config::founding(ClusterId::named("test"), id, [id, slow]).build().unwrap();
-        leadership.pace.proposed(1, 1 << 20, now.mono, &config);
-        leadership.pace.update([(slow, 0)].into_iter(), now.mono, QueueTime::default());
-        leadership.push(Bytes::from_static(b"a write"));
-        assert_eq!(leadership.take_entry(1 << 20, now, false), None);
-        let session = SessionId::new(1).unwrap();
-        let keep_alive =
-            KeepAlive { session, lease: None, epoch: 1, number: 1, acked: 0, short_ttl_us: None };
-        leadership.hold_keep_alive(keep_alive);
-        leadership.renew(Vec::new());
-        let renewal = Entry::encode(0, 0, &[Command::KeepAlives(vec![keep_alive]).encode()]);
-        assert_eq!(leadership.take_entry(1 << 20, now, false), Some(renewal));
-        assert_eq!(leadership.take_entry(1 << 20, now, false), None);
-    }
-}
+mod tests;

@@ -315,4 +315,102 @@ mod tests {
             ],
         );
     }
+
+    const SESSION: SessionId = SessionId::new(7).unwrap();
+    const MS: Duration = Duration::from_millis(1);
+
+    fn tracked(ttl_ms: u64) -> KeepAlives {
+        let mut keep_alives = KeepAlives { commit_timeout: 1_000 * MS, ..KeepAlives::default() };
+        keep_alives.begin(SESSION, None, 1, ttl_ms * 1_000);
+        keep_alives
+    }
+
+    fn take_sent(keep_alives: &mut KeepAlives) -> Option<KeepAlive> {
+        keep_alives.outbox.pop_first().map(|(_, keep_alive)| keep_alive)
+    }
+
+    fn submit(keep_alives: &mut KeepAlives, now: Duration) -> KeepAlive {
+        keep_alives.submit(SESSION, None, 5, now);
+        take_sent(keep_alives).expect("it is sent at once")
+    }
+
+    /// Returns the time from which the renewal by `keep_alive` counts.
+    fn commit(keep_alives: &mut KeepAlives, keep_alive: KeepAlive) -> Option<Duration> {
+        keep_alives.committed(&keep_alive, || Some(9_000_000)).map(|(since, _)| since)
+    }
+
+    /// Returns the milliseconds of the first 10 s at which a copy of `original` is sent.
+    fn copy_times(keep_alives: &mut KeepAlives, original: KeepAlive) -> Vec<u32> {
+        let mut times = Vec::new();
+        for ms in (0..10_000).step_by(100) {
+            keep_alives.resend_due(ms * MS);
+            if let Some(copy) = take_sent(keep_alives) {
+                assert_eq!(copy, original);
+                times.push(ms);
+            }
+        }
+        times
+    }
+
+    #[test]
+    fn an_uncommitted_keep_alive_is_repeated_until_it_is_half_a_ttl_old() {
+        let cases = [(9_000, vec![1_000, 2_000, 3_000, 4_000]), (3_000, vec![500, 1_000])];
+        for (ttl_ms, times) in cases {
+            let mut keep_alives = tracked(ttl_ms);
+            let original = submit(&mut keep_alives, Duration::ZERO);
+            assert_eq!(original.acked, 5);
+            assert_eq!(copy_times(&mut keep_alives, original), times);
+        }
+    }
+
+    #[test]
+    fn only_the_commit_of_the_newest_keep_alive_ends_its_copies() {
+        for is_newest in [false, true] {
+            let mut keep_alives = tracked(9_000);
+            let older = submit(&mut keep_alives, Duration::ZERO);
+            let newest = submit(&mut keep_alives, Duration::ZERO);
+            commit(&mut keep_alives, if is_newest { newest } else { older });
+            assert_eq!(copy_times(&mut keep_alives, newest).is_empty(), is_newest);
+        }
+    }
+
+    #[test]
+    fn a_renewal_never_counts_from_a_later_keep_alive_or_one_of_another_attachment() {
+        let mut keep_alives = tracked(9_000);
+        let sent: Vec<KeepAlive> = (0..100).map(|ms| submit(&mut keep_alives, ms * MS)).collect();
+        assert_eq!(commit(&mut keep_alives, KeepAlive { epoch: 2, ..sent[99] }), None);
+        // The times in the middle were dropped, to bound the memory.
+        assert_eq!(commit(&mut keep_alives, sent[50]), Some(Duration::ZERO));
+        assert_eq!(commit(&mut keep_alives, sent[98]), Some(98 * MS));
+    }
+
+    #[test]
+    fn a_short_ttl_is_requested_only_once_the_log_may_contain_it() {
+        for is_allowed in [false, true] {
+            let mut keep_alives = tracked(9_000);
+            keep_alives.allows_short_sessions = is_allowed;
+            keep_alives.shorten(SESSION, 500_000);
+            let first = submit(&mut keep_alives, Duration::ZERO);
+            assert_eq!(first.short_ttl_us.map(NonZeroU64::get), is_allowed.then_some(500_000));
+            keep_alives.resend_uncommitted(|_| 5);
+            assert_eq!(take_sent(&mut keep_alives), Some(first), "for a new leader");
+        }
+    }
+
+    #[test]
+    fn after_a_snapshot_a_recent_keep_alive_is_sent_under_a_new_number() {
+        let mut keep_alives = tracked(9_000);
+        let first = submit(&mut keep_alives, Duration::ZERO);
+        keep_alives.renumber(100 * MS);
+        let second = take_sent(&mut keep_alives).expect("sent again");
+        assert!(second.number > first.number);
+        keep_alives.resend_uncommitted(|_| 5);
+        assert_eq!(take_sent(&mut keep_alives), Some(second), "for a new leader");
+        assert_eq!(commit(&mut keep_alives, second), Some(Duration::ZERO));
+
+        let last = submit(&mut keep_alives, 200 * MS);
+        copy_times(&mut keep_alives, last);
+        keep_alives.renumber(10_000 * MS);
+        assert_eq!(take_sent(&mut keep_alives), None, "its client may have died");
+    }
 }

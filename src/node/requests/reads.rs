@@ -534,3 +534,6 @@ fn extract(queue: &mut Vec<PendingRead>, take: impl Fn(&PendingRead) -> bool) ->
     *queue = kept;
     taken
 }
+
+#[cfg(test)]
+mod tests;

@@ -79,5 +79,6 @@ mod tests {
         assert!(takes(10_000) && !takes(2) && takes(9_999) && !takes(9_999) && !takes(5_001));
         assert!(takes(u64::MAX) && takes(u64::MAX - 1) && !takes(9_998));
         assert!(windows.accept(1, from, 2, 1), "another opening begins anew");
+        assert!(windows.accept(2, from, 2, 1), "so does another term");
     }
 }

@@ -271,6 +271,7 @@ mod tests {
     use super::*;
     use crate::invariant::assert_detected;
     use crate::node::tests::{Cluster, id};
+    use crate::{id::ClusterId, time::Now};
 
     #[test]
     fn broken_invariants_are_detected() {
@@ -291,5 +292,84 @@ mod tests {
                 ("2 precedes round 0", |rounds| rounds.last_number = 0),
             ],
         );
+    }
+
+    const NONCE: u64 = 7;
+
+    fn rounds() -> ReadRounds {
+        let config = Config::founding(ClusterId::named("test"), id(1), [id(1)]).build().unwrap();
+        ReadRounds::new(&config, NONCE)
+    }
+
+    fn clock(tick: u64) -> Clock {
+        let now = Now { mono: Duration::ZERO, wall_ms: 0 };
+        Clock { now, tick, last_index: 0, counted_until: now.mono }
+    }
+
+    fn context(nonce: u64, number: u64) -> Context {
+        (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes()
+    }
+
+    fn ask(rounds: &mut ReadRounds, follower: u64, context: Context) {
+        rounds.push_remote(id(follower), RoundRequest { context, is_deferrable: false });
+    }
+
+    fn begin(rounds: &mut ReadRounds, tick: u64) -> Context {
+        rounds.repeat();
+        rounds.begin(&clock(tick), false).expect("it is due").context
+    }
+
+    #[test]
+    fn only_a_response_to_a_request_of_this_boot_confirms_a_round() {
+        let mut rounds = rounds();
+        let own = begin(&mut rounds, 3);
+        assert!(rounds.confirm(context(NONCE + 1, 1), 4).is_none());
+        assert!(rounds.confirm(context(NONCE, 2), 4).is_none());
+        assert!(rounds.confirm(own, 5).is_some());
+        assert_eq!((rounds.confirmed_tick(), rounds.round_ticks()), (3, 2));
+    }
+
+    #[test]
+    fn a_round_is_repeated_soon_only_if_something_waits_for_it() {
+        for (has_follower, needs_confirmation, ticks) in
+            [(true, false, 6), (false, true, 6), (false, false, 20)]
+        {
+            let mut rounds = rounds();
+            if has_follower {
+                ask(&mut rounds, 2, context(1, 1));
+            }
+            begin(&mut rounds, 0);
+            let next =
+                (1..30).find(|&tick| rounds.begin(&clock(tick), needs_confirmation).is_some());
+            assert_eq!(next, Some(ticks));
+        }
+    }
+
+    #[test]
+    fn the_newest_request_of_a_bounded_number_of_followers_is_answered() {
+        let mut rounds = rounds();
+        for follower in 1..=MEMBERS_MAX as u64 + 1 {
+            ask(&mut rounds, follower, context(1, 5));
+        }
+        ask(&mut rounds, 1, context(1, 6));
+        ask(&mut rounds, 2, context(1, 4));
+        // This follower has restarted.
+        ask(&mut rounds, 3, context(2, 1));
+        let round = begin(&mut rounds, 0);
+        let remote = rounds.confirm(round, 0).expect("in flight").remote;
+        assert_eq!(remote.len(), MEMBERS_MAX);
+        let answered = [1, 2, 3].map(|follower| remote[&id(follower)]);
+        assert_eq!(answered, [context(1, 6), context(1, 5), context(2, 1)]);
+    }
+
+    #[test]
+    fn a_deposed_leader_answers_no_request_of_a_follower() {
+        let mut rounds = rounds();
+        ask(&mut rounds, 2, context(1, 1));
+        begin(&mut rounds, 0);
+        ask(&mut rounds, 3, context(1, 1));
+        rounds.drop_remote();
+        let round = begin(&mut rounds, 1);
+        assert!(rounds.confirm(round, 1).expect("in flight").remote.is_empty());
     }
 }

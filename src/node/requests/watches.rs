@@ -591,3 +591,6 @@ fn changed_path(op: &Op) -> Option<&Path> {
 const FEW_WATCHES: usize = 64;
 /// The maximum number of watches checked for progress per tick. The rest wait for the next tick.
 const PROGRESS_PER_TICK: usize = 1024;
+
+#[cfg(test)]
+mod tests;

@@ -157,3 +157,116 @@ fn followers_that_fall_behind_one_after_another_share_the_time() {
     waited += leader.run(60, 12, 12);
     assert_eq!(waited, 41, "the second one is left behind at its first tick");
 }
+
+/// Like [`acknowledge`], but the other follower lacks everything after entry 10, so the leader
+/// still knows the entries that the slow one has. The other follower is not awaited.
+fn acknowledge_ahead(pace: &mut Pace, matched: u64, now: Duration) {
+    pace.disconnected(OTHER);
+    pace.update([(SLOW, matched), (OTHER, 10)].into_iter(), now, QueueTime::default());
+}
+
+#[test]
+fn the_window_grows_by_the_bytes_that_the_follower_has_acknowledged() {
+    let mut pace = Pace::default();
+    acknowledge_ahead(&mut pace, 10, Duration::ZERO);
+    for index in [11, 12] {
+        pace.proposed(index, WINDOW_BYTES_MIN, MS, &config());
+        acknowledge_ahead(&mut pace, index, MS);
+    }
+    pace.proposed(13, 3 * WINDOW_BYTES_MIN - 1, MS, &config());
+    assert_eq!(pace.waits_for(MS), None);
+    pace.proposed(14, 1, MS, &config());
+    assert_eq!(pace.waits_for(MS), Some(SLOW));
+}
+
+#[test]
+fn a_follower_on_a_long_link_may_be_silent_for_longer() {
+    for (round_trip, awaited) in [(MS, None), (400 * MS, Some(SLOW))] {
+        let mut pace = Pace::default();
+        acknowledge_ahead(&mut pace, 10, Duration::ZERO);
+        pace.proposed(11, 100, Duration::ZERO, &config());
+        acknowledge_ahead(&mut pace, 11, round_trip);
+        pace.proposed(12, 100, round_trip, &config());
+
+        let now = round_trip + 600 * MS;
+        pace.proposed(13, 1 << 20, now, &config());
+        acknowledge_ahead(&mut pace, 11, now);
+        assert_eq!(pace.waits_for(now), awaited);
+    }
+}
+
+#[test]
+fn a_follower_that_acknowledges_an_entry_after_a_reconnect_is_awaited_again() {
+    let mut pace = full(MS);
+    pace.disconnected(SLOW);
+    pace.proposed(13, 1 << 20, MS, &config());
+    acknowledge(&mut pace, 11, MS);
+    assert_eq!(pace.waits_for(MS), Some(SLOW));
+}
+
+#[test]
+fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
+    let mut pace = Pace::default();
+    pace.proposed(11, 1 << 20, MS, &config());
+    pace.update([(OTHER, 11)].into_iter(), MS, QueueTime::default());
+    pace.retain(|_| false);
+    pace.proposed(12, 100, MS, &config());
+    acknowledge(&mut pace, 11, MS);
+    assert_eq!(pace.waits_for(MS), None, "it got the large entry in another way");
+
+    let mut pace = Pace::default();
+    acknowledge(&mut pace, 10, MS);
+    pace.proposed(11, WINDOW_BYTES_MIN, MS, &config());
+    assert_eq!(pace.waits_for(MS), Some(SLOW));
+}
+
+#[test]
+fn a_follower_that_is_catching_up_is_awaited_only_once_it_is_close() {
+    // It lacks entries that the leader has not recorded.
+    let mut pace = Pace::default();
+    pace.proposed(11, 1 << 20, MS, &config());
+    acknowledge(&mut pace, 1, MS);
+    assert_eq!(pace.waits_for(MS), None);
+    assert!(!pace.followers[&SLOW].is_close);
+
+    // It is moving again, but lacks entries that were sent long ago.
+    let mut pace = Pace::default();
+    pace.proposed(11, 100, Duration::ZERO, &config());
+    acknowledge(&mut pace, 11, Duration::ZERO);
+    for (index, bytes) in [(12, 100), (13, 100), (14, 4 << 20)] {
+        pace.proposed(index, bytes, Duration::ZERO, &config());
+    }
+    let now = 2_000 * MS;
+    pace.proposed(20, 8 << 20, now, &config());
+    for (matched, awaited) in [(11, None), (12, None), (14, Some(SLOW))] {
+        acknowledge(&mut pace, matched, now);
+        assert_eq!(pace.waits_for(now), awaited, "{matched}");
+    }
+}
+
+#[test]
+fn a_follower_that_lacks_an_entry_for_five_seconds_is_left_behind_and_the_entry_forgotten() {
+    let mut pace = Pace::default();
+    for index in 1..=30 {
+        pace.proposed(index, 100, Duration::ZERO, &config());
+    }
+    for matched in 0..=20 {
+        acknowledge(&mut pace, matched.into(), matched * 250 * MS);
+    }
+    let now = 5_250 * MS;
+    pace.proposed(31, 1 << 20, now, &config());
+    acknowledge(&mut pace, 21, now);
+    assert_eq!(pace.waits_for(now), Some(SLOW));
+    assert_eq!(pace.entries.len(), 1);
+    acknowledge(&mut pace, 21, now);
+    assert_eq!(pace.waits_for(now), None);
+}
+
+#[test]
+fn a_short_holdup_is_not_reported_and_ends_with_the_removal_of_its_follower() {
+    let mut leader = Loaded::steady();
+    assert!((1..40).contains(&leader.lag(5, 12, 0)));
+    leader.pace.retain(|id| id != SLOW);
+    assert_eq!(leader.pace.tick_holdups(|id| id != SLOW, leader.now), []);
+    assert!(leader.pace.holdups.is_empty());
+}

@@ -183,3 +183,58 @@ impl Transaction<'_> {
 
 /// The most changes for which each watch builds its own events. Sharing would cost more.
 const OWN_EVENTS_MAX: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        node::tests::{Cluster, id, plain},
+        op::{Op, Txn},
+    };
+
+    /// Returns a transaction whose events are too many for each watch to build its own.
+    fn put_many() -> Txn {
+        let path = |number| format!("/{number}").parse().unwrap();
+        Txn::all((0..=OWN_EVENTS_MAX).map(|number| Op::Put { path: path(number), data: "".into() }))
+    }
+
+    fn watch_all() -> Watch {
+        Watch::of(Filter::Subtree(Path::root()), 100)
+    }
+
+    #[test]
+    fn a_list_is_shared_while_a_recipient_holds_it_and_the_state_is_the_same() {
+        let mut cluster = Cluster::elected(1);
+        cluster.node(id(1)).set_hosted();
+        cluster.write(id(1), put_many()).unwrap();
+        let replay = |cluster: &mut Cluster| {
+            cluster.node(id(1)).watch(Watch { from: Some(Zxid::ZERO), ..watch_all() }).unwrap();
+            cluster.run(1);
+            cluster.node(id(1)).watches.sharing.queued.pop_front().expect("a shared list")
+        };
+        let first = replay(&mut cluster);
+        assert!(Arc::ptr_eq(&first, &replay(&mut cluster)));
+
+        let node = cluster.node(id(1));
+        node.resume_after_switch(node.zxid());
+        assert!(!Arc::ptr_eq(&first, &replay(&mut cluster)), "the old state may have diverged");
+        cluster.run(1);
+        assert!(cluster.node(id(1)).watches.sharing.lists.is_empty());
+    }
+
+    #[test]
+    fn a_shared_list_does_not_replace_the_events_of_an_earlier_output() {
+        let mut cluster = Cluster::elected(1);
+        let one = Watch::of(Filter::Node("/0".parse().unwrap()), 100);
+        for watch in [one, watch_all()] {
+            cluster.node(id(1)).watch(watch).unwrap();
+        }
+        cluster.submit(id(1), plain(put_many()));
+        cluster.settle();
+        let counts = cluster.outputs[&id(1)].iter().filter_map(|output| match output {
+            Output::Events { events, .. } => Some(events.len()),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(counts), [1, OWN_EVENTS_MAX + 1]);
+    }
+}
