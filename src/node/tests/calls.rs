@@ -229,3 +229,62 @@ fn children(cluster: &Cluster, at: NodeId) -> u64 {
     let (_, root) = cluster.nodes[&at].view().read(&crate::Path::root()).expect("the root");
     root.children
 }
+
+/// Each boot of each member numbers its tickets from 1.
+#[test]
+fn a_command_of_another_member_or_boot_answers_no_request() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    let ticket = cluster.submit(at, plain(create("/own")));
+    let node = cluster.node(at);
+    let own = node.origin_id(ticket);
+    let other_member = OriginId { node: id(2), ..own };
+    let other_boot = OriginId { boot_nonce: own.boot_nonce + 1, ..own };
+    for origin in [other_member, other_boot] {
+        let identities = Identities::none();
+        let command = Command::PlainTxn { origin, identities, txn: create("/foreign") };
+        node.leadership.as_mut().expect("leads").push(command.encode());
+    }
+    cluster.settle();
+    let reply = cluster.reply(at, ticket);
+    assert!(matches!(&reply, Ok(Outcome::Created { path, .. }) if path.as_str() == "/own"));
+}
+
+#[test]
+fn a_change_that_a_new_leader_has_accepted_is_not_lost_with_the_earlier_terms() {
+    let mut cluster = Cluster::elected(3);
+    let old = cluster.leader().expect("elected");
+    let at = follower(&cluster);
+    let new = (1..=3).map(id).find(|&member| member != old && member != at).expect("a third");
+    // The member follows the new leader, but does not get its first entry yet.
+    cluster.lose = Box::new(move |frame| {
+        frame.to == at && matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty())
+    });
+    cluster.node(old).transfer_leader(new).expect("a voter");
+    cluster.run(3);
+    let ticket = cluster.submit(at, Request::AddLearner(id(4)));
+    cluster.run(3);
+    assert!(cluster.nodes[&new].status().members.contains_key(&id(4)));
+    cluster.lose = Box::new(|_| false);
+    cluster.run(5);
+    assert_eq!(cluster.changed(at, ticket), Some(Ok(())));
+}
+
+#[test]
+fn a_frame_behind_a_lost_one_is_handled_at_a_tick_although_nothing_else_arrives() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let at = follower(&cluster);
+    cluster.write(at, create("/first")).expect("written");
+    for (path, is_lost) in [("/lost", true), ("/held", false)] {
+        cluster.lose = Box::new(move |_| is_lost);
+        cluster.submit(at, plain(create(path)));
+        cluster.settle();
+    }
+    assert!(!cluster.exists(leader, "/held"));
+
+    cluster.lose = Box::new(|_| true);
+    let before = cluster.node(leader).status().last_index;
+    cluster.run(2);
+    assert_eq!(cluster.node(leader).status().last_index, before + 1);
+}

@@ -119,3 +119,25 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
 }
 
 const LONGEST: usize = crate::Path::BYTES_MAX;
+
+#[test]
+fn a_member_stops_before_a_committed_entry_that_it_cannot_decode() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    cluster.change(at, Request::AddLearner(id(2))).expect("added");
+    cluster.write(at, create("/after")).expect("written");
+    cluster.write(at, create("/last")).expect("written");
+    let intact = cluster.disks[&at].entries.clone();
+    let change = intact.iter().position(|entry| entry.kind == EntryKind::Membership).unwrap();
+
+    let unknown_command = Entry::encode(0, 0, &[Bytes::from_static(&[3, 0x9a, 0x06, 0])]);
+    for (position, data) in [(change, Bytes::from_static(&[0xff])), (change + 1, unknown_command)] {
+        let disk = cluster.disks.get_mut(&at).expect("a disk");
+        disk.entries.clone_from(&intact);
+        disk.entries[position].data = data;
+        cluster.restart(at);
+        assert!(cluster.node(at).ended().is_some());
+        assert!(!cluster.exists(at, "/after"));
+        assert_eq!(cluster.node(at).image().index(), intact[position].index - 1);
+    }
+}

@@ -169,3 +169,57 @@ fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_
     assert_eq!(history(|builder| builder, Release::V0_3), 16 * MIB);
     assert_eq!(history(|builder| builder.limits(Limits::default()), Release::OWN), 16 * MIB);
 }
+
+#[test]
+fn the_changes_of_a_large_transaction_outlast_the_history_for_a_request_timeout() {
+    let limits = Limits { history_count_max: 4, request_ticks_max: 5, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let at = cluster.elect();
+    let filter = crate::op::Filter::Subtree(crate::Path::root());
+    let watch = Watch { from: Some(cluster.node(at).zxid()), ..Watch::of(filter, 100) };
+    let put = |number| Op::Put { path: format!("/{number}").parse().unwrap(), data: Bytes::new() };
+    cluster.write(at, Txn::all((0..20).map(put))).unwrap();
+    cluster.run(4);
+    assert!(cluster.node(at).watch(watch.clone()).is_ok());
+    cluster.run(1);
+    assert!(matches!(cluster.node(at).watch(watch), Err(SubmitError::Compacted { .. })));
+}
+
+#[test]
+fn the_tree_of_an_abandoned_scan_is_handed_out_to_be_dropped_after_a_minute() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    cluster.write(at, create("/a")).unwrap();
+    cluster.write(at, create("/b")).unwrap();
+    let list = Box::new(List::of(crate::Path::root()).limit(1));
+    let op = ReadOp::Scan { list, snapshot: None };
+    let first_page = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+    cluster.node(at).read(first_page).unwrap();
+    // From this write on, the scan holds memory of its own.
+    cluster.write(at, create("/c")).unwrap();
+    let before = cluster.garbage;
+    cluster.now += Duration::from_secs(60);
+    cluster.run(1);
+    assert_eq!(cluster.garbage, before + 1);
+}
+
+#[test]
+fn nothing_is_kept_for_a_removed_member() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let removed = follower(&cluster);
+    cluster.kill(removed);
+    // Begin to send it both a snapshot and a copy of the state.
+    let node = cluster.node(leader);
+    let meta = node.membership.meta(node.log.applied, node.consensus.term());
+    node.offer_snapshot(removed, &meta);
+    let copy = node.transfers.outgoing.remove(&removed).expect("offered");
+    node.transfers.states.insert(removed, copy);
+    node.offer_snapshot(removed, &meta);
+
+    cluster.change(leader, Request::Remove(removed)).expect("removed");
+    let node = cluster.node(leader);
+    assert!(node.transfers.outgoing.is_empty() && node.transfers.states.is_empty());
+    assert!(node.admission.pin(removed).is_none());
+    assert!(!node.is_responsive(removed));
+}

@@ -404,3 +404,36 @@ fn a_new_leader_also_renews_the_keep_alives_that_arrive_after_the_first_ones() {
     cluster.run(1);
     assert_eq!(renewals(&cluster, leader).len(), 1);
 }
+
+#[test]
+fn a_lost_keep_alive_is_repeated_after_a_renewal_interval_and_an_election_timeout() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    let ttl = Duration::from_secs(60);
+    let session = cluster.open_session(at, 1, ttl).session;
+    let sent = cluster.now;
+    keep_alive(&mut cluster, at, session);
+    cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
+    cluster.settle();
+    cluster.lose = Box::new(|_| false);
+    cluster.run(19);
+    assert!(renewals(&cluster, at).is_empty());
+    cluster.run(12);
+    assert_eq!(renewals(&cluster, at), [sent + ttl / 100 * 99]);
+}
+
+#[test]
+fn one_member_with_a_fast_takeover_lets_sessions_shorten_their_ttl() {
+    const SHORT: Duration = Duration::from_secs(1);
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    cluster.configure = |_, builder| builder.fast_takeover(SHORT);
+    cluster.restart(at);
+    cluster.run(6);
+    let session = cluster.open_session(at, 1, TTL).session;
+    cluster.node(at).pending.keep_alives.shorten(session, crate::time::as_micros(SHORT));
+    let sent = cluster.now;
+    keep_alive(&mut cluster, at, session);
+    cluster.run(11);
+    assert_eq!(renewals(&cluster, at), [sent + SHORT / 100 * 99]);
+}

@@ -322,3 +322,42 @@ fn a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
     cluster.run(60);
     assert!(tickets.into_iter().all(|ticket| cluster.reply(at, ticket).is_ok()));
 }
+
+#[test]
+fn a_reported_gap_has_the_lost_commands_sent_again_without_a_timeout() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    let session = cluster.open_session(at, 1, TTL).session;
+    let lost = cluster.submit_seq(at, session, 1, create("/a")).expect("taken");
+    cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
+    cluster.settle();
+    cluster.lose = Box::new(|_| false);
+    let next = cluster.submit_seq(at, session, 2, create("/a/b")).expect("taken");
+    // The leader briefly waits for the lost frame. The first timeout is 10 ticks.
+    cluster.run(3);
+    assert!(cluster.reply(at, lost).is_ok() && cluster.reply(at, next).is_ok());
+}
+
+#[test]
+fn only_the_limit_on_cached_replies_pauses_a_session() {
+    let limits = Limits { nodes_max: 2, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let at = cluster.elect();
+    let session = cluster.open_session(at, 1, TTL).session;
+    cluster.write(at, create("/a")).expect("written");
+    let excess = cluster.submit_seq(at, session, 1, create("/b")).expect("taken");
+    cluster.settle();
+    assert!(matches!(cluster.reply(at, excess), Err(RequestError::Op(OpError::Limit { .. }))));
+}
+
+#[test]
+fn a_repeated_open_on_the_same_member_does_not_disturb_the_attachment() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    let session = cluster.open_session(at, 1, TTL).session;
+    cluster.submit(at, open(Secret::from_bytes([1; 16]), TTL));
+    let write = cluster.submit_seq(at, session, 1, create("/a")).expect("taken");
+    cluster.settle();
+    assert!(cluster.reply(at, write).is_ok());
+    assert!(!cluster.outputs[&at].iter().any(|output| matches!(output, Output::Detached { .. })));
+}

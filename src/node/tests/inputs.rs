@@ -1,0 +1,368 @@
+//! Tests of the inputs of a node in each of its states, and of the limits on its requests.
+
+use super::*;
+use crate::{
+    consensus::Replication,
+    flow::{Flow, Source},
+    id::{Lineage, Zxid},
+    net::log_capture::LogCapture,
+    op::Filter,
+    wire::Body,
+};
+
+const TTL: Duration = Duration::from_secs(10);
+
+fn barrier(caller: Caller, consistency: Consistency) -> Read {
+    Read { caller, op: ReadOp::Barrier, consistency }
+}
+
+fn local_read() -> Read {
+    barrier(Caller::world(), Consistency::Local)
+}
+
+fn watch_all() -> Watch {
+    Watch::of(Filter::Subtree(crate::Path::root()), 10)
+}
+
+/// Returns a cluster of three, its leader and a follower.
+fn elected() -> (Cluster, NodeId, NodeId) {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let other = follower(&cluster);
+    (cluster, leader, other)
+}
+
+fn single(limits: Limits) -> Cluster {
+    let mut cluster = Cluster::with_limits(1, limits);
+    cluster.elect();
+    cluster
+}
+
+/// Ticks one member, and does not drain it.
+fn tick(cluster: &mut Cluster, at: NodeId) -> Result<(), Misuse> {
+    cluster.now += TICK;
+    let now = Now { mono: cluster.now, wall_ms: 0 };
+    cluster.node(at).tick(now)
+}
+
+fn replication(node: &Node, peer: NodeId) -> Replication {
+    node.consensus.progress(peer).expect("a member").replication
+}
+
+#[test]
+fn every_input_must_be_drained_before_the_next_tick() {
+    type Input = fn(&mut Node, NodeId, WatchId);
+    let (mut cluster, leader, peer) = elected();
+    let watch = cluster.node(leader).watch(watch_all()).unwrap().id;
+    let inputs: [(&str, Input); 8] = [
+        ("read", |node, _, _| assert!(node.read(local_read()).is_ok())),
+        ("watch", |node, _, _| assert!(node.watch(watch_all()).is_ok())),
+        ("credit", |node, _, watch| node.credit(watch, 1)),
+        ("progress", |node, _, watch| node.progress(watch)),
+        ("campaign", |node, _, _| node.campaign()),
+        ("unreachable", |node, peer, _| node.unreachable(peer)),
+        ("disconnected", |node, peer, _| node.disconnected(peer)),
+        ("transfer_leader", |node, peer, _| node.transfer_leader(peer).unwrap()),
+    ];
+    for (name, input) in inputs {
+        cluster.settle();
+        input(cluster.node(leader), peer, watch);
+        assert_eq!(tick(&mut cluster, leader), Err(Misuse::NotDrained), "{name}");
+    }
+}
+
+#[test]
+fn raft_gets_no_input_while_a_write_is_held_back() {
+    let (mut cluster, leader, peer) = elected();
+    let node = cluster.node(leader);
+    node.read(local_read()).unwrap();
+    node.submit(plain(create("/a"))).unwrap();
+    let ready = node.ready().unwrap();
+    assert!(!ready.outputs.is_empty() && ready.write.is_none(), "the response goes first");
+
+    assert_eq!(node.transfer_leader(peer), Err(Misuse::NotDrained.into()));
+    node.unreachable(peer);
+    assert_eq!(replication(node, peer), Replication::Replicate);
+    // A drain that continues earlier work has had no input.
+    node.drain.is_due = false;
+    assert_eq!(tick(&mut cluster, leader), Err(Misuse::NotDrained));
+
+    cluster.drain(leader);
+    cluster.node(leader).unreachable(peer);
+    assert_eq!(replication(cluster.node(leader), peer), Replication::Probe);
+}
+
+#[test]
+fn only_a_running_member_of_a_cluster_campaigns_on_request() {
+    let mut unfounded = Cluster::new(3);
+    unfounded.node(id(1)).campaign();
+    assert_eq!(unfounded.node(id(1)).consensus.role(), crate::consensus::Role::Follower);
+
+    let (mut cluster, _, at) = elected();
+    let node = cluster.node(at);
+    node.set_withdrawn(true);
+    node.campaign();
+    assert_eq!(node.status().role, Role::Follower, "it is blocked");
+    node.set_withdrawn(false);
+    node.campaign();
+    assert_eq!(node.status().role, Role::PreCandidate);
+}
+
+#[test]
+fn a_stopped_node_ends_its_requests_and_ignores_or_refuses_all_input() {
+    let (mut cluster, leader, at) = elected();
+    let session = cluster.open_session(at, 1, TTL).session;
+    let write = cluster.submit_seq(at, session, 1, create("/a")).unwrap();
+    let watch = cluster.node(at).watch(watch_all()).unwrap().id;
+    cluster.node(at).disk_failed("input/output error");
+    cluster.drain(at);
+    assert_eq!(cluster.reply(at, write), Err(RequestError::Unknown(Unknown::NodeEnded)));
+    let ended = Output::WatchEnded { watch, cause: WatchEnd::NodeEnded };
+    assert!(cluster.outputs[&at].contains(&ended));
+
+    let node = cluster.node(at);
+    let stopped = node.status();
+    assert_eq!((stopped.pending, stopped.watches), (0, 0));
+    let refusals = [
+        node.read(local_read()).err(),
+        node.watch(watch_all()).err(),
+        node.view_of(&Caller::world()).err(),
+        node.past_of(&Caller::world()).err(),
+        node.transfer_leader(at).err(),
+    ];
+    for refusal in refusals {
+        assert!(matches!(refusal, Some(SubmitError::Ended(_))), "{refusal:?}");
+    }
+    node.campaign();
+    node.unreachable(leader);
+    node.disconnected(leader);
+    for _ in 0..30 {
+        assert_eq!(tick(&mut cluster, at), Ok(()));
+    }
+    assert!(cluster.node(at).ready().is_none());
+    assert_eq!(cluster.node(at).status(), stopped);
+}
+
+#[test]
+fn a_transfer_fails_on_a_leader_that_has_just_stepped_down() {
+    let (mut cluster, leader, peer) = elected();
+    // No frame is delivered, so the leader loses its quorum.
+    for _ in 0..100 {
+        tick(&mut cluster, leader).unwrap();
+        if cluster.node(leader).consensus.leader().is_none() {
+            break;
+        }
+        cluster.drain(leader);
+    }
+    let refused = cluster.node(leader).transfer_leader(peer);
+    assert_eq!(refused, Err(SubmitError::Membership(MembershipError::UnderWay)));
+}
+
+#[test]
+fn a_stopping_leader_attempts_one_transfer() {
+    let (mut cluster, leader, other) = elected();
+    cluster.run(2);
+    assert!(!cluster.node(other).hand_over(), "it is not the leader");
+    cluster.node(leader).set_withdrawn(true);
+    assert!(!cluster.node(leader).hand_over(), "it is blocked");
+    cluster.node(leader).set_withdrawn(false);
+
+    let timeout_now = 14;
+    cluster.lose = Box::new(
+        move |frame| matches!(&frame.body, Body::Raft(message) if message.kind == timeout_now),
+    );
+    assert!(cluster.node(leader).hand_over());
+    assert!(cluster.node(leader).consensus.is_transferring());
+    cluster.run(22);
+    assert!(cluster.node(leader).hand_over());
+    assert!(!cluster.node(leader).consensus.is_transferring(), "it would hold up writes again");
+}
+
+#[test]
+fn the_time_allowed_for_a_transfer_follows_the_last_read_round() {
+    let (mut cluster, leader, _) = elected();
+    cluster.node(leader).read(barrier(Caller::world(), Consistency::Linearizable)).unwrap();
+    cluster.drain(leader);
+    for _ in 0..2 {
+        tick(&mut cluster, leader).unwrap();
+        cluster.drain(leader);
+    }
+    cluster.settle();
+    assert_eq!(cluster.node(leader).transfer_time(), 3 * 2 * TICK);
+}
+
+#[test]
+fn the_status_explains_each_change_of_leader() {
+    /// Deposes the leader, which is the first member given. Returns a member that knows the cause.
+    type Depose = fn(&mut Cluster, NodeId, NodeId) -> NodeId;
+    let cases: [(&str, Depose); 5] = [
+        ("on request", |cluster, leader, other| {
+            cluster.node(leader).transfer_leader(other).unwrap();
+            leader
+        }),
+        ("this member is stopping", |cluster, leader, _| {
+            assert!(cluster.node(leader).hand_over());
+            leader
+        }),
+        ("disk is full", |cluster, leader, other| {
+            cluster.node(leader).set_disk(DiskUse { is_full: true, ..DiskUse::default() });
+            cluster.node(leader).transfer_leader(other).unwrap();
+            leader
+        }),
+        ("had not run", |cluster, leader, other| {
+            cluster.now += 6 * TICK;
+            cluster.run(1);
+            cluster.node(leader).transfer_leader(other).unwrap();
+            leader
+        }),
+        ("connection has closed", |cluster, leader, other| {
+            cluster.kill(leader);
+            for node in cluster.nodes.values_mut() {
+                node.disconnected(leader);
+            }
+            other
+        }),
+    ];
+    for (text, depose) in cases {
+        let (mut cluster, leader, other) = elected();
+        let witness = depose(&mut cluster, leader, other);
+        cluster.settle();
+        let elections = cluster.node(witness).status().elections;
+        assert!(elections.iter().any(|lost| lost.why.contains(text)), "{text}: {elections:?}");
+    }
+}
+
+#[test]
+fn a_write_that_hangs_is_logged_and_requests_learn_how_long_it_has_blocked_the_node() {
+    let mut cluster = single(Limits::default());
+    let log = LogCapture::default();
+    cluster.node(id(1)).config.logger = log.logger();
+    cluster.submit(id(1), plain(create("/a")));
+    let _hung = cluster.node(id(1)).ready().unwrap().write.unwrap();
+    for _ in 0..10 {
+        while cluster.node(id(1)).ready().is_some() {}
+        tick(&mut cluster, id(1)).unwrap();
+    }
+    assert!(log.text().contains("a disk write has taken an election timeout"), "{}", log.text());
+    for _ in 0..=3 {
+        assert_eq!(tick(&mut cluster, id(1)), Err(Misuse::WriteOut));
+    }
+    assert_eq!(cluster.node(id(1)).blocked_error(), SubmitError::DiskHangs { waited: 3 * TICK });
+}
+
+#[test]
+fn a_long_time_without_a_leader_is_logged_once() {
+    let mut cluster = Cluster::new(3);
+    cluster.kill(id(2));
+    cluster.kill(id(3));
+    let log = LogCapture::default();
+    cluster.node(id(1)).config.logger = log.logger();
+    cluster.run(210);
+    assert_eq!(log.text().matches("no leader is known").count(), 1, "{}", log.text());
+}
+
+#[test]
+fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick_interval() {
+    let mut pieces = Vec::new();
+    let frame = Message::new(id(1), vec![7; 1_000].into());
+    Fragments::new(Some(256), 0).send(frame, &mut pieces);
+    for ticks_per_default in [1, 5] {
+        let mut cluster = single(Limits::default());
+        let node = cluster.node(id(1));
+        node.config.tick_interval = TICK / ticks_per_default;
+        node.fragments.receive(id(2), pieces[0].bytes.clone(), &mut Vec::new()).unwrap();
+        let mut ticks = 0;
+        while cluster.network.is_empty() && ticks < 20 {
+            cluster.now += TICK / ticks_per_default;
+            cluster.tick_all();
+            ticks += 1;
+        }
+        assert!((ticks_per_default + 1..=2 * ticks_per_default).contains(&ticks), "{ticks}");
+    }
+}
+
+#[test]
+fn the_status_warns_of_a_certificate_that_is_due() {
+    let mut cluster = single(Limits::default());
+    let ends_at = Duration::from_secs(3_600);
+    let expiry = CertificateExpiry { port: "member", ends_at, is_due_at: Duration::ZERO };
+    cluster.node(id(1)).set_certificates(vec![expiry]);
+    assert_eq!(cluster.node(id(1)).status().certificate_warnings.len(), 1);
+}
+
+#[test]
+fn reads_and_watches_are_refused_at_their_limits() {
+    let mut cluster = single(Limits { pending_count_max: 2, watches_max: 2, ..Limits::default() });
+    let node = cluster.node(id(1));
+    for _ in 0..2 {
+        node.read(local_read()).unwrap();
+        node.watch(watch_all()).unwrap();
+    }
+    let full = |what| Some(SubmitError::Overloaded { what, max: 2 });
+    assert_eq!(node.read(local_read()).err(), full("pending_count_max"));
+    assert_eq!(node.watch(watch_all()).err(), full("watches_max"));
+}
+
+#[test]
+fn watches_count_against_the_rate_limit_of_their_session() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = vec![id(1)];
+    cluster.session_rate = Some((1, 2));
+    cluster.join(1);
+    cluster.elect();
+    let session = cluster.open_session(id(1), 1, TTL).session;
+    let watch = Watch { caller: Caller::Session(session), ..watch_all() };
+    for _ in 0..2 {
+        cluster.node(id(1)).watch(watch.clone()).unwrap();
+    }
+    let refused = cluster.node(id(1)).watch(watch).err();
+    assert!(matches!(refused, Some(SubmitError::RateLimited { .. })), "{refused:?}");
+}
+
+#[test]
+fn a_node_is_crowded_once_reads_or_writes_take_more_than_half_of_its_capacity() {
+    type Submit = fn(&mut Node) -> Result<Ticket, SubmitError>;
+    let requests: [Submit; 2] =
+        [|node| node.read(local_read()), |node| node.submit(plain(create("/a")))];
+    for request in requests {
+        let mut cluster = single(Limits { pending_count_max: 4, ..Limits::default() });
+        let node = cluster.node(id(1));
+        for is_crowded in [false, false, true] {
+            request(node).unwrap();
+            assert_eq!(node.is_crowded(), is_crowded);
+        }
+    }
+}
+
+#[test]
+fn the_reserve_is_for_senders_that_hold_little() {
+    // With this limit, one pending request is too much for the reserve.
+    let mut cluster = single(Limits { pending_count_max: 4_096, ..Limits::default() });
+    let node = cluster.node(id(1));
+    let busy = Source::Connection { queue: 1, number: 1 };
+    let quiet = Flow::Sessionless(Source::Local);
+    node.set_source(busy);
+    node.submit(plain(create("/a"))).unwrap();
+    assert!(!node.has_reserve_for(Flow::Sessionless(busy), 1));
+    assert!(node.has_reserve_for(quiet, 1));
+
+    for _ in 0..4_096 {
+        node.read(local_read()).unwrap();
+    }
+    assert!(!node.has_reserve_for(quiet, 1), "its read would be refused");
+}
+
+#[test]
+fn the_lineage_of_a_watch_counts_only_if_it_resumes_on_a_node_that_has_one() {
+    let other = Some(Lineage::from_bytes([7; 16]));
+    let from = Zxid::new(5);
+    let resumed = Watch { lineage: other, from: Some(from), ..watch_all() };
+    let mut cluster = Cluster::new(3);
+    let behind = SubmitError::Behind { from, applied: Zxid::ZERO };
+    assert_eq!(cluster.node(id(1)).watch(resumed.clone()).err(), Some(behind));
+
+    cluster.elect();
+    let compacted = SubmitError::Compacted { from, resume_at: Zxid::ZERO };
+    assert_eq!(cluster.node(id(1)).watch(resumed).err(), Some(compacted));
+    assert!(cluster.node(id(1)).watch(Watch { lineage: other, ..watch_all() }).is_ok());
+}

@@ -1,0 +1,224 @@
+//! Tests of when a leader proposes commands and time (docs/design/flow-control.md, "The slowest
+//! member", and docs/design/sessions.md, "Replicated time").
+
+use super::*;
+use crate::wire::Body;
+
+const TTL: Duration = Duration::from_secs(10);
+
+fn set_root(bytes: usize) -> Txn {
+    Op::Set { path: crate::Path::root(), data: vec![0; bytes].into(), version: None }.into()
+}
+
+fn last_index(cluster: &Cluster, at: NodeId) -> u64 {
+    cluster.nodes[&at].consensus.last_index()
+}
+
+fn clock(cluster: &Cluster, at: NodeId) -> Duration {
+    Duration::from_micros(cluster.nodes[&at].namespace.clock_us())
+}
+
+/// Returns a cluster, its leader, and a follower that lacks an entry which fills its window. For
+/// 14 ticks, that entry may still be on its way. It delays the next entry for two ticks, and a
+/// backlog may be held up for four.
+fn with_slow_follower() -> (Cluster, NodeId, NodeId) {
+    let limits = Limits { request_ticks_max: 20, entry_bytes_max: 1 << 10, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(3, limits);
+    let leader = cluster.elect();
+    let slow = follower(&cluster);
+    cluster.lose = Box::new(move |frame| frame.to == slow);
+    cluster.write(leader, set_root(500_000)).unwrap();
+    (cluster, leader, slow)
+}
+
+#[test]
+fn a_write_waits_for_a_slow_follower_only_while_entries_are_streamed_to_it() {
+    type Event = fn(&mut Node, NodeId);
+    let cases: [(Event, bool); 3] = [
+        (|_, _| {}, true),
+        (|leader, slow| leader.disconnected(slow), false),
+        (|leader, slow| leader.consensus.unreachable(slow), false),
+    ];
+    for (case, (event, waits)) in cases.into_iter().enumerate() {
+        let (mut cluster, leader, slow) = with_slow_follower();
+        event(cluster.node(leader), slow);
+        let ticket = cluster.submit(leader, plain(create("/a")));
+        cluster.run(1);
+        assert_eq!(cluster.answer(leader, ticket).is_none(), waits, "case {case}");
+    }
+}
+
+#[test]
+fn a_slow_follower_holds_up_a_backlog_for_a_fifth_of_the_request_timeout() {
+    let (mut cluster, leader, _) = with_slow_follower();
+    let tickets = [(); 8].map(|()| cluster.submit(leader, plain(set_root(40_000))));
+    cluster.run(3);
+    assert!(cluster.answer(leader, tickets[7]).is_none());
+    cluster.run(5);
+    assert!(cluster.reply(leader, tickets[7]).is_ok());
+}
+
+#[test]
+fn time_without_a_backlog_does_not_end_the_wait_for_a_slow_follower() {
+    let (mut cluster, leader, _) = with_slow_follower();
+    cluster.run(6);
+    cluster.write(leader, set_root(40_000)).unwrap();
+    let ticket = cluster.submit(leader, plain(create("/a")));
+    cluster.settle();
+    assert!(cluster.answer(leader, ticket).is_none());
+}
+
+#[test]
+fn a_leader_writes_no_more_entries_than_its_disk_has_room_for() {
+    let limits = Limits { entry_bytes_max: 1 << 10, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let at = cluster.elect();
+    cluster.open_session(at, 1, TTL);
+    let before = last_index(&cluster, at);
+    let room = |bytes| DiskUse { log_room_bytes: Some(bytes), ..DiskUse::default() };
+    cluster.node(at).set_disk(room(1));
+    cluster.run(15);
+    assert_eq!(last_index(&cluster, at), before, "not even the clock advances");
+
+    cluster.node(at).set_disk(DiskUse::default());
+    cluster.run(1);
+    // Entries may take half of the room beyond a reserve of 16 KiB.
+    cluster.node(at).set_disk(room((16 << 10) + 2 * 2_500));
+    for _ in 0..5 {
+        cluster.submit(at, plain(set_root(1_000)));
+    }
+    let (write, _token) = cluster.node(at).ready().unwrap().write.unwrap();
+    assert_eq!(write.entries.len(), 2);
+}
+
+#[test]
+fn a_command_stays_unsent_while_the_buffer_of_its_leader_is_full() {
+    let pending_bytes_max = 2 << 20;
+    let limits = Limits { pending_bytes_max, request_ticks_max: 5, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let at = cluster.elect();
+    let node = cluster.node(at);
+    node.set_disk(DiskUse { log_room_bytes: Some(1), ..DiskUse::default() });
+    node.leadership.as_mut().unwrap().push(vec![0; pending_bytes_max].into());
+    let ticket = cluster.submit(at, plain(create("/a")));
+    cluster.run(5);
+    assert_eq!(cluster.reply(at, ticket), Err(RequestError::NoLeader), "it had no effect");
+}
+
+fn with_short_uncommitted_log() -> (Cluster, NodeId) {
+    let limits =
+        Limits { uncommitted_bytes_max: 4_096, entry_bytes_max: 1_024, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(3, limits);
+    let leader = cluster.elect();
+    (cluster, leader)
+}
+
+#[test]
+fn the_clock_waits_while_the_uncommitted_log_has_no_room_for_a_renewal() {
+    let (mut cluster, leader) = with_short_uncommitted_log();
+    cluster.open_session(leader, 1, TTL);
+    let append_response = 4;
+    cluster.lose = Box::new(
+        move |frame| matches!(&frame.body, Body::Raft(message) if message.kind == append_response),
+    );
+    cluster.submit(leader, plain(set_root(3_500)));
+    cluster.settle();
+    let before = last_index(&cluster, leader);
+    cluster.run(22);
+    assert_eq!(last_index(&cluster, leader), before);
+}
+
+/// The commands fit into the uncommitted log, but their entry does not.
+#[test]
+fn the_commands_of_a_refused_entry_are_proposed_again() {
+    let (mut cluster, leader) = with_short_uncommitted_log();
+    cluster.submit(leader, plain(set_root(2_000)));
+    cluster.drain(leader);
+    let before = last_index(&cluster, leader);
+    let room = 4_096 - cluster.disks[&leader].entries.last().unwrap().data.len();
+
+    let origin = cluster.node(leader).origin_id(Ticket(2));
+    let command = Command::PlainTxn { origin, identities: Identities::none(), txn: set_root(room) };
+    let overhead = command.encode().len() - room;
+    let ticket = cluster.submit(leader, plain(set_root(room - overhead)));
+    cluster.drain(leader);
+    assert_eq!(last_index(&cluster, leader), before);
+    cluster.settle();
+    assert!(cluster.reply(leader, ticket).is_ok());
+}
+
+#[test]
+fn a_write_follows_all_the_time_before_it_although_one_entry_cannot_carry_that_much() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = vec![id(1)];
+    cluster.configure = |_, builder| builder.renewal_interval(20 * TICK);
+    cluster.join(1);
+    let at = cluster.elect();
+    cluster.run(1);
+    cluster.open_session(at, 1, TTL);
+    let opened_at = clock(&cluster, at);
+    let before = last_index(&cluster, at);
+    cluster.run(15);
+    assert_eq!(last_index(&cluster, at), before, "no renewal is due");
+    cluster.write(at, create("/a")).unwrap();
+    assert_eq!(clock(&cluster, at) - opened_at, 15 * TICK);
+}
+
+#[test]
+fn a_stall_of_a_host_counts_for_the_clock_and_postpones_expiries() {
+    let mut cluster = Cluster::elected(1);
+    let at = id(1);
+    cluster.node(at).set_hosted();
+    cluster.run(12);
+    cluster.open_session(at, 1, 40 * TICK);
+    let opened_at = clock(&cluster, at);
+    cluster.run(25);
+
+    cluster.now += 19 * TICK;
+    cluster.run(1);
+    assert_eq!(clock(&cluster, at) - opened_at, 45 * TICK);
+    assert_eq!(cluster.node(at).status().sessions, 1, "its keep-alive may be about to arrive");
+    cluster.run(22);
+    assert_eq!(cluster.node(at).status().sessions, 0);
+}
+
+/// Makes `node` send a split frame to `peer`, which gets only one piece and requests the others.
+fn congest(node: &mut Node, peer: NodeId) {
+    let mut receiver = Fragments::new(None, 0);
+    let mut pieces = Vec::new();
+    node.fragments = Fragments::new(Some(8_000), 0);
+    node.fragments.send(Message::new(peer, vec![7; 200_000].into()), &mut pieces);
+    let mut requests = Vec::new();
+    receiver.receive(node.config.id, pieces[0].bytes.clone(), &mut requests).unwrap();
+    for _ in 0..30 {
+        receiver.tick(&mut requests);
+    }
+    for request in requests {
+        node.fragments.receive(peer, request.bytes, &mut Vec::new()).unwrap();
+    }
+    assert!(node.fragments.congested().eq([peer]));
+}
+
+#[test]
+fn a_large_probe_is_not_repeated_for_each_heartbeat_on_a_congested_link() {
+    let is_large = |bytes: &&Bytes| bytes.len() > 5_000;
+    for is_congested in [false, true] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.elect();
+        let peer = follower(&cluster);
+        if is_congested {
+            congest(cluster.node(leader), peer);
+        }
+        cluster.lose = Box::new(move |frame| {
+            frame.to == peer
+                && matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty())
+        });
+        cluster.run(1);
+        cluster.node(leader).unreachable(peer);
+        cluster.write(leader, set_root(5_000)).unwrap();
+        cluster.record = true;
+        cluster.run(8);
+        let copies = cluster.sent.iter().filter(is_large).count();
+        assert_eq!(copies == 0, is_congested, "{copies} copies");
+    }
+}
