@@ -2,8 +2,7 @@ use super::*;
 use crate::{
     flow::QueueTime,
     id::ClusterId,
-    net::log_capture::LogCapture,
-    node::tests::{Cluster, create, id, plain},
+    node::tests::{Cluster, create, id, log_messages::LogMessages, plain},
     op::Op,
 };
 
@@ -88,7 +87,7 @@ fn writes_that_have_waited_for_a_request_timeout_in_all_are_logged() {
     cluster.lose = Box::new(move |frame| frame.to == slow);
     let large = Op::Set { path: crate::Path::root(), data: vec![0; 200_000].into(), version: None };
     cluster.write(leader, large.into()).unwrap();
-    let log = LogCapture::default();
+    let log = LogMessages::default();
     let node = cluster.node(leader);
     node.config.logger = log.logger();
     node.leadership.as_mut().unwrap().paced_ticks =
