@@ -1,6 +1,9 @@
 //! Staging, finishing and verifying snapshot files.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use bytes::Bytes;
 
@@ -44,6 +47,7 @@ impl Staging {
 
     /// Appends a chunk, syncing periodically to keep [`finish`](Self::finish) fast.
     pub(super) fn chunk(&mut self, offset: u64, bytes: &Bytes) -> Result<(), WalError> {
+        self.check_not_lost()?;
         if offset != self.snapshot.length {
             return Err(WalError::misuse(format!(
                 "snapshot chunk has offset {offset}, expected {}",
@@ -74,6 +78,7 @@ impl Staging {
         length: u64,
         crc: u32,
     ) -> Result<SnapshotFile, WalError> {
+        self.check_not_lost()?;
         let staged = self.snapshot;
         if (length, crc) != (staged.length, staged.crc) {
             return Err(WalError::misuse(format!(
@@ -106,10 +111,16 @@ impl Staging {
         &self.path
     }
 
-    fn sync(&mut self) -> Result<(), WalError> {
+    /// Fails if a sync has failed. Another one would succeed without writing the lost pages.
+    fn check_not_lost(&self) -> Result<(), WalError> {
         if self.is_lost {
-            return Err(WalError::misuse("cannot continue a snapshot after its sync has failed"));
+            let source = io::Error::other("an earlier sync has failed, so the snapshot is lost");
+            return Err(WalError::io("sync", &self.path, source));
         }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), WalError> {
         self.unsynced_bytes = 0;
         let synced = self.file.sync_data();
         self.is_lost = synced.is_err();

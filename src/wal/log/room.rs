@@ -1,7 +1,8 @@
 //! Free space accounting, and recovery from a lack of space, descriptors or memory.
 //!
 //! Invariant: an operation that fails with a transient error has not changed any live state, so it
-//! can be retried as if it had never been attempted.
+//! can be retried as if it had never been attempted. The exception is a failed sync of a staged
+//! snapshot: that snapshot can only be skipped, and a retry of it fails with an I/O error.
 
 use crate::{
     node::{SnapshotWrite, Write},

@@ -71,8 +71,13 @@ fn a_snapshot_cannot_be_finished_after_its_sync_has_failed() {
     let mut staging = Staging::begin(&fs, dir(), STORE, 7, 2, 1).expect("a sound disk");
     staging.chunk(0, &"state".into()).expect("a sound disk");
     fs.arm(&[Fault::FailSync(1)]);
-    for _ in 0..2 {
-        staging.finish(&fs, dir(), 5, crc32c::crc32c(b"state")).expect_err("the data is lost");
+    let crc = crc32c::crc32c(b"state");
+    staging.finish(&fs, dir(), 5, crc).expect_err("the sync fails");
+
+    // A caller that retries as documented has no bug, so the error must name the disk.
+    let finished = staging.finish(&fs, dir(), 5, crc).map(drop);
+    for retried in [finished, staging.chunk(0, &"state".into())] {
+        assert!(matches!(retried, Err(WalError::Io { op: "sync", .. })), "{retried:?}");
     }
 }
 
