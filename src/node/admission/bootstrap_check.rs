@@ -38,8 +38,10 @@ pub(crate) struct BootstrapCheck {
     /// The start of the listening period. `None` until a founder's name has led to this process,
     /// because members cannot find it before that.
     listens_since: Option<Duration>,
-    /// The latest objection and its time. It stands for one listening period.
+    /// A recent objection and its time. It stands until one listening period after `objected_at`.
     objection: Option<(Wait, Duration)>,
+    /// The time of the latest objection, even if that one is not stored.
+    objected_at: Duration,
     /// The permanent reason to wait, once a cluster's data has been reported.
     met: Option<Wait>,
 }
@@ -164,6 +166,7 @@ impl BootstrapCheck {
             silent: BTreeSet::new(),
             listens_since: None,
             objection: None,
+            objected_at: Duration::ZERO,
             met: None,
         }
     }
@@ -228,11 +231,10 @@ impl BootstrapCheck {
             Report::Unknown | Report::Data => Wait::Contacted(name.clone()),
         };
 
-        // Only one objection is stored. A different one restarts the listening period, so that it
-        // delays the bootstrap even if it is not stored.
+        // Only one objection is stored, but each delays the bootstrap for a whole period.
         let is_other = self.standing_objection(now).is_some_and(|last| *last != objection);
+        self.objected_at = now;
         if is_other {
-            self.restart_listening(now);
             // Keep a recent objection, so that the message does not alternate between objectors.
             let half_period = self.options.period / 2;
             if self.objection.as_ref().is_some_and(|(_, at)| now < *at + half_period) {
@@ -323,10 +325,10 @@ impl BootstrapCheck {
         Ok(())
     }
 
-    /// Returns the latest objection, unless it is older than the listening period.
+    /// Returns the stored objection, unless nothing has objected for a listening period.
     fn standing_objection(&self, now: Duration) -> Option<&Wait> {
-        let (wait, at) = self.objection.as_ref()?;
-        if now < *at + self.options.period { Some(wait) } else { None }
+        let (wait, _) = self.objection.as_ref()?;
+        if now < self.objected_at + self.options.period { Some(wait) } else { None }
     }
 
     /// Checks that each founder is a different process that answers, and returns this one's name.

@@ -80,12 +80,14 @@ fn a_founder_that_objects_and_stops_has_not_answered() {
 
 #[test]
 fn a_second_objector_is_heard_for_a_whole_period() {
-    let mut check = check(OPTIONS);
-    decide(&mut check, 0).unwrap_err();
-    check.contacted(&name("first"), Report::Unknown, seconds(10));
-    check.contacted(&name("second"), Report::Unknown, seconds(11));
-    decide(&mut check, 13).unwrap_err();
-    decide(&mut check, 14).unwrap();
+    for found_at_once in [false, true] {
+        let mut check = check(CheckOptions { found_at_once, ..OPTIONS });
+        assert_eq!(decide(&mut check, 0).is_ok(), found_at_once);
+        check.contacted(&name("first"), Report::OnlyJoins, seconds(10));
+        check.contacted(&name("second"), Report::OnlyJoins, seconds(11));
+        decide(&mut check, 13).unwrap_err();
+        decide(&mut check, 14).unwrap();
+    }
 }
 
 #[test]
