@@ -169,6 +169,15 @@ impl Link {
             }
             self.mark_claims_unchecked(session);
             self.report_renewal(session, None, until);
+            // A call has repeated the secret of this session. As on a member, it gets the session,
+            // but under a new epoch, because the earlier handle may have writes in flight.
+            if let Some(call) = self.pending.get_mut(&number) {
+                let identities = Identities::none();
+                let attach = Request::Attach { session, secret, epoch, identities };
+                call.what = Operation::Request(attach);
+                self.put_back(number);
+                self.send_request(number);
+            }
         } else if self.remove(number).is_some() {
             // The session is new to this link, and a caller waits for it.
             let state = LinkSession {

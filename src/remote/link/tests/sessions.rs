@@ -242,3 +242,26 @@ fn a_call_to_attach_a_session_of_this_link_ends_the_earlier_attachment() {
     assert_eq!(answered, ticket);
     assert_eq!(attach_request(&connect(&mut link)).1, epoch + 1);
 }
+
+#[test]
+fn a_call_that_repeats_the_secret_of_a_session_of_this_link_takes_that_session_over() {
+    let (mut link, session) = link_with_session();
+    let ticket = Ticket(request_session(&mut link, TTL));
+    all_sent(&mut link);
+    tell(&mut link, ticket.0, attached(session, 1, TTL));
+
+    // With the same epoch, both handles could use one sequence number.
+    let (number, epoch) = attach_request(&all_sent(&mut link));
+    assert!(epoch > 1);
+    reported(&mut link);
+    tell(&mut link, number, attached(session, epoch, TTL));
+    let events = reported(&mut link);
+    let [
+        LinkEvent::Output(Output::Detached { cause: Detach::Moved, .. }),
+        LinkEvent::Output(Output::Session { ticket: answered, result: Ok(_) }),
+    ] = events[..]
+    else {
+        panic!("{events:?}")
+    };
+    assert_eq!(answered, ticket);
+}
