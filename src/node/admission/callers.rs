@@ -58,6 +58,8 @@ impl Admission {
         } else if probe.lineage != Lineage::NONE && !self.may_join_cluster(cx, probe.lineage) {
             self.note_caller(cx, from, store, None);
             if !probe.is_response && self.joins_by_itself(cx) {
+                // The caller is probed too. With its cluster unknown, that probe would apply to it.
+                self.note_history(cx, from, store, probe);
                 self.probe_configured_servers(cx, from, out);
             }
         }

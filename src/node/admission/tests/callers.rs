@@ -100,6 +100,20 @@ fn an_empty_server_applies_to_a_caller_as_soon_as_it_has_reached_its_cluster() {
 }
 
 #[test]
+fn no_probe_of_an_empty_server_applies_to_a_cluster_that_it_has_not_reached() {
+    let actions = empty_server().receive_all(&[probing(8, request(OTHER_LINEAGE))]);
+    let mut applications = Vec::new();
+    for action in actions {
+        if let Action::Send(to, Body::PeerProbe(probe)) = action {
+            if to == id(8) {
+                applications.push(probe.is_joining);
+            }
+        }
+    }
+    assert_eq!(applications, [false, false], "its own request, and its response");
+}
+
+#[test]
 fn only_a_joining_server_answers_a_probe_again() {
     let mut joiner = Fixture::joiner();
     joiner.dial(2);
