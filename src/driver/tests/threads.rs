@@ -500,32 +500,23 @@ fn a_driver_can_be_stopped_on_its_own_thread() {
     let host = builder.transport(transport, inbox).open(MemoryStore::new()).expect("it opens");
     let driver = Driver::spawn(host).expect("a thread");
     let client = driver.client().clone();
-    let service = crate::Service::new(client.clone());
-    service.put("/a", "new").wait().expect("written");
-
     let (sender, stopped) = std::sync::mpsc::channel();
     client.spawn(async move { sender.send(driver.stop()).expect("the test waits") });
     assert_eq!(stopped.recv(), Ok(None));
-}
-
-#[test]
-fn a_driver_of_a_simulated_host_stops_although_a_service_is_open() {
-    let inbox = Inbox::new();
-    let transport = MemoryNetwork::new().connect(id(1), inbox.clone());
-    let builder = Host::builder(sole_founder().build().expect("valid"));
-    let builder = builder.simulated(SystemClock::start().handle(), || [7; 16]);
-    let host = builder.transport(transport, inbox).open(MemoryStore::new()).expect("it opens");
-    let driver = Driver::spawn(host).expect("a thread");
-    let service = crate::Service::new(driver.client().clone());
-    let mut write = service.put("/a", "new");
-    until("the write", || write.try_take()).expect("written");
-    assert_eq!(driver.stop(), None);
 }
 
 /// The owner of a sequence of hosts reopens the directory as soon as it learns of the end.
 #[cfg(feature = "tcp")]
 #[test]
 fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() {
+    struct Silent {
+        _host_alive: Arc<()>,
+    }
+
+    impl Transport for Silent {
+        fn send(&mut self, _: crate::node::Message) {}
+    }
+
     for operation in [Operation::Read, Operation::Unlock] {
         let fs = FaultyFs::default();
         let cluster = ClusterId::named("trio");
@@ -540,23 +531,35 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
             Driver::spawn_without_host(&context, "test", placeholder).expect("threads");
         let (wal, restored) = open().expect("it opens");
         let config = sole_founder().limits(patient_limits()).build().expect("valid");
-        let transport = MemoryNetwork::new().connect(id(1), context.inbox.clone());
+        let host_alive = Arc::new(());
+        let transport = Silent { _host_alive: Arc::clone(&host_alive) };
         let log = Log::Wal(Box::new(wal));
         let host = Host::with_context(config, log, restored, transport, &context);
         hosts.put(host.expect("it opens")).expect("threads");
         let client = context.client();
         write_until_acknowledged(&client);
 
+        let (sender, gone) = std::sync::mpsc::channel();
+        hosts.set_observer(move |node| {
+            if node.is_none() {
+                // The receiver is dropped before the driver.
+                let _ = sender.send(());
+            }
+        });
         *fs.control.held.lock() = Some(operation);
         let has_stalled = || (fs.control.waited.load(Ordering::SeqCst) > 0).then_some(());
         if operation == Operation::Read {
             until("a scrub", has_stalled);
         }
-        fs.disk.arm(&[crate::wal::Fault::FailWrite(1)]);
-        make(&client, "/a").wait().expect_err("the disk has failed");
+        // A fault may hit a background task instead of the write.
+        until("the drop of the host", || {
+            fs.disk.arm(&[crate::wal::Fault::FailWrite(1)]);
+            drop(client.set(&Path::root(), "", None));
+            (Arc::strong_count(&host_alive) == 1).then_some(())
+        });
         until("the stall", has_stalled);
         // This gives the loop time to go on, if it does not wait for the operation.
-        client.status().wait_timeout(Duration::from_millis(200));
+        let _ = gone.recv_timeout(Duration::from_millis(200));
         let early = hosts.take_ended();
         *fs.control.held.lock() = None;
         fs.control.released.notify_all();

@@ -17,6 +17,7 @@ mod retries;
 mod shutdown;
 mod supervisor;
 mod terms;
+mod simulated_driver;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod writes;
 
