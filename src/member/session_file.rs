@@ -127,8 +127,10 @@ mod tests {
     use std::{fs, os::unix::fs::MetadataExt as _};
 
     use tempfile::TempDir;
+    use testkit::wait::{DEADLINE, NEVER};
 
     use super::*;
+    use crate::member::Member;
 
     #[test]
     fn a_session_is_returned_only_under_the_lock_that_its_owner_held() {
@@ -146,5 +148,15 @@ mod tests {
         drop(file);
         assert_eq!(open(&dir, b"boot 2").unwrap().1, None, "the owner may run on another machine");
         assert_eq!(open(&dir, b"boot 1").unwrap().1, Some(key));
+    }
+
+    #[test]
+    fn a_record_with_a_wrong_secret_is_given_up() {
+        let member = Member::standalone().start().unwrap();
+        let client = member.client();
+        let mut key = client.open_session(NEVER).wait().unwrap().leave();
+        key.secret = Secret::from_bytes([9; 16]);
+        let closing = close(client.clone(), key, Logger::root(slog::Discard, slog::o!()));
+        assert_eq!(client.block_on_timeout(Some(DEADLINE), closing), Some(()));
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 use super::*;
 use crate::{
     driver::{HostContext, Inbox, MemoryNetwork, probes::stopping::Remainder},
-    id::{ClusterId, Lineage, NodeId, StoreId},
+    id::{Boot, ClusterId, Lineage, NodeId, StoreId},
     member::{
         anchor::{Record, Reply, Request, State},
         data_dir::{ANCHORED, FOUNDING, REPAIRS, RESCUED},
@@ -20,8 +20,9 @@ use crate::{
 };
 
 const OTHER: Lineage = Lineage::from_bytes([9; 16]);
+const OWN_ADDRESS: &str = "10.0.0.1:1";
 
-/// One run of an instance without peers.
+/// One run of an instance.
 struct Process {
     instance: Instance,
     fs: MemoryFs,
@@ -31,7 +32,7 @@ struct Process {
     record: Option<String>,
     /// The number of reads of the anchor.
     reads: usize,
-    /// The response to every probe.
+    /// The response at `OWN_ADDRESS`. An empty instance responds at any other address.
     responder: Introduction,
     now: Duration,
 }
@@ -40,13 +41,20 @@ impl Process {
     /// Creates a process that has not read its directory yet. Without an anchor, it is the only
     /// founder.
     fn new(fs: &MemoryFs, has_anchor: bool) -> Self {
+        let founders: &[&str] = if has_anchor { &[] } else { &[OWN_ADDRESS] };
+        Self::with_founders(fs, founders, MemoryNetwork::new())
+    }
+
+    /// Like [`new`](Self::new), with these founders, or with an anchor if there are none.
+    fn with_founders(fs: &MemoryFs, founders: &[&str], network: MemoryNetwork) -> Self {
+        let has_anchor = founders.is_empty();
         // The number of operations so far differs at each start on the same disk.
         let mut random = u128::from(fs.operations()) << 32;
         let nonce = fs.operations() + 1;
         let ip = IpAddr::from([10, 0, 0, 1]);
         let settings = Settings {
             cluster: "a".to_owned(),
-            founders: if has_anchor { BTreeSet::new() } else { ["10.0.0.1:1".to_owned()].into() },
+            founders: founders.iter().map(|address| (*address).to_owned()).collect(),
             seeds: BTreeSet::new(),
             found_at_once: true,
             never_found: false,
@@ -69,8 +77,8 @@ impl Process {
         let context = HostContext::new(Inbox::new());
         let client = context.client();
         let make_host: MakeHost = Box::new(move |config, log, restored| {
-            let network = MemoryNetwork::new().connect(config.id(), context.inbox.clone());
-            Host::with_context(config, log, restored, network, &context)
+            let transport = network.connect(config.id(), context.inbox.clone());
+            Host::with_context(config, log, restored, transport, &context)
         });
         let controller = Controller::new(settings);
         let logger = Logger::root(slog::Discard, slog::o!());
@@ -133,7 +141,9 @@ impl Process {
         let mut controller = self.instance.controller.lock();
         match action {
             TransportAction::Probe(address, _) => {
-                let result = Ok(Answer { bytes: self.responder.encode(), local_ip: None });
+                let empty = Introduction::default();
+                let response = if address == OWN_ADDRESS { &self.responder } else { &empty };
+                let result = Ok(Answer { bytes: response.encode(), local_ip: None });
                 let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
                 controller.probe_finished(&address, outcome, self.now);
             }
@@ -232,8 +242,11 @@ fn a_founder_keeps_its_intent_on_disk_until_its_cluster_has_a_leader() {
     process.fs.put(&path(FOUNDING), OTHER.to_string().as_bytes());
     let mut process = process.successor().started();
     process.run_until(Process::serves);
-    process.turn();
+    process.run_for(1);
+    process.reads = 0;
+    process.run_for(5);
     assert!(process.has(FOUNDING));
+    assert_eq!(process.reads, 1, "it is at rest regardless");
 }
 
 #[test]
@@ -396,6 +409,37 @@ fn a_warning_of_the_controller_appears_in_the_status_of_the_node() {
     process.record = Some(Record { lineages: vec![OTHER], ..process.record() }.to_text("a"));
     process.run_until(|process| !process.status().warnings.is_empty());
     assert!(process.status().warnings[0].contains("split brain"));
+}
+
+#[test]
+fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
+    let network = MemoryNetwork::new();
+    let founders = [OWN_ADDRESS, "b:1"];
+    let mut process =
+        Process::with_founders(&MemoryFs::new(), &founders, network.clone()).started();
+    process.run_until(|process| process.host.is_some());
+    let joiner = Introduction { nonce: 9, stage: Stage::Joining, ..Introduction::default() };
+    let source = IpAddr::from([10, 0, 0, 7]);
+    process.instance.controller.lock().respond(source, &joiner.encode(), process.now);
+    process.turn();
+
+    let settings = process.instance.controller.lock().settings().clone();
+    let id = settings.founder_id("b:1");
+    let config = Config::founding(ClusterId::named("a"), id, settings.founder_ids());
+    let config = config.checked_by_owner(true).build().unwrap();
+    let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
+    let inbox = Inbox::new();
+    let transport = network.connect(id, inbox.clone());
+    let mut other = Host::new(config, Log::Memory, restored, transport, inbox).unwrap();
+
+    // The objection stands for the listening period of 3 s.
+    let objection_ends = process.now + Duration::from_millis(2_900);
+    while process.status().lineage == Lineage::NONE {
+        assert!(process.now < Duration::from_secs(30), "it never completes the bootstrap");
+        let _ = other.turn(Now { mono: process.now, wall_ms: 0 });
+        process.turn();
+    }
+    assert!(process.now >= objection_ends, "{:?}", process.now);
 }
 
 #[test]

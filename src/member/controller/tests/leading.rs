@@ -112,6 +112,7 @@ fn a_learner_awaits_its_promotion_if_it_holds_the_address_of_a_missing_founder()
     let mut cluster = Harness::new(&["a:1", "b:1", "x:1"], 2);
     cluster.status.members.insert(id(1), MemberEntry::new(false, None));
     cluster.run(1);
+    hear(&mut cluster.controller, "x:1", &cluster.peers["x:1"], cluster.now);
     assert!(!cluster.controller.awaits_promotion(&cluster.status));
 }
 
