@@ -61,6 +61,8 @@ mod tests {
             ("acme", 4_294_967_295, 3_122_618_765),
             ("", 32, 17),
             ("customer-42", 1_000, 478),
+            // The first jump of this key lands exactly on the count.
+            ("ajraji", 4, 0),
         ] {
             assert_eq!(partition_of(key, count), partition, "{key:?} among {count}");
         }

@@ -418,23 +418,30 @@ fn setting_the_record_back_removes_the_later_outcomes() {
 
 #[test]
 fn a_schedule_whose_outcomes_do_not_fit_its_quota_warns_and_goes_on() {
-    let mut scene = Scene::new();
-    let schedule = from_5_every(1).max_delay(SECOND);
-    let first = scene.call_on(0, schedule.clone());
-    scene.run_to(5);
-    drop(first);
-    scene.fleet.wait(scene.service(2).delete("/job/quorate-outcomes")).unwrap();
-    let used = ["last", "quorate-times", "quorate-runs"].map(|name| scene.get(name).len() as u64);
-    let quota = Quota { bytes_hard: Some(used.iter().sum::<u64>() + 300), ..Quota::default() };
-    let path = "/job".parse().unwrap();
-    scene.fleet.wait(scene.fleet.client(2).set_quota(&path, Some(quota))).unwrap();
-    scene.run_to(8);
-    let _second = scene.call_on(0, schedule);
-    scene.run_to(9);
-    assert_eq!(scene.starts.entries(), [5, 8, 9]);
-    assert_eq!(scene.reported(), [(6, 7, Missed)]);
-    assert_eq!(scene.count_lines("quota exceeded"), 1, "{}", scene.log.text());
-    assert_eq!(scene.entries(), []);
+    for has_policy in [false, true] {
+        let mut scene = Scene::single();
+        let schedule = from_5_every(1).max_delay(SECOND);
+        let first = scene.call_on(0, schedule.clone());
+        scene.run_to(5);
+        drop(first);
+        scene.delete("/job/quorate-outcomes");
+        let used =
+            ["last", "quorate-times", "quorate-runs"].map(|name| scene.get(name).len() as u64);
+        let quota = Quota { bytes_hard: Some(used.iter().sum::<u64>() + 300), ..Quota::default() };
+        let path = "/job".parse().unwrap();
+        scene.fleet.wait(scene.fleet.client(0).set_quota(&path, Some(quota))).unwrap();
+        scene.run_to(8);
+        let mut service = scene.service(0);
+        if has_policy {
+            service = service.with_failure_policy(Log::new().policy());
+        }
+        let _second = scene.call(&service, schedule, |_, _| ready(()));
+        scene.run_to(9);
+        assert_eq!(scene.starts.entries(), [5, 8, 9]);
+        assert_eq!(scene.reported(), [(6, 7, Missed)]);
+        assert_eq!(scene.count_lines("quota exceeded"), 1, "{}", scene.log.text());
+        assert_eq!(scene.entries(), []);
+    }
 }
 
 #[test]

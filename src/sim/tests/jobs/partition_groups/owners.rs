@@ -14,16 +14,16 @@ fn a_persistent_znode_in_the_place_of_a_claim_is_a_conflict() {
 
 #[test]
 fn a_join_a_plan_or_a_release_that_is_denied_ends_a_call() {
-    for (path, has_policy, ends_newcomer) in [
-        ("/group/members", false, true),
-        ("/group/plan", false, false),
-        ("/group/owners", false, false),
-        ("/group/owners", true, false),
+    for (path, rights, has_policy, ends_newcomer) in [
+        ("/group/members", Rights::READ, false, true),
+        ("/group/plan", Rights::READ, false, false),
+        ("/group/owners", Rights::READ | Rights::CREATE, false, false),
+        ("/group/owners", Rights::READ | Rights::CREATE, true, false),
     ] {
         let mut scene = Scene::single();
         let options = if has_policy { named("a").restart_on_failure(|_| {}) } else { named("a") };
         let first = Instance::start(&mut scene, options);
-        scene.set_rights(path, Rights::READ);
+        scene.set_rights(path, rights);
         let second = Instance::start(&mut scene, named("b"));
         scene.fleet.run_for(SECOND);
         let ended = if ends_newcomer { second } else { first };

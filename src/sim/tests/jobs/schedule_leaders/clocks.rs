@@ -83,3 +83,14 @@ fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
     scene.run_to(8);
     assert_eq!(scene.entries(), [(5, 5, Done), (6, 7, Paused), (8, 8, Done)]);
 }
+
+#[test]
+fn a_candidate_answers_a_question_for_the_time_only_once() {
+    let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
+    let names = Log::new();
+    // The first instance's clock is confirmed, so only the end of its turn makes it ask.
+    let _first = scene.call_named(0, 'a', from_5_every(3_600), 5 * SECOND, &names);
+    let _other_times = scene.call_named(0, 'b', from_5_every(1_800), MS, &names);
+    scene.run_to(10);
+    assert_eq!(scene.count_candidate_writes(1), 0);
+}

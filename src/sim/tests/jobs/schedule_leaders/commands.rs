@@ -33,7 +33,7 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
 }
 
 #[test]
-fn a_command_succeeds_if_the_znode_in_its_way_is_deleted_meanwhile() {
+fn a_resumption_succeeds_if_the_pause_is_deleted_meanwhile() {
     let mut scene = Scene::with_slow_writes();
     scene.abandon(from_5_every(3_600));
     let operator = scene.operator();
@@ -41,12 +41,17 @@ fn a_command_succeeds_if_the_znode_in_its_way_is_deleted_meanwhile() {
     scene.fleet.wait(scene.control.pause()).unwrap();
     let _deletion = operator.delete("/job/quorate-paused");
     scene.fleet.wait(scene.control.resume()).unwrap();
+}
 
+#[test]
+fn a_request_succeeds_if_the_pending_one_is_deleted_meanwhile() {
+    let mut scene = Scene::with_slow_writes();
+    scene.abandon(from_5_every(3_600));
     // The leader deletes a request when its run starts, here just after the next one is refused.
     scene.fleet.wait(scene.control.run(at(1))).unwrap();
     let request = scene.fleet.spawn(scene.control.run(at(2)));
     scene.fleet.run_for(25 * MS);
-    scene.while_stalled(|scene| scene.fleet.wait(operator.delete("/job/quorate-rerun")).unwrap());
+    scene.while_stalled(|scene| scene.delete("/job/quorate-rerun"));
     scene.fleet.until(|| request.is_finished());
     assert_eq!(request.take(), Ok(()));
     assert_eq!(scene.get("quorate-rerun"), format!("quorate:rerun {}", millis(2)));

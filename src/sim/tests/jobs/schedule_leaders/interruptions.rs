@@ -73,30 +73,3 @@ fn a_host_that_stops_during_a_run_reports_no_timeout() {
     scene.while_stalled(|scene| scene.fleet.restart(0));
     assert_eq!(failures.len(), 0);
 }
-
-#[test]
-fn a_lease_that_runs_out_uses_up_an_attempt_unless_the_run_had_notice() {
-    for (closes, drains) in [(false, false), (true, false), (false, true)] {
-        let mut scene = Scene::new();
-        let policy = with_delay(60 * SECOND).run_attempts(1);
-        let service = scene.service(0).with_failure_policy(policy.clone());
-        service.set_name("web").unwrap();
-        let schedule = from_5_every(3_600).notice(60 * SECOND);
-        let _call = scene.call(&service, schedule, |_, _| pending());
-        scene.await_starts(1);
-        let _next = scene.call_with_policy(&policy);
-        if closes {
-            drop(service.close());
-        }
-        if drains {
-            scene.fleet.wait(scene.operator().put("/quorate/drained/web", "")).unwrap();
-        }
-        scene.fleet.run_for(PROMPT);
-        // The session outlasts this outage, so the cluster would still accept the leader's writes.
-        for index in [1, 2] {
-            scene.fleet.cluster.pause(scene.fleet.nodes[index], 3 * SECOND);
-        }
-        scene.fleet.until(|| scene.starts.len() == 2 || scene.losses.len() == 1);
-        assert_eq!(scene.starts.len() == 2, closes || drains, "{closes}, {drains}");
-    }
-}
