@@ -15,9 +15,9 @@ mod remote;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod retries;
 mod shutdown;
+mod simulated_driver;
 mod supervisor;
 mod terms;
-mod simulated_driver;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod writes;
 

@@ -1,32 +1,51 @@
-//! The counters of schedules and partitions (docs/observing.md, "Recipes").
+//! The counters of jobs (docs/observing.md, "Recipes").
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    future::ready,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
-use ::metrics::{
+use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
     with_local_recorder,
 };
 
 use super::{
+    fixtures::sole_member,
     outcomes::{Scene, from_5_every},
     *,
 };
 use crate::service::Schedule;
 
-/// The counters, by their names and their `outcome` labels.
+/// A recorder that keeps each series of the counters.
 #[derive(Default)]
-struct Counters(Mutex<BTreeMap<(String, String), Arc<AtomicU64>>>);
+struct Counters(Mutex<BTreeMap<Key, Arc<AtomicU64>>>);
 
 impl Counters {
-    /// Returns each series of a counter as `outcome=value`.
-    fn show(&self, name: &str) -> String {
-        let mut series = Vec::new();
-        for ((counter, outcome), value) in &*self.0.lock() {
-            if counter == name {
-                series.push(format!("{outcome}={}", value.load(Ordering::Relaxed)));
+    /// Returns the sums of a counter for each value of `label`. Series without it count under `""`.
+    fn by_label(&self, name: &str, label: &str) -> BTreeMap<String, u64> {
+        let mut sums = BTreeMap::new();
+        for (key, count) in &*self.0.lock() {
+            if key.name() == name {
+                let found = key.labels().find(|other| other.key() == label);
+                let value = found.map_or("", |found| found.value());
+                *sums.entry(value.to_owned()).or_default() += count.load(Ordering::Relaxed);
             }
         }
-        series.join(" ")
+        sums
+    }
+
+    fn get(&self, name: &str, recipe: &str) -> Option<u64> {
+        self.by_label(name, "recipe").remove(recipe)
+    }
+
+    /// Returns the sums of a counter as `outcome=value`.
+    fn show(&self, name: &str) -> String {
+        let mut shown = Vec::new();
+        for (outcome, sum) in self.by_label(name, "outcome") {
+            shown.push(format!("{outcome}={sum}"));
+        }
+        shown.join(" ")
     }
 }
 
@@ -38,9 +57,7 @@ impl Recorder for Counters {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        let outcome = key.labels().find(|label| label.key() == "outcome");
-        let series = (key.name().to_owned(), outcome.map_or("", |label| label.value()).to_owned());
-        let value = Arc::clone(self.0.lock().entry(series).or_default());
+        let value = Arc::clone(self.0.lock().entry(key.clone()).or_default());
         Counter::from_arc(value)
     }
 
@@ -98,4 +115,28 @@ fn a_schedule_that_began_on_a_slow_clock_counts_its_skip() {
         scene.run_to(10);
     });
     assert_eq!(counters.show("quorate_schedule_clock_skips_total"), "=1");
+}
+
+#[test]
+fn counters_start_at_zero_and_tell_failed_attempts_from_times_that_are_given_up() {
+    let counters = Counters::default();
+    with_local_recorder(&counters, || {
+        let mut fleet = sole_member();
+        let failures = Log::new();
+        let service = fleet.service(0).with_failure_policy(failures.policy().run_attempts(2));
+        fleet.wait(service.with_lock("/lock", |_| ready(()))).unwrap();
+        assert_eq!(counters.get("quorate_recipe_losses_total", "lock"), Some(0));
+        assert_eq!(counters.get("quorate_job_failures_total", "election"), None);
+        fleet.wait(service.lead("/leader", |_| ready(()))).unwrap();
+        assert_eq!(counters.get("quorate_job_failures_total", "election"), Some(0));
+
+        let every = Schedule::every(SECOND);
+        let _call = fleet.spawn(service.schedule("/job", every, |_, term| {
+            term.fail("no database");
+            ready(())
+        }));
+        fleet.until(|| failures.len() == 3);
+        assert_eq!(counters.get("quorate_job_failures_total", "schedule"), Some(2));
+        assert_eq!(counters.get("quorate_schedule_given_up_total", "schedule"), Some(1));
+    });
 }

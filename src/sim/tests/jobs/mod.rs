@@ -17,8 +17,6 @@ mod inner_locks;
 mod life_cycle;
 mod load;
 mod long_runs;
-#[cfg(feature = "metrics")]
-mod metrics;
 mod obstacles;
 mod operating;
 mod outcomes;
@@ -27,8 +25,8 @@ mod recovery;
 mod released_locks;
 mod schedule_commands;
 mod schedule_control;
-mod semaphores;
 mod schedule_leaders;
+mod semaphores;
 mod table;
 mod takeover;
 mod thresholds;
