@@ -296,6 +296,10 @@ const ASIDE_MAX: u64 = 10_000;
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use parking_lot::Mutex;
+
     use super::*;
     use crate::wal::{Fault, Keep, MemoryFs};
 
@@ -381,5 +385,69 @@ mod tests {
         dir.write(JOINS, b"").expect("the disk works");
         fs.arm(&[Fault::Fail(1)]);
         assert!(dir.remove(JOINS).is_err());
+    }
+
+    /// A file system that records which directories have unsynced renames. `MemoryFs` makes a
+    /// rename durable with either of its two directories, which POSIX does not promise.
+    #[derive(Debug)]
+    struct SeparateDirectories {
+        fs: MemoryFs,
+        unsynced: Mutex<BTreeSet<PathBuf>>,
+    }
+
+    impl Fs for SeparateDirectories {
+        fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+            for file in [from, to] {
+                self.unsynced.lock().insert(file.parent().expect("not the root").to_owned());
+            }
+            self.fs.rename(from, to)
+        }
+
+        fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+            self.unsynced.lock().remove(dir);
+            self.fs.sync_dir(dir)
+        }
+
+        fn remove(&self, path: &Path) -> io::Result<()> {
+            if path.ends_with(MOVING) {
+                assert_eq!(*self.unsynced.lock(), BTreeSet::new(), "the move is not durable");
+            }
+            self.fs.remove(path)
+        }
+
+        fn create_dir(&self, dir: &Path) -> io::Result<()> {
+            self.fs.create_dir(dir)
+        }
+
+        fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+            self.fs.list(dir)
+        }
+
+        fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
+            self.fs.create(path)
+        }
+
+        fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
+            self.fs.open(path)
+        }
+
+        fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
+            self.fs.lock(path)
+        }
+    }
+
+    #[test]
+    fn the_marker_of_a_move_stays_until_both_directories_are_synced() {
+        let fs = MemoryFs::new();
+        let mut dir = DataDir {
+            fs: Arc::new(SeparateDirectories { fs: fs.clone(), unsynced: Mutex::default() }),
+            path: "/data".into(),
+            cluster: ClusterId::named("a"),
+            random: Box::new(|| Ok([7; 16])),
+        };
+        drop(dir.create_store(NodeId::new(1).expect("not 0")).expect("the disk works"));
+        let target = dir.set_aside().expect("the disk works");
+        assert!(fs.contents(&target.join(wal::MANIFEST)).is_some());
+        assert_eq!(dir.read_text(MOVING).expect("readable"), None);
     }
 }

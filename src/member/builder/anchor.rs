@@ -125,3 +125,14 @@ fn source_towards(unspecified: IpAddr, remote: IpAddr) -> Option<IpAddr> {
 /// Addresses that are reserved for documentation, so that only the default route leads there.
 const REMOTE_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 const REMOTE_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_source_is_that_of_the_route_and_not_the_unspecified_address() {
+        let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
+        assert_eq!(source_towards(Ipv4Addr::UNSPECIFIED.into(), loopback), Some(loopback));
+    }
+}
