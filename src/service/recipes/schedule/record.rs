@@ -189,9 +189,7 @@ impl Record {
             self.rewind(schedule.is_at_most_once, now, is_confirmed);
         } else if self.is_overdue(schedule, now) {
             if let Some(target) = self.skip_target(schedule, now, step, is_confirmed) {
-                // An at-least-once schedule may have run these times before it was set back.
-                let has_run = !schedule.is_at_most_once
-                    && self.rewinds.iter().any(|rewind| rewind.reached > self.last);
+                let has_run = self.may_have_run_early(schedule, target);
                 let outcome =
                     if has_run { ScheduleOutcome::Unknown } else { ScheduleOutcome::Missed };
                 self.skip_to(schedule, target, outcome);
@@ -449,6 +447,8 @@ impl Record {
                     ScheduleOutcome::Unknown
                 } else if self.outcomes.attempted.of(limit).started > 0 {
                     ScheduleOutcome::GivenUp
+                } else if self.may_have_run_early(schedule, limit) {
+                    ScheduleOutcome::Unknown
                 } else {
                     skipped
                 }
@@ -456,6 +456,12 @@ impl Record {
             Fate::Decided(outcome) => outcome,
         };
         self.outcomes.enter(times, outcome);
+    }
+
+    /// Returns whether an at-least-once schedule may have run `time` before it was set back. Its
+    /// record does not say which of the times that it had passed were skipped.
+    fn may_have_run_early(&self, schedule: &Schedule, time: u64) -> bool {
+        !schedule.is_at_most_once && self.rewinds.iter().any(|rewind| time <= rewind.reached)
     }
 
     /// Returns the first and the last due time after `last` and up to `limit`. `changed_at` must

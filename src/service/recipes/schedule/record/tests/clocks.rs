@@ -120,6 +120,21 @@ fn a_pause_does_not_claim_that_early_runs_have_not_taken_place() {
 }
 
 #[test]
+fn an_at_least_once_schedule_does_not_claim_that_its_skipped_early_runs_have_not_taken_place() {
+    for skipped in [Paused, Missed] {
+        let mut job = Job::after_leap(every(1), 625);
+        assert!(job.sets_back(610, false));
+        job.fail_over();
+        if skipped == Paused {
+            job.resume(630);
+        } else {
+            job.record.next_due(&job.schedule, ms(630), ms(631)).unwrap();
+        }
+        assert_eq!(job.entries(), [(601, 610, Done), (611, 625, Unknown), (626, 630, skipped)]);
+    }
+}
+
+#[test]
 fn an_at_least_once_schedule_that_is_set_back_repeats_its_early_runs() {
     let mut job = Job::after_leap(every(1), 625);
     assert!(job.sets_back(610, false));
