@@ -113,8 +113,11 @@ pub(crate) struct Link {
     throttles: BTreeMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
     attempts: BTreeMap<u64, Attempt>,
-    /// The highest epoch with which an attachment of each session was attempted.
+    /// The highest epoch with which the link has tried to attach each of its sessions again.
     attempted_epochs: BTreeMap<SessionId, u64>,
+    /// The highest epoch with which a call has tried to take over each session, until the result is
+    /// known. It belongs to a new holder, so it outlives an attachment that the link already has.
+    takeover_epochs: BTreeMap<SessionId, u64>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
     watches: BTreeMap<u64, LinkWatch>,
@@ -240,6 +243,7 @@ impl Link {
             throttles: BTreeMap::new(),
             attempts: BTreeMap::new(),
             attempted_epochs: BTreeMap::new(),
+            takeover_epochs: BTreeMap::new(),
             renewals: BTreeMap::new(),
             watches: BTreeMap::new(),
             session_watches: BTreeSet::new(),

@@ -41,10 +41,20 @@ pub(super) struct LinkSession {
 /// An open or attach request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
-    /// `None` for an open request.
-    session: Option<SessionId>,
+    purpose: Purpose,
     secret: Secret,
     requested_at: Duration,
+}
+
+/// The reason for an [`Attempt`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    /// A call opens a session.
+    Open,
+    /// The link moves one of its sessions to the current member.
+    AttachAgain(SessionId),
+    /// A call attaches a session as a new holder.
+    TakeOver(SessionId),
 }
 
 impl LinkSession {
@@ -78,7 +88,11 @@ impl Link {
 
     /// Records that a request to open a session was sent with `secret`.
     pub(super) fn begin_opening(&mut self, number: u64, secret: Secret) {
-        self.attempts.insert(number, Attempt { session: None, secret, requested_at: self.now });
+        self.begin_attempt(number, Purpose::Open, secret);
+    }
+
+    fn begin_attempt(&mut self, number: u64, purpose: Purpose, secret: Secret) {
+        self.attempts.insert(number, Attempt { purpose, secret, requested_at: self.now });
     }
 
     /// Fails unless this client holds `session`. The session need not be attached to the current
@@ -105,6 +119,8 @@ impl Link {
             next += 1 << 40;
         }
         let number = self.next_number();
+        self.attempted_epochs.insert(session, next);
+        self.begin_attempt(number, Purpose::AttachAgain(session), secret);
         self.attach(number, session, secret, next);
     }
 
@@ -116,9 +132,9 @@ impl Link {
         secret: Secret,
         epoch: u64,
     ) {
-        let next = match self.attempted_epochs.get(&session) {
-            Some(tried) => tried + 1,
-            None => {
+        let next = match self.takeover_epochs.get(&session) {
+            Some(&tried) if holder(tried) > holder(epoch) => tried + 1,
+            Some(_) | None => {
                 // Another client may be taking the session over concurrently. A random offset makes
                 // it unlikely that both choose the same holder.
                 let offset = match (self.random_bytes)() {
@@ -128,13 +144,12 @@ impl Link {
                 (holder(epoch) + 1 + u64::from(offset)) << HOLDER_SHIFT
             }
         };
+        self.takeover_epochs.insert(session, next);
+        self.begin_attempt(number, Purpose::TakeOver(session), secret);
         self.attach(number, session, secret, next);
     }
 
     fn attach(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
-        self.attempted_epochs.insert(session, epoch);
-        let attempt = Attempt { session: Some(session), secret, requested_at: self.now };
-        self.attempts.insert(number, attempt);
         self.mark_in_flight(number);
         let request = Request::Attach { session, secret, epoch, identities: Identities::none() };
         self.outbox.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
@@ -142,18 +157,17 @@ impl Link {
 
     /// Handles a successful open or attach request, and sends all that has waited for the session.
     pub(super) fn handle_attached(&mut self, number: u64, attachment: Attachment) {
-        let Some(attempt) = self.attempts.remove(&number) else {
+        let Some(Attempt { purpose, secret, requested_at }) = self.attempts.remove(&number) else {
             // The caller no longer waits, so the session is left to expire.
             return;
         };
-        let Attempt { secret, requested_at, .. } = attempt;
         self.liveness.attached_in(self.now.saturating_sub(requested_at));
         let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
 
-        // A call to attach a session ends the attachment that this link already has. The member
-        // reports that too, but this response may have overtaken the notice.
-        if attempt.session.is_some() && self.pending.contains_key(&number) {
+        // A call to attach a session ends the attachment that this link already has, even if the
+        // call has timed out. This response may have overtaken the member's notice of that.
+        if purpose == Purpose::TakeOver(session) {
             self.session_over(session, Detach::Moved);
         }
         if let Some(state) = self.sessions.get_mut(&session) {
@@ -192,6 +206,7 @@ impl Link {
             };
             let epoch = state.reported_epoch();
             self.sessions.insert(session, state);
+            self.takeover_epochs.remove(&session);
             self.ttl_min = self.ttl_min.min(ttl);
             let attachment =
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
@@ -207,33 +222,46 @@ impl Link {
     /// Handles a failed open or attach request.
     pub(super) fn attach_failed(&mut self, number: u64, error: Option<RequestError>) {
         let Some(attempt) = self.attempts.remove(&number) else { return };
-        let Some((session, error)) = attempt.session.zip(error) else {
-            return self.leave("it sent an unexpected response");
-        };
-        let has_caller = self.pending.contains_key(&number);
+        match (attempt.purpose, error) {
+            (Purpose::Open, _) | (_, None) => self.leave("it sent an unexpected response"),
+            (Purpose::AttachAgain(session), Some(RequestError::Op(error))) => {
+                self.reattachment_failed(session, &error);
+            }
+            (Purpose::TakeOver(session), Some(RequestError::Op(error))) => {
+                self.takeover_failed(number, session, error);
+            }
+            (_, Some(_)) => self.leave("it did not attach a session"),
+        }
+    }
+
+    /// Attaches a session again if only this link's own attempt was in the way, or else ends it.
+    fn reattachment_failed(&mut self, session: SessionId, error: &OpError) {
         let tried = self.attempted_epochs.get(&session).copied().unwrap_or(0);
-        match error {
-            RequestError::Op(OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
+        match *error {
+            OpError::Moved { epoch, .. } if holder(epoch) == holder(tried) => {
                 // An earlier attempt of this link succeeded, but its response was lost.
                 self.attempted_epochs.insert(session, epoch.max(tried));
-                if has_caller {
-                    self.put_back(number);
-                    self.send_request(number);
-                } else {
-                    self.attach_again(session);
-                }
+                self.attach_again(session);
             }
-            RequestError::Op(error) if has_caller => {
-                self.attempted_epochs.remove(&session);
-                self.remove(number);
-                let result = Err(error.into());
-                self.emit(Output::Session { ticket: Ticket(number), result });
+            OpError::SessionEnded { .. } => self.session_over(session, Detach::Expired),
+            _ => self.session_over(session, Detach::Moved),
+        }
+    }
+
+    /// Repeats a call if only this link's own attempt was in the way, or else fails it.
+    fn takeover_failed(&mut self, number: u64, session: SessionId, error: OpError) {
+        // The call may have timed out.
+        if !self.pending.contains_key(&number) {
+            return;
+        }
+        match (self.takeover_epochs.remove(&session), &error) {
+            (Some(tried), &OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
+                // An earlier attempt of this link succeeded, but its response was lost.
+                self.takeover_epochs.insert(session, epoch.max(tried));
+                self.put_back(number);
+                self.send_request(number);
             }
-            RequestError::Op(OpError::SessionEnded { .. }) => {
-                self.session_over(session, Detach::Expired);
-            }
-            RequestError::Op(_) => self.session_over(session, Detach::Moved),
-            _ => self.leave("it did not attach a session"),
+            _ => self.fail(number, error.into()),
         }
     }
 
@@ -269,7 +297,7 @@ impl Link {
     /// Handles a session that has ended or was taken over.
     pub(super) fn session_over(&mut self, session: SessionId, cause: Detach) {
         let Some(state) = self.sessions.remove(&session) else { return };
-        self.attempted_epochs.remove(&session);
+        self.forget_reattachment(session);
         self.end_requests_of(session, cause);
         for watch in self.forget_watches_of(session) {
             self.emit(Output::WatchEnded { watch: WatchId(watch), cause: WatchEnd::Detached });
@@ -294,9 +322,16 @@ impl Link {
     /// Forgets a session without closing it, so that it can be attached elsewhere.
     pub(super) fn forget_session(&mut self, session: SessionId) {
         self.sessions.remove(&session);
-        self.attempted_epochs.remove(&session);
+        self.forget_reattachment(session);
         self.end_requests_of(session, Detach::Moved);
         self.forget_watches_of(session);
+    }
+
+    /// Forgets the attempts to attach `session` again, so that their responses cannot affect a
+    /// later handle of that session.
+    fn forget_reattachment(&mut self, session: SessionId) {
+        self.attempted_epochs.remove(&session);
+        self.attempts.retain(|_, attempt| attempt.purpose != Purpose::AttachAgain(session));
     }
 
     /// Abandons a member that does not attach or open a session (rule 3).

@@ -1,5 +1,6 @@
 //! Tests of remote clients while members fail and restart (docs/design/remote.md).
 
+mod attachments;
 mod claims;
 mod failover;
 
