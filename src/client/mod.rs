@@ -235,7 +235,8 @@ impl Client {
     /// session if it was opened, and opens it otherwise. An abandoned session expires. A retry with
     /// different identities fails with
     /// [`OpError::OtherIdentities`](crate::OpError::OtherIdentities); use [`attach`](Self::attach)
-    /// in that case.
+    /// in that case. Once the session has been attached again, which a remote client does after
+    /// each failover, a retry fails with [`OpError::Moved`](crate::OpError::Moved).
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
         self.request(identity, |promise| Call::Open {
