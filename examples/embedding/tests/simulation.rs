@@ -56,7 +56,8 @@ impl Trace {
     }
 
     fn record(&self, event: Event) {
-        self.events().push((turmoil::elapsed(), event));
+        let time = if is_in_virtual_time() { turmoil::elapsed() } else { Duration::ZERO };
+        self.events().push((time, event));
     }
 }
 
@@ -156,7 +157,20 @@ fn cluster() -> ClusterId {
 fn clock() -> Clock {
     let start = tokio::time::Instant::now();
     let epoch = turmoil::since_epoch().expect("it runs in a simulation");
-    Clock::new(move || epoch + start.elapsed())
+    let latest = Mutex::new(epoch);
+    Clock::new(move || {
+        let mut latest = latest.lock().expect("no thread has panicked");
+        if is_in_virtual_time() {
+            *latest = epoch + start.elapsed();
+        }
+        *latest
+    })
+}
+
+/// Returns `false` while a crash drops a host. That happens outside its runtime, where tokio and
+/// turmoil tell the real time.
+fn is_in_virtual_time() -> bool {
+    tokio::runtime::Handle::try_current().is_ok()
 }
 
 fn run_for(sim: &mut Sim<'_>, time: Duration) {
@@ -212,6 +226,10 @@ fn run(seed: u64) -> Vec<(Duration, Event)> {
     let mut written: Vec<u64> = world.reported("wrote").iter().map(|(_, value)| *value).collect();
     written.sort_unstable();
     assert!(written.windows(2).all(|pair| pair[0] < pair[1]), "two leaders wrote the same value");
+    // A host sends its queued packets when it is dropped, which works only within the simulation.
+    for name in all {
+        sim.crash(name);
+    }
     std::mem::take(&mut world.trace.events())
 }
 
