@@ -77,6 +77,12 @@ x86_64-*-linux-* | i686-*-linux-*)
     cargo build "${packages[@]}" --example zookeeper_server --example returning_worker
     BUILT_EXAMPLES=$(realpath "$output/$target/debug/examples")
     export BUILT_EXAMPLES
+    if [ ${#filters[@]} -eq 0 ]; then
+        # The long scenarios need an optimized build. The exchange checks that a simulation takes
+        # the same course on this target.
+        mapfile -t long_scenarios <.ci/long-scenarios.txt
+        filters=("${long_scenarios[@]/#/--skip=}")
+    fi
     run_tests --lib --test integration
     exchange
     ;;
