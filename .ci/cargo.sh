@@ -3,11 +3,20 @@
 # Incremental compilation slows down a build from a clean checkout.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
+# The compiler needs gigabytes for the library, and is faster if its allocator uses huge pages.
+if [ -d /sys/kernel/mm/transparent_hugepage ]; then
+    export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
+fi
+
 output=${CARGO_TARGET_DIR:-target}
 
 # Cargo resolves the features of dependencies for the selected packages, so any other selection
 # would compile them again.
 everything=(--workspace --all-features)
+
+# The tests of whole programs, which do not fit into the time of .ci/run: members that are killed,
+# the example services, and a third-party ZooKeeper client. The step `processes` runs them.
+program_tests=(--test=processes --test=examples --test=instances --test=zookeeper)
 
 # Selects the toolchain in .ci/rust-version, and installs it if necessary. The checks deny warnings,
 # and each release of Rust adds some. To try another toolchain, set RUSTUP_TOOLCHAIN.

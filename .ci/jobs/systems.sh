@@ -1,7 +1,8 @@
 # Real processes and networks, and the clients and servers of other systems.
 
 processes() {
-    QUORATE_TEST_LENGTH=full cargo test "${everything[@]}" --profile checked --test processes
+    QUORATE_TEST_LENGTH=full cargo test "${everything[@]}" --profile checked --no-fail-fast \
+        "${program_tests[@]}"
 }
 
 # Runs tests/chaos/run.py with these arguments.
