@@ -7,8 +7,6 @@ mod reports;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use futures_util::FutureExt;
-
 use super::{operating::TTL, outcomes::Scene, *};
 use crate::{
     op::{OpError, Rights},

@@ -1,5 +1,7 @@
 //! The claims and the jobs of partitions, and the ways in which they end a call.
 
+use std::{future::poll_fn, task::Poll};
+
 use super::*;
 
 #[test]
@@ -72,7 +74,14 @@ fn the_first_panic_takes_precedence_over_a_failure_and_over_later_panics() {
             }
             term.fail("no database");
         });
-        let payload = scene.fleet.wait(AssertUnwindSafe(call).catch_unwind()).unwrap_err();
+        let mut call = Box::pin(call);
+        let payload = scene.fleet.wait(poll_fn(move |context| {
+            match catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(context))) {
+                Ok(Poll::Pending) => Poll::Pending,
+                Ok(Poll::Ready(result)) => panic!("the call has returned {result:?}"),
+                Err(payload) => Poll::Ready(payload),
+            }
+        }));
         assert_eq!(payload.downcast_ref::<u32>(), Some(&expected));
     }
 }
