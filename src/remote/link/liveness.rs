@@ -30,7 +30,8 @@ pub(super) struct Liveness {
     pub(super) unusable_connections: u32,
     /// Whether the client knows of no other member.
     has_no_choice: bool,
-    /// The time that it took to establish the connection, which is two round trips or more.
+    /// The time that it took to establish the connection, which is two round trips or more. It is
+    /// lowered once a commit shows that the member is nearer than that.
     dial_time: Duration,
     /// The time that a request which needs a quorum takes, as last measured.
     pub(super) commit_time: Duration,
@@ -83,6 +84,10 @@ impl Liveness {
         if self.commit_time_min.is_none_or(|least| time < least) {
             self.commit_time_min = Some(time);
         }
+        // A dial that has lost a packet takes over a second. If that counted as distance for the
+        // whole connection, the link would stay with a failed member until short leases have ended.
+        // A commit takes at least one round trip, so it bounds the true time of a dial.
+        self.dial_time = self.dial_time.min(time.saturating_mul(DIAL_ROUND_TRIPS_MAX));
     }
 
     /// Returns the least time to attach a session to another member. Returns `None` if there is no
@@ -202,6 +207,8 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most that a measurement adds to that timeout. A longer one includes a lost packet or an
 /// election, and says little about the distance.
 const LATENCY_MAX: Duration = Duration::from_millis(600);
+/// The round trips of a dial that loses no packet: TCP, TLS, and the hellos with their proofs.
+const DIAL_ROUND_TRIPS_MAX: u32 = 5;
 /// The longest wait of a keep-alive for the leader's next batch: the default renewal interval and
 /// two ticks.
 pub(super) const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);

@@ -25,6 +25,23 @@ fn a_distant_member_and_the_only_member_get_more_time_for_their_state() {
 }
 
 #[test]
+fn a_slow_dial_excuses_a_late_keep_alive_only_if_commits_are_slow_too() {
+    for (commit_time, expected) in [(0, 1_000), (40, 1_600), (300, 2_800)] {
+        let mut link = link();
+        link.set_dial_time(SECOND);
+        connect(&mut link);
+        let number = request_session(&mut link, TTL);
+        all_sent(&mut link);
+        link.begin_turn(link.now + commit_time * MS);
+        let session = SessionId::new(7).unwrap();
+        tell(&mut link, number, attached(session, 1, TTL));
+
+        link.keep_alive(session, 1, 0).unwrap();
+        assert_eq!(time_to_leave(&mut link, true), expected, "commits of {commit_time} ms");
+    }
+}
+
+#[test]
 fn a_member_that_is_silent_after_a_request_to_attach_is_left_early() {
     let (mut link, _) = link_with_session();
     connect(&mut link);
