@@ -90,6 +90,18 @@ impl Node {
         member == self.config.id || (self.is_responsive(member) && !lags)
     }
 
+    /// On the leader, returns the number of entries that each peer has not acknowledged.
+    #[cfg(any(feature = "metrics", feature = "sim"))]
+    pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
+        let last = self.consensus.last_index();
+        let mut lags = BTreeMap::new();
+        for peer in self.others() {
+            let matched = self.consensus.progress(peer).map_or(last, |progress| progress.matched);
+            lags.insert(peer, last.saturating_sub(matched));
+        }
+        lags
+    }
+
     /// Returns the unresponsive or lagging voters, if the others are not a quorum after `change`.
     pub(in crate::node) fn lost_majority(
         &self,

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{
-    id::NodeId,
-    node::{Node, SubmitError, reporting::elections::Cause},
-};
+use crate::node::{Node, SubmitError, reporting::elections::Cause};
 
 /// The events that a node has counted since it was opened.
 #[derive(Debug)]
@@ -77,17 +74,6 @@ impl Node {
 
     pub(crate) fn applied_index(&self) -> u64 {
         self.log.applied
-    }
-
-    /// On the leader, returns the number of entries that each peer has not acknowledged.
-    pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
-        let last = self.consensus.last_index();
-        let mut lags = BTreeMap::new();
-        for peer in self.others() {
-            let matched = self.consensus.progress(peer).map_or(last, |progress| progress.matched);
-            lags.insert(peer, last.saturating_sub(matched));
-        }
-        lags
     }
 }
 

@@ -89,8 +89,13 @@ fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
 fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<NodeId> {
     let voters = cluster.voters();
     let up = voters.iter().filter(|id| live.contains(id)).count();
-    let synced = cluster.leader().and_then(|id| cluster.status(id)).map(|status| status.synced);
-    let synced = synced.into_iter().flatten().filter_map(|member| cluster.machine_of(member));
+    let leader = cluster.leader()?;
+    let lags = cluster.node(leader)?.lags();
+    let mut synced = cluster.status(leader)?.synced;
+    // A member that has just installed a snapshot counts as synced, although the leader may be
+    // about to drop the entries that it has not yet acknowledged.
+    synced.retain(|member| lags[member] <= LAG_MAX);
+    let synced = synced.into_iter().filter_map(|member| cluster.machine_of(member));
     let followers: Vec<NodeId> = synced.filter(|node| live.contains(node)).collect();
     if 2 * (up.max(1) - 1) <= voters.len() || followers.is_empty() {
         return None;
