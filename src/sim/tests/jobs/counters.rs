@@ -1,13 +1,10 @@
 //! The counters of jobs (docs/observing.md, "Recipes").
 
-use std::{
-    future::ready,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::{future::ready, sync::atomic::Ordering};
 
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
-    with_local_recorder,
+    atomics::AtomicU64, with_local_recorder,
 };
 
 use super::{
