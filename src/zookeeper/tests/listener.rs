@@ -12,7 +12,7 @@ use testkit::wait::{self, DEADLINE, NEVER};
 
 use crate::{
     ClusterId, Config, CreateMode,
-    driver::{Driver, Host, Inbox, Log, MemoryNetwork},
+    driver::{Driver, Host, Inbox, Log, MemoryNetwork, Transport},
     id::{Boot, NodeId, StoreId},
     node::{Consistency, Restored},
     zookeeper::{record::*, *},
@@ -41,11 +41,17 @@ pub(super) fn member(switchboard: &MemoryNetwork, config: Config) -> Driver {
 }
 
 fn host(switchboard: &MemoryNetwork, config: Config) -> Host {
-    let (id, inbox) = (config.id(), Inbox::new());
-    let line = switchboard.connect(id, inbox.clone());
+    let inbox = Inbox::new();
+    let transport = switchboard.connect(config.id(), inbox.clone());
+    host_on(transport, inbox, config)
+}
+
+/// Returns a host with an empty log in memory.
+pub(super) fn host_on(transport: impl Transport + 'static, inbox: Inbox, config: Config) -> Host {
+    let id = config.id();
     let (boot, store) = (Boot { counter: 1, nonce: 1 }, [id.as_u64() as u8; 16]);
     let restored = Restored::new(StoreId::from_bytes(store), boot);
-    Host::new(config, Log::Memory, restored, line, inbox).expect("it opens")
+    Host::new(config, Log::Memory, restored, transport, inbox).expect("it opens")
 }
 
 /// Returns a listener whose member never responds, and whose handshakes outlast the test.

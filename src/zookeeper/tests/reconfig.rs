@@ -1,16 +1,19 @@
 //! Adding, promoting and removing members with `reconfig`.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
-use std::{net::TcpStream, time::Duration};
+use std::{net::TcpStream, thread, time::Duration};
 
 use testkit::wait::{self, DEADLINE};
 
-use super::listener::{ask, connect, dial, driver, listener, member, receive, send, settle};
+use super::listener::{
+    ask, connect, dial, driver, host_on, listener, member, receive, send, settle,
+};
 use crate::{
     ClusterId, Config,
-    driver::{Driver, MemoryNetwork},
+    driver::{Driver, Inbox, MemoryNetwork, MemoryTransport, Transport},
     id::NodeId,
-    node::MemberEntry,
+    node::{MemberEntry, Message},
+    wire::{Body, Frame},
     zookeeper::{record::*, *},
 };
 
@@ -115,6 +118,57 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
     wait::until("both know of the removal", || {
         members(&second) == [(2, true), (3, false)] && members(&third).len() == 2
     });
+}
+
+/// The transport of member 2, which stops hearing the leader when it first asks for a change.
+struct DeafAfterRequest {
+    transport: MemoryTransport,
+    network_to_cut: Option<MemoryNetwork>,
+}
+
+impl Transport for DeafAfterRequest {
+    fn send(&mut self, message: Message) {
+        let frame = Frame::decode(&message.bytes, usize::MAX);
+        let asks_for_change = matches!(frame, Ok(Frame { body: Body::ChangeAsk(_), .. }));
+        if let Some(network) = self.network_to_cut.take_if(|_| asks_for_change) {
+            network.cut_one_way(id(1), id(2));
+        }
+        self.transport.send(message);
+    }
+
+    fn flush(&mut self) {
+        self.transport.flush();
+    }
+}
+
+/// The member never gets the entry that removes it, so it learns of its success only as it stops.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the client blocks while the network heals")]
+fn a_client_that_removes_its_own_server_gets_the_result_before_the_connection_closes() {
+    let network = MemoryNetwork::new();
+    let (leader, _leader_listener, mut leader_socket) = alone(&network, DEADLINE);
+    let inbox = Inbox::new();
+    let transport = DeafAfterRequest {
+        transport: network.connect(id(2), inbox.clone()),
+        network_to_cut: Some(network.clone()),
+    };
+    let config = Config::joining(ClusterId::named("zk"), id(2)).build().expect("valid");
+    let observer = Driver::spawn(host_on(transport, inbox, config)).expect("there are threads");
+    reconfig(&mut leader_socket, "server.2=b:1:2:observer;3", "").expect("it is added");
+    settle(&observer);
+    let observer_listener = listener(&observer, options(DEADLINE));
+    let mut socket = dial(observer_listener.local_addr());
+    connect(&mut socket);
+    prove(&mut socket);
+    wait::until("the observer has caught up", || read(&mut socket).contains("server.2="));
+
+    let request = thread::spawn(move || reconfig(&mut socket, "", "2"));
+    wait::until("the removal", || members(&leader) == [(1, true)]);
+    network.heal();
+
+    let result = request.join().expect("the client gets a response");
+    let text = result.expect("the server is removed");
+    assert!(text.contains("server.1=") && !text.contains("server.2="), "{text}");
 }
 
 #[test]
