@@ -25,8 +25,7 @@ impl Unit {
         Duration::from_nanos(amount.saturating_mul(self.picoseconds()) / 1_000)
     }
 
-    /// `cargo bench --bench costs` has measured these on one core of the machine that
-    /// docs/performance.md describes.
+    /// `cargo bench --bench costs` has measured these on one EPYC core of a virtual machine.
     const fn picoseconds(self) -> u64 {
         match self {
             Self::Visit => 120_000,
