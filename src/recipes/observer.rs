@@ -66,7 +66,12 @@ enum Phase {
         lowest: Option<(i128, String)>,
     },
     /// Reads the leader's znode.
-    Reading(Path),
+    Reading {
+        path: Path,
+        /// The zxid of the first page, if the znode was found in a listing whose pages have
+        /// different zxids. Such a listing may lack any candidate that was created after that page.
+        complete_as_of: Option<Zxid>,
+    },
     /// Waits for an event.
     Watching,
     Failed(OpError),
@@ -121,7 +126,7 @@ impl Observer {
             Phase::Listing { after, .. } => {
                 Action::List { path: self.path.clone(), after: after.clone(), at_least }
             }
-            Phase::Reading(path) => Action::Get { path: path.clone(), at_least },
+            Phase::Reading { path, .. } => Action::Get { path: path.clone(), at_least },
             Phase::Watching | Phase::Failed(_) => return None,
         };
         self.awaits_response = true;
@@ -163,12 +168,9 @@ impl Observer {
         let Phase::Listing { after, since, lowest } = &mut self.phase else {
             return;
         };
-        if since.is_some_and(|since| since != zxid) {
-            // Pages read at different zxids could miss the lowest number.
-            self.phase = NEW_LISTING;
-            return;
-        }
-        *since = Some(zxid);
+        // The pages may have different zxids. A listing that started anew after each write would
+        // never finish in a busy cluster.
+        let first_zxid = *since.get_or_insert(zxid);
         for name in &names {
             let Some(number) = sequence(name) else { continue };
             if lowest.as_ref().is_none_or(|(least, _)| number < *least) {
@@ -183,12 +185,22 @@ impl Observer {
         }
 
         let lowest = lowest.take();
+        let spans_writes = first_zxid != zxid;
         match lowest.and_then(|(_, name)| self.path.join(&name).ok()) {
-            Some(path) => self.phase = Phase::Reading(path),
+            Some(path) => {
+                let complete_as_of = if spans_writes { Some(first_zxid) } else { None };
+                self.phase = Phase::Reading { path, complete_as_of };
+            }
             None => {
                 self.current = None;
                 self.phase = Phase::Watching;
-                self.watch(Filter::Children(self.path.clone()), zxid);
+                if spans_writes {
+                    // A candidate may have appeared among the names that were already listed. The
+                    // present watch may have delivered that event, so a new watch must repeat it.
+                    self.unwatch();
+                    self.seen = first_zxid;
+                }
+                self.watch(Filter::Children(self.path.clone()), first_zxid);
             }
         }
     }
@@ -202,11 +214,15 @@ impl Observer {
             return None;
         }
         self.seen = zxid;
-        let Phase::Reading(path) = &self.phase else {
+        let Phase::Reading { path, complete_as_of } = &self.phase else {
             return None;
         };
         let path = path.clone();
         match result {
+            // The listing may have missed a candidate that was created just before this one.
+            Ok(Some((_, stat))) if complete_as_of.is_some_and(|listed| stat.czxid > listed) => {
+                self.phase = NEW_LISTING;
+            }
             Ok(Some((proposal, stat))) => {
                 self.phase = Phase::Watching;
                 self.watch(Filter::Node(path.clone()), zxid);
@@ -237,7 +253,9 @@ impl Observer {
             return;
         }
         self.phase = match event.kind {
-            EventKind::DataChanged => Phase::Reading(event.path.clone()),
+            EventKind::DataChanged => {
+                Phase::Reading { path: event.path.clone(), complete_as_of: None }
+            }
             _ => NEW_LISTING,
         };
     }
@@ -247,10 +265,15 @@ impl Observer {
         if self.watched.as_ref() == Some(&filter) {
             return;
         }
-        if let Some(old) = self.watched.replace(filter.clone()) {
-            self.actions.push_back(Action::Unwatch(old));
-        }
+        self.unwatch();
+        self.watched = Some(filter.clone());
         self.actions.push_back(Action::Watch { filter, from });
+    }
+
+    fn unwatch(&mut self) {
+        if let Some(filter) = self.watched.take() {
+            self.actions.push_back(Action::Unwatch(filter));
+        }
     }
 }
 

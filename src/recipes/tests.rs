@@ -1,6 +1,7 @@
 //! Tests of the recipes against a small model of the namespace, under random schedules.
 
 mod model;
+mod observer;
 
 use std::time::Duration;
 

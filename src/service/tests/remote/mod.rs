@@ -251,6 +251,34 @@ fn remote_handles_behave_like_those_of_a_member() {
 }
 
 #[test]
+fn an_election_with_more_than_a_page_of_candidates_is_observed_during_constant_writes() {
+    let mut out = RemoteClient::new();
+    let member = out.trio.client(1);
+    out.wait(member.create(&path("/election"), "", CreateMode::Persistent)).unwrap();
+    let campaigns: Vec<_> = (0..=List::LIMIT_MAX)
+        .map(|number| {
+            let candidate = path(&format!("/election/c-latch-{number:010}"));
+            member.create(&candidate, number.to_string(), CreateMode::Persistent)
+        })
+        .collect();
+    for campaign in campaigns {
+        out.wait(campaign).unwrap();
+    }
+
+    let mut writes = Vec::new();
+    for client in [member.clone(), out.client.clone()] {
+        let mut observation = client.observe(&path("/election"));
+        for _ in 0..20 {
+            let other = path(&format!("/other-{}", writes.len()));
+            writes.push(member.create(&other, "", CreateMode::Persistent));
+            out.step();
+        }
+        let leadership = observation.next_timeout(Duration::ZERO).expect("a leader").unwrap();
+        assert_eq!(leadership.proposal, "0");
+    }
+}
+
+#[test]
 fn unsupported_remote_calls_are_refused_with_an_alternative() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
