@@ -372,3 +372,16 @@ impl Error {
         Self::Request(RequestError::Unknown(Unknown::SessionEnded))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A caller that took a submitted write for one that was not done could apply it twice.
+    #[test]
+    fn a_request_that_a_replaced_node_has_taken_has_an_unknown_outcome() {
+        let unknown = RequestError::Unknown(Unknown::NodeEnded);
+        assert_eq!(NodeGone::Replaced.error(true), Error::Request(unknown));
+        assert_eq!(NodeGone::Replaced.error(false), Error::Request(RequestError::NoLeader));
+    }
+}

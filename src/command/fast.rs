@@ -390,4 +390,16 @@ mod tests {
         }
         assert!(taken > 1_000, "many flips give another valid record: {taken}");
     }
+
+    #[test]
+    fn a_field_after_the_transaction_is_left_to_the_generated_codec() {
+        let op = Op::Delete { path: Path::new("/a").expect("valid"), version: None };
+        let original = record(op, &[], [1; 4]);
+        // A second sequence number, which replaces the first. Byte 1 is the length of the command.
+        let mut bytes = [&original[..], &[3 << 3, 9]].concat();
+        bytes[1] += 2;
+        let bytes = Bytes::from(bytes);
+        assert!(matches!(generated(&bytes), Some(Command::SessionTxn { seq: 9, .. })));
+        assert_eq!(session_txn(&bytes), None);
+    }
 }

@@ -344,4 +344,14 @@ mod tests {
         store.compact(last - 1);
         assert!(store.entries.capacity() < CAPACITY_KEPT);
     }
+
+    #[test]
+    fn an_installed_snapshot_leaves_an_empty_tail() {
+        let mut store = store();
+        let meta = SnapshotMeta { index: 20, term: 3, voters: vec![1], learners: vec![] };
+        store.install(&meta, Members { voters: vec![1], learners: vec![] });
+        assert_eq!((store.first(), store.last(), store.applied(), store.bytes()), (21, 20, 20, 0));
+        assert_eq!(store.term_at(20), Some(3));
+        assert_eq!(store.members_at(20).map(|members| members.voters.len()), Some(1));
+    }
 }

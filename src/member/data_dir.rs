@@ -450,4 +450,17 @@ mod tests {
         assert!(fs.contents(&target.join(wal::MANIFEST)).is_some());
         assert_eq!(dir.read_text(MOVING).expect("readable"), None);
     }
+
+    #[test]
+    fn a_file_can_be_replaced_after_a_crash_has_left_its_staged_copy() {
+        let dir = DataDir {
+            fs: Arc::new(MemoryFs::new()),
+            path: "/data".into(),
+            cluster: ClusterId::named("a"),
+            random: Box::new(|| Ok([7; 16])),
+        };
+        dir.write("peers.new", b"the longer text of an interrupted write").unwrap();
+        dir.write("peers", b"short").unwrap();
+        assert_eq!(dir.read_text("peers").unwrap().as_deref(), Some("short"));
+    }
 }

@@ -195,3 +195,13 @@ fn restricted_versions_and_cipher_suites_are_enforced() {
     assert!(!agree(suite("TLS_AES_128_GCM_SHA256"), suite("TLS_AES_256_GCM_SHA384")));
     assert!(matches!(suite("OTHER").load(), Err(TlsError::NoCipherSuite { .. })));
 }
+
+/// A member is also the client of its peers, which would refuse such a certificate.
+#[test]
+fn a_member_refuses_a_certificate_that_is_only_for_servers() {
+    let authority = Authority::new();
+    let [certificate, key, authorities] = authority.write_for_server(&["member.a"], "one", 2040);
+    let certificates = Certificates::from_files(certificate, key, authorities).unwrap();
+    let error = MemberCertificates::new(certificates, "a").unwrap().check_as_member().unwrap_err();
+    assert!(error.to_string().contains("cannot be verified"), "{error}");
+}

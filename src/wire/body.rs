@@ -494,3 +494,24 @@ fn marks_from_bytes(after: Zxid, bytes: &[u8]) -> Result<Vec<(Zxid, u64)>, Frame
 pub(crate) const MARKS_MAX: usize = 1_024;
 /// The encoded size of a mark: a zxid and a digest.
 const MARK_BYTES: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_must_be_whole_ascending_and_bounded() {
+        let encode = |zxids: &[u64]| {
+            let marks: Vec<_> = zxids.iter().map(|&zxid| (Zxid::new(zxid), 7)).collect();
+            marks_to_bytes(&marks)
+        };
+        let count =
+            |bytes: &[u8]| marks_from_bytes(Zxid::new(5), bytes).ok().map(|marks| marks.len());
+        let too_many: Vec<u64> = (6..).take(MARKS_MAX + 1).collect();
+        assert_eq!(count(&encode(&too_many[..MARKS_MAX])), Some(MARKS_MAX));
+        for invalid in [&too_many[..], &[5], &[6, 6], &[8, 7]] {
+            assert_eq!(count(&encode(invalid)), None, "{invalid:?}");
+        }
+        assert_eq!(count(&encode(&[6, 7])[..MARK_BYTES + 1]), None);
+    }
+}

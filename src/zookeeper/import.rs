@@ -480,4 +480,22 @@ mod tests {
         let refused = builder(Limits::default()).finish(5, dir.path()).unwrap_err();
         assert_eq!(refused.to_string(), "the root was not added");
     }
+
+    #[test]
+    fn an_acl_may_have_as_many_entries_as_the_limit() {
+        let addresses: Vec<_> =
+            (0..=Acl::GRANTS_MAX).map(|host| format!("10.0.0.{host}")).collect();
+        let entries: Vec<_> =
+            addresses.iter().map(|id| AclEntry { perms: 1, id: Id { scheme: "ip", id } }).collect();
+        let largest = StoreBuilder::convert_acl(&entries[1..]).unwrap();
+        assert_eq!(largest.grants().len(), Acl::GRANTS_MAX);
+        assert!(StoreBuilder::convert_acl(&entries).is_err());
+    }
+
+    #[test]
+    fn a_persistent_znode_with_the_name_of_the_reserved_root_is_imported() {
+        let mut builder = builder(Limits::default());
+        add(&mut builder, "/", b"").unwrap();
+        assert_eq!(add(&mut builder, reserved::ROOT, b""), Ok(()));
+    }
 }

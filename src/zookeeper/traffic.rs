@@ -140,3 +140,24 @@ fn letters(op: OpCode) -> &'static str {
         OpCode::Auth | OpCode::Sasl | OpCode::Error => "NA",
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn intervals_add_up_to_the_statistics_of_all_their_requests() {
+        let mut total = Traffic::default();
+        for (op, ms) in [(OpCode::GetData, 4), (OpCode::SetData, 9), (OpCode::GetData, 2)] {
+            let mut interval = Traffic { received: 1, received_bytes: 30, ..Traffic::default() };
+            let header = RequestHeader { xid: 1, op: op.number() };
+            interval.answered(&header, (Duration::ZERO, Duration::from_millis(ms)), 0);
+            total.absorb(&interval);
+            total.absorb(&Traffic::default());
+        }
+        assert_eq!((total.received, total.received_bytes, total.sent), (3, 90, 3));
+        assert_eq!(total.latency, Latency { count: 3, sum_ms: 15, min_ms: 2, max_ms: 9 });
+        assert_eq!(total.reads, Latency { count: 2, sum_ms: 6, min_ms: 2, max_ms: 4 });
+        assert_eq!(total.updates, Latency { count: 1, sum_ms: 9, min_ms: 9, max_ms: 9 });
+    }
+}

@@ -3,8 +3,8 @@
 use std::{fs, path::PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
-    date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, date_time_ymd,
 };
 use tempfile::TempDir;
 
@@ -31,10 +31,27 @@ impl Authority {
     /// Issues a certificate for `names` and writes it to the files of `subject`. Returns the paths
     /// of the certificate, its key and the CA certificate.
     pub fn write(&self, names: &[&str], subject: &str, last_year: i32) -> [PathBuf; 3] {
+        self.issue(names, subject, last_year, Vec::new())
+    }
+
+    /// Like [`write`](Self::write), but the certificate cannot authenticate a client.
+    pub fn write_for_server(&self, names: &[&str], subject: &str, last_year: i32) -> [PathBuf; 3] {
+        self.issue(names, subject, last_year, vec![ExtendedKeyUsagePurpose::ServerAuth])
+    }
+
+    /// A certificate without `purposes` is valid for all of them.
+    fn issue(
+        &self,
+        names: &[&str],
+        subject: &str,
+        last_year: i32,
+        purposes: Vec<ExtendedKeyUsagePurpose>,
+    ) -> [PathBuf; 3] {
         let names: Vec<String> = names.iter().map(|it| (*it).to_owned()).collect();
         let mut params = CertificateParams::new(names).expect("sound names");
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, subject);
+        params.extended_key_usages = purposes;
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(last_year, 1, 1);
         let key = KeyPair::generate().expect("random numbers");

@@ -91,3 +91,13 @@ fn a_watch_is_shared_only_after_its_reload() {
     pair.load(2, 2);
     assert!(pair.merges_at(3));
 }
+
+#[test]
+fn a_follower_whose_load_has_failed_tries_again_at_the_next_tick() {
+    let mut pair = Pair::new();
+    pair.follows.failed(1, crate::node::RequestError::NoLeader.into());
+    assert!(pair.follows.waits_for_a_tick());
+    pair.follows.tick(&mut pair.link, &mut pair.routes);
+    let awaits_barrier = pair.follows.barriers.values().any(|ids| ids.contains(&1));
+    assert!(awaits_barrier || pair.follows.groups[&1].watch.is_some());
+}

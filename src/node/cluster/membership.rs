@@ -185,4 +185,24 @@ mod tests {
         assert_eq!(Membership::decode(members.clone(), &one), None, "a member was removed");
         assert_eq!(Membership::decode(members.slice(1..), &Bytes::new()), None);
     }
+
+    #[test]
+    fn each_invalid_change_has_its_own_reason() {
+        let [voter, learner, removed, stranger] = [1, 2, 3, 4].map(id);
+        let mut membership = Membership::founding(&BTreeSet::from([voter, removed]));
+        membership.apply(MembershipChange::AddLearner(learner));
+        membership.apply(MembershipChange::Remove(removed));
+        for (change, expected) in [
+            (MembershipChange::AddLearner(removed), MembershipError::IdReused(removed)),
+            (MembershipChange::AddLearner(learner), MembershipError::AlreadyMember(learner)),
+            (MembershipChange::Promote(voter), MembershipError::AlreadyMember(voter)),
+            (MembershipChange::Promote(stranger), MembershipError::NotALearner(stranger)),
+            (MembershipChange::Demote(voter), MembershipError::LastVoter),
+            (MembershipChange::Demote(learner), MembershipError::NotAVoter(learner)),
+            (MembershipChange::Remove(voter), MembershipError::LastVoter),
+            (MembershipChange::Remove(stranger), MembershipError::NotAMember(stranger)),
+        ] {
+            assert_eq!(membership.refusal(change), expected, "{change:?}");
+        }
+    }
 }

@@ -447,3 +447,22 @@ fn a_log_that_is_replayed_twice_gives_the_same_state() {
     let page = cluster.nodes[&member].view().list(&List::of(crate::Path::root()));
     assert_eq!(page.expect("the root").children.len(), 50, "each once");
 }
+
+#[test]
+fn a_membership_change_that_an_installed_snapshot_may_cover_has_an_unknown_outcome() {
+    let mut cluster = cluster();
+    let leader = cluster.leader().expect("elected");
+    let at = follower(&cluster);
+    cluster.run(3);
+    cluster.lose = Box::new(move |frame| frame.to == at);
+    let ticket = cluster.submit(at, Request::AddLearner(id(4)));
+    cluster.run(2);
+    cluster.submit(leader, overflow_log());
+    cluster.settle();
+    cluster.lose = Box::new(|_| false);
+    cluster.run(9);
+
+    assert!(cluster.nodes[&at].status().members.contains_key(&id(4)));
+    let unknown = RequestError::Unknown(Unknown::SnapshotInstalled);
+    assert_eq!(cluster.changed(at, ticket), Some(Err(unknown)));
+}

@@ -204,17 +204,21 @@ fn an_offer_after_the_install_message_keeps_the_staged_snapshot() {
 
 #[test]
 fn members_that_differ_from_those_that_were_staged_end_the_node_before_it_installs() {
-    let mut cluster = cluster();
-    let (leader, lagging, mut message) = staged(&mut cluster);
-    message.snapshot.as_mut().expect("it is one").learners.push(9);
-    tell(&mut cluster, leader, lagging, Body::Raft(message));
-    cluster.drain(lagging);
-    let ended = cluster.nodes[&lagging].ended();
-    assert!(
-        matches!(ended, Some(Ended::Consensus { why }) if why.contains("members")),
-        "{ended:?}"
-    );
-    assert!(cluster.disks[&lagging].snapshot.as_ref().expect("the founding").0 == 1);
+    for is_voter in [false, true] {
+        let mut cluster = cluster();
+        let (leader, lagging, mut message) = staged(&mut cluster);
+        let meta = message.snapshot.as_mut().expect("it is one");
+        let ids = if is_voter { &mut meta.voters } else { &mut meta.learners };
+        ids.push(9);
+        tell(&mut cluster, leader, lagging, Body::Raft(message));
+        cluster.drain(lagging);
+        let ended = cluster.nodes[&lagging].ended();
+        assert!(
+            matches!(ended, Some(Ended::Consensus { why }) if why.contains("members")),
+            "{ended:?}"
+        );
+        assert!(cluster.disks[&lagging].snapshot.as_ref().expect("the founding").0 == 1);
+    }
 }
 
 #[test]

@@ -384,6 +384,19 @@ fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
 }
 
 #[test]
+fn only_the_ephemeral_children_of_a_parent_are_living() {
+    let mut trio = Trio::new();
+    let service = service(&trio, 1);
+    let early = trio.wait(service.living("/workers")).unwrap();
+    trio.wait(service.put("/workers/config", "persistent")).unwrap();
+    let _nested = trio.wait(service.register("/workers/eu", "grandchild")).unwrap();
+    let _direct = trio.wait(service.register("/workers", "child")).unwrap();
+    let late = trio.wait(service.living("/workers")).unwrap();
+    assert_eq!(early.get(), ["child"]);
+    assert_eq!(late.get(), ["child"]);
+}
+
+#[test]
 fn a_registration_is_recreated_after_its_deletion() {
     let mut trio = Trio::new();
     let (one, two) = (service(&trio, 1), service(&trio, 2));

@@ -1,7 +1,12 @@
 //! Authentication with secrets and certificates, and the migration to them.
 
 use super::*;
-use crate::net::log_capture::LogCapture;
+use crate::{
+    client::{call::Call, mailbox::Calls},
+    net::log_capture::LogCapture,
+    op::Identities,
+    remote::{ClientMessage, ClientPayload, ConnectionEvent, Password},
+};
 
 fn secret(text: &str) -> TcpOptions {
     let secret = Some(ClusterSecret::new(text).expect("long enough"));
@@ -306,4 +311,38 @@ mod certificates {
         println!("{greeted} greeted; {beats} beats");
         assert_eq!(a.peer(2).failures, 0);
     }
+}
+
+#[test]
+fn logins_beyond_the_limit_add_no_identity_and_remove_none() {
+    const LOGINS: usize = 2 * Identities::MAX;
+    let secret = ClusterSecret::new("0123456789abcdef").unwrap();
+    let b = member(2, TcpOptions { secret: Some(secret.clone()), ..patient() });
+    let mut client = Initiator::client(&b);
+    assert_eq!(client.finish(&secret), Ok(()));
+    let mut frame = Vec::new();
+    for number in 0..LOGINS {
+        let user = format!("user{number}");
+        let what = ClientPayload::Login { user, password: Password::new("pw".into()) };
+        ClientMessage { number: 0, what }.put(&mut frame);
+    }
+    client.stream.write_all(&frames::prefix_of(frame.len())).unwrap();
+    client.stream.write_all(&frame).unwrap();
+
+    let mut counts = Vec::new();
+    until("every login has been passed on", || {
+        let mut calls = Calls::new();
+        b.arrived.inbox.mailbox.take(&mut calls);
+        for (_, call) in calls {
+            let Call::Remote { connection_events, .. } = call else { continue };
+            for (_, event) in connection_events {
+                if let ConnectionEvent::Authenticated(who) = event {
+                    counts.push(who.as_slice().len());
+                }
+            }
+        }
+        counts.len() >= LOGINS
+    });
+    assert!(counts.is_sorted(), "{counts:?}");
+    assert!(counts[LOGINS - 1] >= Identities::MAX - 1, "{counts:?}");
 }

@@ -181,3 +181,17 @@ fn a_connection_awaits_a_listing_only_if_it_can_start_one() {
     assert_eq!(client.connection.listings_in_flight(), 0);
     assert!(client.connection.awaits_listing(), "the second one needs a turn of its own");
 }
+
+/// A client presents the last zxid that it has seen to its next server, which must not be behind.
+#[test]
+fn the_zxid_of_responses_advances_with_each_read_and_never_goes_back() {
+    let mut client = Scripted::new();
+    for (read_at, expected) in [(700, 700), (900, 900), (800, 900)] {
+        client.send(&get("/", false));
+        let result = Ok(ReadOutcome::Node { data: "".into(), stat: Stat::default() });
+        client.answer(GatewayAnswer::Read { zxid: Zxid::new(read_at), result });
+        let responses = client.responses();
+        let (header, _) = Response::decode(Some(OpCode::GetData), &responses[0]).unwrap();
+        assert_eq!(header.zxid, expected);
+    }
+}

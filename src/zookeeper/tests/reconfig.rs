@@ -314,3 +314,22 @@ fn a_listener_that_knows_the_address_of_no_member_becomes_ready() {
     let listener = listener(&driver, options);
     wait::until("it is ready", || listener.monitor().check_ready().is_ok());
 }
+
+#[test]
+fn mntr_shows_the_role_of_each_server_and_only_the_leader_counts_followers() {
+    let switchboard = MemoryNetwork::new();
+    let (_first, leader, mut socket) = alone(&switchboard, DEADLINE);
+    let mntr = |listener: &Listener| super::words::word(listener.local_addr(), "mntr");
+    assert!(!mntr(&leader).contains("zk_peer_state"), "a single server has no ensemble");
+
+    let config = Config::joining(ClusterId::named("zk"), id(2)).build().expect("valid");
+    let second = member(&switchboard, config);
+    reconfig(&mut socket, "server.2=b:11:12:observer;b:13", "").expect("it can catch up");
+    let observer = listener(&second, options(DEADLINE));
+    wait::until("the leader counts the observer", || {
+        let text = mntr(&leader);
+        text.contains("zk_synced_observers\t1\n") && text.contains("zk_synced_followers\t0\n")
+    });
+    wait::until("the observer serves", || mntr(&observer).contains("zk_peer_state\tobserving"));
+    assert!(!mntr(&observer).contains("zk_synced_followers"));
+}

@@ -91,3 +91,17 @@ fn as_many_as_a_client_may_have_are_armed_anew_after_a_reconnect() {
     world.run(4);
     assert!(world.clients[id].packet().is_none() && world.clients[id].connection.is_over());
 }
+
+#[test]
+fn each_part_of_a_multi_read_sets_a_watch_only_if_it_asks_for_one() {
+    for (on_data, on_children) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = World::new();
+        let ((id, _), (other, _)) = (world.connect(), world.connect());
+        let list = Request::GetChildren(WatchedRequest { path: "/", watch: on_children });
+        assert_eq!(world.ask(id, &Request::MultiRead(vec![get("/", on_data), list])), 0);
+        assert_eq!(world.ask(other, &set("/", -1)), 0);
+        assert_eq!(world.events(id).len(), usize::from(on_data));
+        assert_eq!(world.ask(other, &create("/a", 0)), 0);
+        assert_eq!(world.events(id).len(), usize::from(on_children));
+    }
+}
