@@ -152,7 +152,7 @@ impl Model {
 pub(super) struct Client {
     pub(super) session: SessionId,
     pub(super) out: Option<Action>,
-    watches: Vec<(Filter, u64)>,
+    pub(super) watches: Vec<(Filter, u64)>,
     pub(super) inputs: VecDeque<Input>,
     pub(super) events_seen: usize,
     /// The error of the session's writes, from its end until the client learns of it.

@@ -100,6 +100,7 @@ impl BusyElection {
         }
         let known = self.observer.leadership().map(|leadership| leadership.token);
         assert_eq!(known, self.leader());
+        assert_eq!(self.client.watches.len(), 1, "a replaced watch must be cancelled");
     }
 }
 
