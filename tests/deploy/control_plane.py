@@ -94,10 +94,13 @@ class ControlPlane:
 
     def watch(self, path: str) -> Iterator[Object]:
         """Yields the objects at `path`, and then each that changes. Ends after 5 s."""
-        url = f"{self.url}{path}?watch=true&timeoutSeconds=5"
+        # Without a version, the API server waits until its cache has etcd's newest revision. With
+        # an old etcd, that wait fails for as long as no object of this kind changes.
+        url = f"{self.url}{path}?watch=true&resourceVersion=0&timeoutSeconds=5"
         request = urllib.request.Request(url, headers={"Authorization": f"Bearer {self.token}"})
         with urllib.request.urlopen(request, context=self.tls, timeout=WAIT_SECONDS_MAX) as reply:
             for event in map(json.loads, reply):
+                assert event["type"] != "ERROR", f"the watch of {path} failed: {event['object']}"
                 if event["type"] in ("ADDED", "MODIFIED"):
                     yield event["object"]
 
