@@ -22,7 +22,10 @@ trap 'cat "$folder/log" >&2' ERR
     certify server DNS:member.zookeeper,DNS:localhost,IP:127.0.0.1
     certify ann DNS:ann
     openssl rand -hex 32 >secret
-    openssl pkcs12 -export -in ann.pem -inkey ann.key -out ann.p12 -passout pass:secret
+    # The Java client opens both stores for each attempt to connect. With the default number of
+    # iterations, many clients on a slow machine spend their whole timeout on deriving keys.
+    openssl pkcs12 -export -iter 1 -in ann.pem -inkey ann.key -out ann.p12 -passout pass:secret
     keytool -importcert -noprompt -alias authority -file authority.pem -keystore authority.p12 \
-        -storetype PKCS12 -storepass secret
+        -storetype PKCS12 -storepass secret \
+        -J-Dkeystore.pkcs12.certPbeIterationCount=1 -J-Dkeystore.pkcs12.macIterationCount=1
 ) >"$folder/log" 2>&1
