@@ -73,6 +73,8 @@ fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
         let (first, last) = (session(&cluster, 0).await, session(&cluster, 1).await);
         let leads = first.campaign_with(layouts[0], &election, "first").await.expect("it leads");
         let mut other = spawn(&["elect", "/app/leader", "/enough"]);
+        // The server of this client may not have applied the creation of the election yet.
+        zk.sync("/").await.expect("synced");
         while zk.list_children("/app/leader").await.expect("listed").len() < 2 {
             tokio::task::yield_now().await;
         }
