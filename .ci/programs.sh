@@ -153,14 +153,22 @@ patch_programs() {
                 tests/integration/storage/releases.rs
             # A unit test builds a `ClientLoad`, which is hidden, and now has the client's name.
             edit 's/^            connection: (1, number),$/& name: None,/' cli/src/clients.rs
-            # The test compares all metrics with the manual of 0.5, which lacks the two histograms
-            # that ZooKeeper's alerts need.
-            local added='"quorate_election_seconds" | "quorate_snapshot_seconds"'
-            edit "/for key in seen.values.keys() {/a if matches!(key.name(), $added) { continue; }" \
-                tests/metrics.rs
-            edit 's/CERTIFICATE_GAUGES >= described()/2 + &/' tests/metrics.rs
             ;;
     esac
+    if [ "$release" != 0.1 ]; then
+        ignore_later_metrics
+    fi
+}
+
+# The tests of a release compare all metrics with its own manual, which lacks those that were added
+# later. Each metric in that manual is still compared.
+ignore_later_metrics() {
+    local has_row='include_str!("../docs/observing.md").contains(&format!("| `{name}` |"))'
+    echo "fn is_released(name: &str) -> bool { $has_row }" >>tests/metrics.rs
+    edit 's/self.0.lock().unwrap().described.insert(.*/if is_released(name.as_str()) { & }/' \
+        tests/metrics.rs
+    edit '/for key in seen.values.keys() {/a if !is_released(key.name()) { continue; }' \
+        tests/metrics.rs
 }
 
 # use_built_examples VISIBILITY FILE: replaces the module that builds examples for the tests. Its
