@@ -125,11 +125,14 @@ impl Admission {
 
     /// Returns the learners that the policy for servers promotes once they have caught up.
     pub(in crate::node) fn promotable(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+        if cx.config.heals { self.promotable_by_policy(cx) } else { BTreeSet::new() }
+    }
+
+    /// Returns the learners that the policy would promote, whether or not the configuration says
+    /// that it runs. The command line of 0.4 runs the policy without saying so.
+    pub(in crate::node) fn promotable_by_policy(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
         let mut promotable = BTreeSet::new();
         let Some(modulus) = cx.config.id_modulus else { return promotable };
-        if !cx.config.heals {
-            return promotable;
-        }
 
         let is_restored = !cx.ancestry.predecessors.is_empty();
         for (&id, _) in cx.membership.members.iter().filter(|(_, member)| !member.voter) {

@@ -143,7 +143,7 @@ impl Node {
     }
 
     pub(in crate::node) fn promotable(&self) -> BTreeSet<NodeId> {
-        self.admission.promotable(&self.admission_context())
+        self.admission.promotable_by_policy(&self.admission_context())
     }
 
     pub(in crate::node) fn awaits_promotion(&self) -> bool {
