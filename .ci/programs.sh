@@ -106,6 +106,9 @@ patch_programs() {
             use_built_examples pub testkit/src/example.rs
             # A shutdown now gives the job of a lock its notice, during which writes still succeed.
             edit '/member.put("\/late", "")/d' tests/integration/service/in_process.rs
+            # The term of a lock now lasts through the notice of a shutdown.
+            edit '/let closed = service.close();/{n;s/!term.is_held()/term.is_stopping()/}' \
+                tests/integration/service/shutdown.rs
             ;;
         *)
             use_built_examples pub testkit/src/example.rs
@@ -158,6 +161,13 @@ patch_programs() {
     if [ "$release" != 0.1 ]; then
         ignore_later_metrics
     fi
+    case $release in
+        0.2 | 0.3 | 0.4)
+            # The warning now names the port, and says that the certificate has already expired.
+            edit 's/"warning: the certificate ends"/"warning: the certificate of"/' \
+                tests/processes/trust.rs
+            ;;
+    esac
 }
 
 # The tests of a release compare all metrics with its own manual, which lacks those that were added
