@@ -318,3 +318,37 @@ fn a_power_cut_leaves_the_files_of_a_change_complete_or_marked() {
         }
     }
 }
+
+/// Returns the configuration of the first of three servers, with the backup of another cluster.
+fn restoring_server() -> crate::ConfigBuilder {
+    let mut old = Trio::sole_voter(|config| config);
+    let backup: Vec<_> = old.host(1).node().image().chunks().collect();
+    let config = Config::restoring(ClusterId::named("trio"), id(1), [id(1)], backup);
+    config.configured_members(ids([1, 2, 3])).found_at_once(true)
+}
+
+/// The server may have restored the backup before, and lost its disk since. If it did not listen
+/// for the other servers, it would start a second cluster beside theirs.
+#[test]
+fn a_self_healing_server_listens_before_it_restores_despite_found_at_once() {
+    let mut server = Trio::of_one(restoring_server(), HostBuilder::self_healing);
+    server.run(Duration::from_millis(100));
+    assert_eq!(server.host(1).node().status().waiting, Some(crate::node::Waiting::Calls));
+}
+
+/// The command line of 0.4 runs the policy, but its configuration does not say so.
+#[test]
+fn the_policy_promotes_a_returning_server_whether_or_not_the_configuration_names_the_policy() {
+    for names_policy in [true, false] {
+        let config = sole_founder().id_modulus(MODULUS).configured_members(ids([1, 2, 3]));
+        let config = if names_policy { config.healed_by_policy() } else { config };
+        let mut leader = Trio::of_one(config, |builder| builder).ready();
+        leader.wait(leader.client(1).add_learner(id(NEW))).expect("a sole voter commits");
+
+        let status = Status { synced: ids([NEW]), ..leader.host(1).node().status() };
+        let mut scene = Scene { status, connections: Vec::new(), recorded: Addresses::new() };
+        scene.connect(NEW, true, None);
+        let promotion = Action::Change(Change::Promote(id(NEW)));
+        assert!(scene.actions().contains(&promotion), "names_policy: {names_policy}");
+    }
+}
