@@ -20,7 +20,7 @@ fn a_run_on_five_instances_takes_at_most_one_write_more_than_on_one() {
 #[test]
 fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
     let schedules = length::pick(10, 100);
-    for gap_seconds in [1, 2 * PERIOD_SECONDS] {
+    for gap_seconds in length::pick(vec![1], vec![1, 2 * PERIOD_SECONDS]) {
         let mut world = World::new();
         world.step_ms = 100;
         let runs = [(); 5].map(|()| {

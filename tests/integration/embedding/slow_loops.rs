@@ -90,7 +90,7 @@ fn a_batch_of_over_a_second_counts_as_one_second_although_fast_turns_follow_it()
 #[test]
 fn a_pause_of_all_processes_deposes_no_leader_that_resumes_last() {
     for pause_ms in [700, 950, 1_500] {
-        for phase in 0..4 {
+        for phase in 0..length::pick(1, 4) {
             let mut world = World::ready();
             let [leader, ..] = world.roles();
             world.run_for(SECOND + phase * SECOND / 40);
@@ -132,7 +132,7 @@ fn slow_followers_notice_a_silent_leader_in_real_time() {
 fn a_pause_of_all_processes_expires_no_session() {
     // The last two are longer than a slow turn can be.
     for pause in [Duration::from_millis(950), Duration::from_millis(1_100), 60 * SECOND] {
-        for phase in (0..8).step_by(length::pick(4, 1)) {
+        for phase in 0..length::pick(1, 8) {
             let mut world = World::ready();
             let worker = world.start_worker("worker");
             let session = world.finish(worker.open_session(2 * SECOND)).unwrap();

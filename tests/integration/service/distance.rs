@@ -8,6 +8,7 @@ use std::{
 };
 
 use quorate::{client::LeaseState, service::Schedule};
+use testkit::length;
 
 use super::fixture::{Access, SECOND, Sim, concurrently};
 
@@ -51,7 +52,7 @@ fn assert_held(mut sim: Sim, ttl: Duration, disturb: impl FnOnce(&mut Sim)) {
 
 #[test]
 fn the_shortest_ttl_for_a_steady_leader_keeps_its_job() {
-    concurrently(LATENCIES, |latency| {
+    concurrently(length::pick(vec![WORST], LATENCIES.to_vec()), |latency| {
         let ttl = SECOND + 4 * latency.round_trip + 6 * latency.commit;
         assert_held(latency.start(1), ttl.max(2 * SECOND), |sim| sim.run_for(10 * SECOND));
     });
@@ -59,7 +60,7 @@ fn the_shortest_ttl_for_a_steady_leader_keeps_its_job() {
 
 #[test]
 fn the_shortest_ttl_for_an_election_keeps_its_job() {
-    concurrently(LATENCIES, |latency| {
+    concurrently(length::pick(vec![WORST], LATENCIES.to_vec()), |latency| {
         let ttl = 27 * SECOND / 10 + 10 * latency.round_trip + 11 * latency.commit;
         assert!(ttl < quorate::Service::TTL);
         // The leader falls silent at different points between two keep-alives.

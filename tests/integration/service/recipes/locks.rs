@@ -146,8 +146,9 @@ fn callers_that_keep_trying_do_not_lock_each_other_out() {
                 }
             }));
         }
-        sim.run_for(SECOND);
-        assert!(log.entries().len() > 10, "{log:?}");
+        let deadline = sim.cluster.now() + SECOND;
+        sim.run_until(|| log.entries().len() > 10);
+        assert!(sim.cluster.now() <= deadline, "the callers have held each other up");
     });
 }
 

@@ -109,7 +109,10 @@ fn callers_that_retry_after_any_timeout_all_get_their_turn() {
             })
         };
         let builder = Cluster::builder().round_trips(|_, _| SECOND / 4);
-        builder.application(application).build().unwrap().run_for(40 * SECOND).unwrap();
+        let mut cluster = builder.application(application).build().unwrap();
+        while jobs.entries().len() < 18 && cluster.now() < 40 * SECOND {
+            cluster.run_for(SECOND).unwrap();
+        }
         assert_eq!(jobs.entries().len(), 18, "timeout of {timeout_ms} ms, {permits:?} permits");
     });
 }

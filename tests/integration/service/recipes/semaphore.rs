@@ -179,8 +179,9 @@ fn callers_that_keep_trying_for_a_permit_do_not_lock_each_other_out() {
                 }
             }));
         }
-        sim.run_for(SETTLE);
-        assert!(log.entries().len() > 10, "{layout:?}: {log:?}");
+        let deadline = sim.cluster.now() + SETTLE;
+        sim.run_until(|| log.entries().len() > 10);
+        assert!(sim.cluster.now() <= deadline, "{layout:?}: the callers have held each other up");
     });
 }
 
