@@ -1,6 +1,6 @@
 # The long runs in virtual time: optimized, at full length, and with the library's assertions.
 
-# The tests that .ci/run leaves out.
+# The simulations that .ci/run leaves out.
 scenarios() {
     local long_scenarios
     mapfile -t long_scenarios <.ci/long-scenarios.txt
@@ -8,16 +8,14 @@ scenarios() {
     filtered_tests "${everything[@]}" --profile checked --lib -- "${long_scenarios[@]}"
 }
 
-# The other unit tests, and the integration tests that have two lengths. The step `processes` has
-# those that start processes.
+# The other unit tests, and the integration tests. The step `processes` has those of whole programs.
 long_tests() {
     local long_scenarios
     mapfile -t long_scenarios <.ci/long-scenarios.txt
     export QUORATE_TEST_LENGTH=full
     cargo test "${everything[@]}" --profile checked --no-fail-fast --lib --test allocation \
-        --test many_hosts -- "${long_scenarios[@]/#/--skip=}"
-    filtered_tests "${everything[@]}" --profile checked --test integration -- \
-        cost:: power_cut:: storage:: remote:: slow_loops:: scans:: overload::
+        -- "${long_scenarios[@]/#/--skip=}"
+    cargo test "${everything[@]}" --profile checked --test integration
 }
 
 swarm() {
