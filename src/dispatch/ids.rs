@@ -45,6 +45,6 @@ pub(crate) enum RecipeRequest {
     Submit,
     List,
     Get,
-    /// A sweep's check of whether the predecessor that this watch observes still exists.
+    /// A sweep's check of the znode that this watch observes.
     Exists(WatchId),
 }

@@ -193,7 +193,7 @@ impl Recipes {
     pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
         // This is the check of a sweep, which the state machine has not asked for.
         if let RecipeRequest::Exists(watch) = recipe_request {
-            self.predecessor_checked(id, watch, &output);
+            self.watched_znode_read(id, watch, &output);
             return;
         }
         self.in_flight.remove(&id);

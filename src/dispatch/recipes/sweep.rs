@@ -1,7 +1,8 @@
 //! Periodic checks for changes of permissions, which no event reports.
 //!
 //! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
-//! whether it still exists. A contender whose delete was denied or refused tries it again.
+//! whether it still exists. Observers check the znode that they watch in the same way. A contender
+//! whose delete was denied or refused tries it again.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,6 +13,7 @@ use crate::{
         ids::RecipeRequest,
         routes::{Routes, Waiter},
     },
+    op::Identities,
     recipes::Input,
     request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
 };
@@ -23,7 +25,8 @@ pub(super) struct Sweep {
     next_start: Duration,
     /// The recipe id at which the current sweep continues.
     cursor: Option<u64>,
-    /// The contenders that wait for a predecessor, and the orphans. Holders need no check.
+    /// The contenders that wait for a predecessor, the orphans and the observers. Holders need no
+    /// check.
     pub(super) recipes: BTreeSet<u64>,
 }
 
@@ -32,8 +35,8 @@ impl Sweep {
     pub(super) fn update(&mut self, id: u64, machine: &Machine) {
         let needs_checks = match machine {
             Machine::Contender(contention) => contention.contender.predecessor().is_some(),
-            Machine::Orphan(..) => true,
-            Machine::Observer(..) | Machine::Queue(..) => false,
+            Machine::Orphan(..) | Machine::Observer(..) => true,
+            Machine::Queue(..) => false,
         };
         if needs_checks {
             self.recipes.insert(id);
@@ -73,26 +76,40 @@ impl Recipes {
                     contender.leave();
                     self.dirty.insert(id);
                 }
-                Machine::Observer(..) | Machine::Queue(..) => continue,
+                Machine::Observer(_, identities, _) => {
+                    let Some(watch) = recipe.watches.first() else { continue };
+                    read_watched(id, watch, identities, endpoint, routes);
+                }
+                Machine::Queue(..) => continue,
             }
             requests += 1;
         }
     }
 
-    /// Makes a contender list its queue again if the znode of `watch` is gone without an event.
-    pub(super) fn predecessor_checked(&mut self, id: u64, watch: WatchId, output: &Output) {
-        let Output::Read { result: Ok(ReadOutcome::Exists(None)), .. } = output else { return };
-        let Some(recipe) = self.running.get(&id) else { return };
-        let Machine::Contender(contention) = &recipe.machine else { return };
+    /// Makes a recipe list its queue again if the znode of `watch` has changed without an event.
+    pub(super) fn watched_znode_read(&mut self, id: u64, watch: WatchId, output: &Output) {
+        let Output::Read { zxid, result: Ok(ReadOutcome::Exists(stat)), .. } = output else {
+            return;
+        };
+        let Some(recipe) = self.running.get_mut(&id) else { return };
         let Some(armed) = recipe.watches.iter().find(|armed| armed.id == watch) else {
             return;
         };
-        let ended = Input::WatchEnded(armed.filter.clone());
-        // The shared queue has missed the deletion, too.
-        if let Some(queue) = self.queues.queue_of(contention.contender.path()) {
-            self.feed(queue, ended.clone());
+        match &mut recipe.machine {
+            Machine::Observer(observer, ..) => {
+                observer.check_watched(*zxid, stat.as_ref());
+                self.dirty.insert(id);
+            }
+            Machine::Contender(contention) if stat.is_none() => {
+                let ended = Input::WatchEnded(armed.filter.clone());
+                // The shared queue has missed the deletion, too.
+                if let Some(queue) = self.queues.queue_of(contention.contender.path()) {
+                    self.feed(queue, ended.clone());
+                }
+                self.feed(id, ended);
+            }
+            Machine::Contender(_) | Machine::Orphan(..) | Machine::Queue(..) => {}
         }
-        self.feed(id, ended);
     }
 }
 
@@ -117,16 +134,27 @@ fn check_predecessor(
         return false;
     }
 
+    read_watched(id, watch, contention.session.client().identities(), endpoint, routes);
+    true
+}
+
+/// Asks for the stat of the znode that the recipe `id` watches.
+fn read_watched(
+    id: u64,
+    watch: &ArmedWatch,
+    identities: &Identities,
+    endpoint: &mut dyn Endpoint,
+    routes: &mut Routes,
+) {
     let read = Read {
-        caller: Caller::Plain(contention.session.client().identities().clone()),
-        op: ReadOp::Exists(predecessor.path().clone()),
+        caller: Caller::Plain(identities.clone()),
+        op: ReadOp::Exists(watch.filter.path().clone()),
         consistency: Consistency::Local,
     };
     // If this is refused, the next sweep asks again.
     if let Ok(ticket) = endpoint.read(read) {
         routes.expect(ticket, None, Waiter::Recipe(id, RecipeRequest::Exists(watch.id)));
     }
-    true
 }
 
 /// The time from the start of one sweep to the start of the next.

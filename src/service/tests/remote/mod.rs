@@ -3,6 +3,7 @@
 mod attachments;
 mod claims;
 mod failover;
+mod observers;
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,0 +1,85 @@
+//! Observers of an election whose events an ACL hides.
+
+use super::*;
+use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};
+
+/// The interval at which a host checks its observers, and the time for their requests.
+const CHECK: Duration = Duration::from_millis(5_500);
+
+fn acl(rights: Rights) -> Acl {
+    Acl::new([Grant { principal: Principal::World, rights }]).unwrap()
+}
+
+#[test]
+fn an_observer_notices_each_change_that_an_acl_has_hidden() {
+    let mut out = RemoteClient::new();
+    out.trio.leader();
+    let admin = out.trio.client(1).with_identities(Identities::superuser());
+    let write = |out: &mut RemoteClient, ops: Vec<Op>| {
+        for op in ops {
+            out.wait(admin.txn(Txn::new(op))).unwrap();
+            out.run(Duration::from_millis(50));
+        }
+    };
+    let put = |path: &Path, data: &'static str| Op::Put { path: path.clone(), data: data.into() };
+    let grant =
+        |path: &Path, rights| Op::SetAcl { path: path.clone(), acl: acl(rights), version: None };
+
+    // All cases run side by side, so that they wait for the same check.
+    let mut observations = Vec::new();
+    for change in ["first-leader", "proposal", "successor", "successor-unreadable"] {
+        let election = path(&format!("/{change}"));
+        let first = election.join("c-latch-0000000001").unwrap();
+        let second = election.join("c-latch-0000000002").unwrap();
+        write(&mut out, vec![put(&election, "")]);
+        if change != "first-leader" {
+            write(&mut out, vec![put(&first, "old"), put(&second, "new")]);
+        }
+        for client in [out.trio.client(2), out.client.clone()] {
+            let mut observation = client.observe(&election);
+            out.run(Duration::from_millis(100));
+            let has_leader = observation.next_timeout(Duration::ZERO).is_some();
+            assert_eq!(has_leader, change != "first-leader");
+            observations.push((change, observation));
+        }
+
+        let hide = |path| grant(path, Rights::ADMIN);
+        let show = |path| grant(path, Rights::ALL);
+        let resign = Op::Delete { path: first.clone(), version: None };
+        let ops = match change {
+            "first-leader" => {
+                vec![hide(&election), put(&first, "new"), show(&first), show(&election)]
+            }
+            "proposal" => vec![hide(&first), put(&first, "new"), show(&first)],
+            "successor" => vec![hide(&election), hide(&first), resign, show(&election)],
+            _ => vec![hide(&election), hide(&first), resign],
+        };
+        write(&mut out, ops);
+    }
+
+    out.run(CHECK);
+    for (change, observation) in &mut observations {
+        let report = observation.next_timeout(Duration::ZERO).expect(change);
+        if *change == "successor-unreadable" {
+            assert!(matches!(report.unwrap_err().op(), Some(OpError::NoAuth { .. })));
+        } else {
+            assert_eq!(report.expect(change).proposal, "new", "{change}");
+        }
+    }
+}
+
+#[test]
+fn an_observer_of_a_quiet_election_makes_one_read_in_each_check() {
+    let mut out = RemoteClient::new();
+    out.trio.leader();
+    for name in ["/led/c-latch-0000000001", "/vacant"] {
+        out.wait(out.client.txn(Op::Put { path: path(name), data: "".into() }.into())).unwrap();
+    }
+    let _observations =
+        ["/led", "/vacant", "/missing"].map(|name| out.trio.client(2).observe(&path(name)));
+    out.run(Duration::from_millis(200));
+    let reads = |out: &RemoteClient| out.trio.hosts[1].as_ref().unwrap().node().local_load().reads;
+    let before = reads(&out);
+    out.run(CHECK);
+    assert_eq!(reads(&out) - before, 3);
+}
