@@ -36,8 +36,8 @@ pub(super) struct Definition {
 
 /// The parts of a [`Definition`], divided by whether they exist.
 struct Parts<'a> {
-    /// The path of each existing part, and the number of its children.
-    present: Vec<(&'a Path, u64)>,
+    /// The path of each existing part, and its stat.
+    present: Vec<(&'a Path, Stat)>,
     missing: Vec<&'a (Path, Bytes)>,
 }
 
@@ -101,7 +101,12 @@ impl Definition {
             None => {
                 // Without a marker, an existing part was not created by this recipe.
                 if !self.is_shared {
-                    if let Some((part, _)) = present.first() {
+                    if let Some(&(part, before)) = present.first() {
+                        // The whole recipe may have been deleted between the two reads.
+                        let after = service.client.exists(part, Consistency::Linearizable).await?;
+                        if after.is_none_or(|after| after.czxid != before.czxid) {
+                            return Ok(None);
+                        }
                         return Err(foreign(part, &self.data()));
                     }
                 }
@@ -122,10 +127,10 @@ impl Definition {
         };
 
         let mut ops = self.create_parts(&missing)?;
-        for (part, children) in &present {
+        for (part, stat) in &present {
             // An empty container could expire before the caller uses it. On a long link, the caller
             // would then create the parts in turn for ever.
-            if self.is_container && *children == 0 {
+            if self.is_container && stat.children == 0 {
                 ops.extend(restart_grace(part)?);
             }
         }
@@ -161,7 +166,7 @@ impl Definition {
         let mut missing = Vec::new();
         for (part, read) in self.parts.iter().zip(reads) {
             match read.await? {
-                Some(stat) => present.push((&part.0, stat.children)),
+                Some(stat) => present.push((&part.0, stat)),
                 None => missing.push(part),
             }
         }
@@ -283,6 +288,10 @@ fn describe(data: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::{pin::pin, time::Duration};
+
+    use futures_util::FutureExt as _;
+
     use super::*;
     use crate::{
         op::{Acl, Grant, Principal, Rights},
@@ -299,6 +308,33 @@ mod tests {
             (&long, "a value of 308 bytes"),
         ] {
             assert_eq!(describe(data.as_bytes()), expected);
+        }
+    }
+
+    #[test]
+    fn a_recipe_that_is_deleted_while_its_znodes_are_read_is_no_conflict() {
+        let mut trio = sole_member();
+        let service = Service::new(trio.client(1));
+        let path = Path::new("/gate").unwrap();
+        let parts = vec![(path.join("part").unwrap(), Bytes::new())];
+        let marker = "quorate:test";
+        let definition =
+            Definition { path, marker, size: None, is_container: false, is_shared: false, parts };
+        let writer = Writer::Service(Arc::clone(&service.inner));
+
+        for is_created_again in [false, true] {
+            trio.wait(definition.ensure(&service.inner)).unwrap();
+            let mut attempt = pin!(definition.try_ensure(&writer));
+            // Each poll sends the next read: that of the parts, and then that of the marker.
+            assert_eq!(attempt.as_mut().now_or_never(), None);
+            trio.run(Duration::from_millis(50));
+            trio.wait(service.delete_tree("/gate")).unwrap();
+            assert_eq!(attempt.as_mut().now_or_never(), None);
+            trio.run(Duration::from_millis(50));
+            if is_created_again {
+                trio.wait(definition.ensure(&service.inner)).unwrap();
+            }
+            assert_eq!(trio.until("its end", |_| attempt.as_mut().now_or_never()), Ok(None));
         }
     }
 
