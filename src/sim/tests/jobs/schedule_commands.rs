@@ -212,6 +212,27 @@ fn a_pause_that_follows_a_resume_at_any_distance_holds() {
 }
 
 #[test]
+fn a_request_that_could_not_be_deleted_runs_once_the_permission_is_granted() {
+    let mut test = Scheduled::new(Fleet::members(), Schedule::every(SECOND));
+    let grant = |test: &mut Scheduled, rights| {
+        let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+        let op = Op::SetAcl { path: "/job".parse().unwrap(), acl, version: None };
+        test.fleet.wait(test.operator.txn(op.into())).unwrap();
+    };
+    // Without regular runs, no other leader takes over.
+    test.put("paused", b"");
+    grant(&mut test, Rights::READ | Rights::WRITE | Rights::CREATE | Rights::ADMIN);
+    test.put("run", b"");
+    test.fleet.run_for(12 * SECOND);
+    assert_eq!(test.runs.len(), 2);
+
+    // The second check of the permission is due 20 s after the request.
+    grant(&mut test, Rights::ALL);
+    test.fleet.expect(7 * SECOND..=11 * SECOND, || test.runs.len() == 3);
+    assert_eq!(test.get("quorate-run"), None);
+}
+
+#[test]
 fn a_schedule_that_may_not_delete_a_command_goes_on() {
     let mut test = Scheduled::new(Fleet::members(), Schedule::every(SECOND));
     let rights = Rights::READ | Rights::WRITE | Rights::CREATE;

@@ -12,9 +12,10 @@ use super::{
 };
 use crate::{
     client::Error,
+    id::Zxid,
     mutant::Mutant,
     namespace::may_have_been_restored,
-    op::{OpError, Stat},
+    op::{Op, OpError, Stat, Txn},
     path::Path,
     service::{Followed, Term, operating::RESUME},
 };
@@ -43,6 +44,13 @@ pub(super) struct PauseCheck {
     /// The version of the followed value that has caused the read.
     version: u64,
     expires_at: Duration,
+}
+
+/// A command that the leader has failed to delete.
+pub(super) struct Undeletable {
+    mzxid: Zxid,
+    /// The time at which the leader last found that it cannot delete the command.
+    checked_at: Duration,
 }
 
 impl Controls {
@@ -76,7 +84,7 @@ impl Leader<'_> {
             }
             // The followed value may still show a request that has already been run and deleted.
             let Some((data, stat)) = service.inner.read(path.clone()).await? else { continue };
-            if self.undeletable_commands.get(path) == Some(&stat.mzxid) {
+            if self.is_still_undeletable(path, &stat).await {
                 continue;
             }
             let is_for_now = *path == paths.request;
@@ -84,6 +92,26 @@ impl Leader<'_> {
             return Ok(Some(Request { path: path.clone(), stat, due }));
         }
         Ok(None)
+    }
+
+    /// Returns whether this leader has failed to delete the request at `path`, and still cannot. No
+    /// event reports that a permission was granted, so this asks the cluster from time to time.
+    async fn is_still_undeletable(&mut self, path: &Path, stat: &Stat) -> bool {
+        let Some(command) = self.undeletable_commands.get_mut(path) else { return false };
+        if command.mzxid != stat.mzxid {
+            return false;
+        }
+        let now = self.scheduler.service.now();
+        if now < command.checked_at + CHECK_INTERVAL {
+            return true;
+        }
+        command.checked_at = now;
+
+        // Trying the run itself would interrupt the wait for a due time, which could then pass its
+        // `max_delay`. This transaction has no effect: if the first delete works, the second fails.
+        let delete = Op::Delete { path: path.clone(), version: None };
+        let result = self.guard.term().txn(Txn::all([delete.clone(), delete])).await;
+        !result.is_err_and(|error| matches!(error.op_cause(), Some(OpError::NoNode { .. })))
     }
 
     /// Returns whether the schedule is paused, after ending a pause that is over.
@@ -103,7 +131,7 @@ impl Leader<'_> {
             }
         }
         let is_paused = self.read_pause().await?;
-        let expires_at = service.now() + PAUSE_CHECK_INTERVAL;
+        let expires_at = service.now() + CHECK_INTERVAL;
         self.pause_check = Some(PauseCheck { is_paused, version, expires_at });
         Ok(is_paused)
     }
@@ -173,7 +201,8 @@ impl Leader<'_> {
         }
 
         // A resumption that cannot be deleted is obeyed only once by this leader.
-        if self.undeletable_commands.get(&paths.paused) != Some(&stat.mzxid) {
+        let undeletable = self.undeletable_commands.get(&paths.paused);
+        if undeletable.is_none_or(|command| command.mzxid != stat.mzxid) {
             let until = self.modified_at(&stat);
             self.record.skip_pause(schedule, until);
             if !self.save_and_delete(&paths.paused, &stat).await? {
@@ -195,7 +224,8 @@ impl Leader<'_> {
         warn!(self.guard.term().logger(), "a schedule cannot delete an operator's command, \
             and ignores requests for a run: give its instances DELETE on its path";
             "path" => %self.scheduler.path, "why" => %error);
-        self.undeletable_commands.insert(path.clone(), stat.mzxid);
+        let command = Undeletable { mzxid: stat.mzxid, checked_at: self.scheduler.service.now() };
+        self.undeletable_commands.insert(path.clone(), command);
         Ok(false)
     }
 
@@ -207,7 +237,8 @@ impl Leader<'_> {
     }
 }
 
-/// The interval at which a paused leader reads the znode of its pause.
-const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which a paused leader reads the znode of its pause, and at which a leader checks
+/// whether it can now delete a request.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A requested time may be this far ahead of the leader's clock, because the clocks differ.
 const REQUEST_AHEAD_MAX_MS: u64 = 60_000;

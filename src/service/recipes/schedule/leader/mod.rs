@@ -29,7 +29,7 @@ use slog::warn;
 
 pub(super) use self::controls::Controls;
 use self::{
-    controls::{PauseCheck, Request},
+    controls::{PauseCheck, Request, Undeletable},
     retries::Backoff,
 };
 use super::{
@@ -88,8 +88,8 @@ pub(super) struct Leader<'a> {
     /// The time at which this leader began, or last looked for a successor.
     tenure_began_at: Duration,
     turn: Turn<'a>,
-    /// The mzxids of an operator's commands that this leader has failed to delete, and now ignores.
-    undeletable_commands: BTreeMap<Path, Zxid>,
+    /// An operator's commands that this leader has failed to delete, and now ignores.
+    undeletable_commands: BTreeMap<Path, Undeletable>,
     pause_check: Option<PauseCheck>,
     /// The time at which an earlier leader's last attempt at the next due time ended, or began if
     /// its end is unknown. The delay before the next attempt is counted from then.
