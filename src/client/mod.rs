@@ -232,11 +232,17 @@ impl Client {
     /// Opens a session with the given secret, which must be 16 unpredictable random bytes.
     ///
     /// If the outcome is unknown, retry with the same secret on the same node: that returns the
-    /// session if it was opened, and opens it otherwise. An abandoned session expires. A retry with
-    /// different identities fails with
-    /// [`OpError::OtherIdentities`](crate::OpError::OtherIdentities); use [`attach`](Self::attach)
-    /// in that case. Once the session has been attached again, which a remote client does after
-    /// each failover, a retry fails with [`OpError::Moved`](crate::OpError::Moved).
+    /// session if it was opened, and opens it otherwise. An abandoned session expires. A successful
+    /// retry ends any earlier handle of the session.
+    ///
+    /// A retry with different identities fails with
+    /// [`OpError::OtherIdentities`](crate::OpError::OtherIdentities) on the same node. On another
+    /// node, which a remote client may have moved to, it replaces the identities.
+    ///
+    /// Once the session has been attached again, a retry fails with
+    /// [`OpError::Moved`](crate::OpError::Moved). Then call [`attach`](Self::attach) with the session
+    /// of that error, and a greater epoch. A remote client attaches its sessions after each
+    /// failover, and a retry itself does so if an earlier handle may still be in use.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
         self.request(identity, |promise| Call::Open {

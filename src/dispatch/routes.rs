@@ -69,7 +69,9 @@ pub(crate) enum Waiter {
     Queued(QueuedWrite),
     /// Followers that wait for the tree to catch up.
     Barrier,
-    /// A call that opens or attaches a session.
+    /// A call that opens a session.
+    Opened(Promise<Session>, Secret, Identities),
+    /// A call that attaches a session.
     Session(Promise<Session>, Secret, Identities),
     /// A call that closes a session.
     Closed(Promise<()>),
@@ -138,8 +140,9 @@ impl Routes {
         #[cfg(test)]
         {
             self.submitted.all += 1;
-            self.submitted.writes +=
-                u64::from(write.is_some() || matches!(waiter, Waiter::Session(..)));
+            self.submitted.writes += u64::from(
+                write.is_some() || matches!(waiter, Waiter::Opened(..) | Waiter::Session(..)),
+            );
         }
         let before =
             self.requests.insert(ticket, PendingRequest { waiter, write, requested_at: self.now });
@@ -305,7 +308,7 @@ impl Waiter {
                     wake(waker);
                 }
             }
-            Self::Session(promise, ..) => promise.fail(failure),
+            Self::Opened(promise, ..) | Self::Session(promise, ..) => promise.fail(failure),
             Self::Closed(promise) => promise.fail(failure),
             Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.fail(failure),
             Self::Watch(_, promise) => promise.fail(failure),

@@ -57,6 +57,8 @@ pub(crate) use self::contents::Contents;
 pub(crate) use self::record::{
     limit_name, limit_named, reply_from_record, reply_to_record, stat_from_record, stat_to_record,
 };
+#[cfg(feature = "driver")]
+pub(crate) use self::session::FIRST_EPOCH;
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::snapshot::{Assembler, ForeignZnode};
 pub(crate) use self::{

@@ -345,4 +345,4 @@ static ANONYMOUS: Identities = Identities::none();
 /// The approximate memory use of a reply, excluding its path.
 const REPLY_BYTES: u64 = 192;
 /// The epoch of a newly opened session.
-pub(super) const FIRST_EPOCH: u64 = 1;
+pub(crate) const FIRST_EPOCH: u64 = 1;

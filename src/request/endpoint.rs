@@ -6,7 +6,7 @@ use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
     op::EventList,
-    request::{Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{Attachment, Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
 
 /// The server of the handles' requests: a node in this process, or a link to a remote one.
@@ -84,6 +84,11 @@ pub(crate) trait Endpoint {
     /// Stops serving a session without closing it.
     fn leave_session(&mut self, session: SessionId);
 
+    /// Gives `opener` the attachment that its request to open a session has returned, unless an
+    /// earlier client may still use that attachment. In that case, returns the epoch with which
+    /// `opener` must attach the session first.
+    fn assign_opened(&mut self, attachment: &Attachment, opener: OpenerKind) -> Option<u64>;
+
     /// Marks the secret of an open request as generated, so that a retry may use a new one.
     fn may_draw_again(&mut self, ticket: Ticket);
 
@@ -96,4 +101,12 @@ pub(crate) trait Endpoint {
 
     /// Returns the earliest expiry of a lease that was requested at `asked`, on the clients' clock.
     fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration;
+}
+
+/// The kind of client that has asked to open a session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OpenerKind {
+    /// A handle in the process of the endpoint.
+    Handle,
+    Remote,
 }

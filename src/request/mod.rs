@@ -9,6 +9,8 @@ mod admin;
 mod claim;
 #[cfg(feature = "driver")]
 mod endpoint;
+#[cfg(feature = "driver")]
+pub(crate) mod epoch;
 mod error;
 #[cfg(feature = "driver")]
 mod load;
@@ -33,7 +35,7 @@ use crate::{
 pub(crate) use admin::{AdminRequest, Chunks};
 pub(crate) use claim::{Claim, ClaimStatus};
 #[cfg(feature = "driver")]
-pub(crate) use endpoint::Endpoint;
+pub(crate) use endpoint::{Endpoint, OpenerKind};
 #[cfg(feature = "driver")]
 pub(crate) use error::Disposition;
 pub(crate) use error::listed;

@@ -386,6 +386,9 @@ impl Dispatcher {
                 self.routes.route(client, Routed::Answer(number, output));
             }
             Waiter::Closed(promise) => promise.fill(done(Ok(output))),
+            Waiter::Opened(promise, secret, identities) => {
+                self.session_opened(output, secret, identities, promise, endpoint);
+            }
             Waiter::Session(promise, secret, identities) => {
                 promise.fill(self.session_attached(output, secret, identities, endpoint));
             }

@@ -23,8 +23,8 @@ use crate::{
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
     request::{
-        Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
-        Request,
+        Attachment, Caller, Consistency, Detach, Endpoint, OpenerKind, Output, Read, ReadOp,
+        ReadOutcome, Request,
     },
 };
 
@@ -55,7 +55,7 @@ impl Dispatcher {
         let submitted =
             if is_reopening { endpoint.reopen_session(request) } else { endpoint.submit(request) };
         let ticket = self.expect_response(submitted, promise, |promise| {
-            Waiter::Session(promise, secret, identities)
+            Waiter::Opened(promise, secret, identities)
         });
 
         // A retry may replace a generated secret, but not one that the caller has chosen.
@@ -110,6 +110,26 @@ impl Dispatcher {
             endpoint.leave_session(cell.id);
             self.detached(cell.id, owner, Detach::Moved, endpoint);
         }
+    }
+
+    /// Completes a call that opens a session. If the call has repeated the secret of a session that
+    /// another client may still use, it first takes that session over.
+    pub(super) fn session_opened(
+        &mut self,
+        response: Output,
+        secret: Secret,
+        identities: Identities,
+        promise: Promise<Session>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        if let Output::Session { result: Ok(attachment), .. } = &response {
+            if let Some(epoch) = endpoint.assign_opened(attachment, OpenerKind::Handle) {
+                let key = SessionKey::new(attachment.session, secret, epoch);
+                self.attach_session(key, identities, promise, endpoint);
+                return;
+            }
+        }
+        promise.fill(self.session_attached(response, secret, identities, endpoint));
     }
 
     /// Handles the response to a call that opens or attaches a session, and returns its handle.

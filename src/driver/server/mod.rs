@@ -97,7 +97,12 @@ impl Server {
     /// output, so that the tables are up to date for the next.
     pub(super) fn deliver(&mut self, node: &mut Node, dispatcher: &mut Dispatcher) {
         while let Some((id, routed)) = dispatcher.routes.next_routed() {
-            if let Routed::Answer(_, Output::Session { result: Ok(attachment), .. }) = &routed {
+            if let Routed::Answer(number, Output::Session { result: Ok(attachment), .. }) = &routed
+            {
+                let routes = &mut dispatcher.routes;
+                if self.remote.replace_opened(id, *number, attachment, node, routes) {
+                    continue;
+                }
                 // A client that has left would never release the session again.
                 if self.is_connected(id) {
                     dispatcher.attach_connection(id, attachment, node);

@@ -9,7 +9,8 @@ use crate::{
     node::Node,
     op::EventList,
     request::{
-        Claim, ClaimStatus, Endpoint, Load, Read, Request, SubmitError, Ticket, Watch, WatchId,
+        Attachment, Claim, ClaimStatus, Endpoint, Load, OpenerKind, Read, Request, SubmitError,
+        Ticket, Watch, WatchId,
     },
     time::as_micros,
 };
@@ -106,6 +107,10 @@ impl Endpoint for Node {
     }
 
     fn leave_session(&mut self, _: SessionId) {}
+
+    fn assign_opened(&mut self, attachment: &Attachment, opener: OpenerKind) -> Option<u64> {
+        self.pending.assign_opened(attachment, opener)
+    }
 
     fn may_draw_again(&mut self, _: Ticket) {}
 

@@ -8,6 +8,8 @@
 //! This module tracks the commands and produces their responses, and [`outbox`] sends them to the
 //! leader. All collections are ordered by id, so that runs are deterministic.
 
+#[cfg(feature = "driver")]
+mod openings;
 pub(in crate::node) mod outbox;
 mod session_queue;
 mod window;

@@ -10,7 +10,8 @@ use crate::{
     release::Release,
     remote::{ClientMessage, ClientPayload, NO_VIEW},
     request::{
-        Claim, ClaimStatus, Endpoint, Read, ReadOp, Request, SubmitError, Ticket, Watch, WatchId,
+        Attachment, Claim, ClaimStatus, Endpoint, OpenerKind, Read, ReadOp, Request, SubmitError,
+        Ticket, Watch, WatchId,
     },
     time::lease_deadline,
 };
@@ -96,6 +97,11 @@ impl Endpoint for Link {
 
     fn leave_session(&mut self, session: SessionId) {
         self.forget_session(session);
+    }
+
+    fn assign_opened(&mut self, _: &Attachment, _: OpenerKind) -> Option<u64> {
+        // The member has decided this before it responded.
+        None
     }
 
     fn may_draw_again(&mut self, ticket: Ticket) {

@@ -10,11 +10,13 @@ use super::{Link, keep_alives::KeptLease, requests::Operation};
 use crate::{
     id::{LeaseId, Secret, SessionId},
     mutant::Mutant,
+    namespace::FIRST_EPOCH,
     op::{Identities, OpError},
     remote::{ClientMessage, ClientPayload},
     request::{
         Attachment, Detach, Endpoint as _, Output, Request, RequestError, SubmitError, Ticket,
         WatchEnd, WatchId,
+        epoch::{first_epoch_of, holder, last_epoch_of},
     },
 };
 
@@ -53,6 +55,8 @@ enum Purpose {
     Open,
     /// The link moves one of its sessions to the current member.
     AttachAgain(SessionId),
+    /// A call asks for the current epoch of a session, to compare it with the `epoch` of its key.
+    CheckKey { session: SessionId, epoch: u64 },
     /// A call attaches a session as a new holder.
     TakeOver(SessionId),
 }
@@ -65,7 +69,7 @@ impl LinkSession {
     /// Returns the epoch that the handles see. It is the last that this link can use, so the next
     /// holder's attachment supersedes all of this link's.
     pub(super) fn reported_epoch(&self) -> u64 {
-        self.epoch | ((1 << HOLDER_SHIFT) - 1)
+        last_epoch_of(holder(self.epoch))
     }
 
     /// Returns whether the current member is expected to renew the session.
@@ -124,7 +128,7 @@ impl Link {
         self.attach(number, session, secret, next);
     }
 
-    /// Takes over a session from another holder, whose attachments all precede `epoch`.
+    /// Takes over a session from another holder, whose attachments must all precede `epoch`.
     pub(super) fn take_over(
         &mut self,
         number: u64,
@@ -132,21 +136,41 @@ impl Link {
         secret: Secret,
         epoch: u64,
     ) {
-        let next = match self.takeover_epochs.get(&session) {
-            Some(&tried) if holder(tried) > holder(epoch) => tried + 1,
-            Some(_) | None => {
-                // Another client may be taking the session over concurrently. A random offset makes
-                // it unlikely that both choose the same holder.
-                let offset = match (self.random_bytes)() {
-                    Some(bytes) => u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]),
-                    None => 0,
-                };
-                (holder(epoch) + 1 + u64::from(offset)) << HOLDER_SHIFT
+        if let Some(tried) = self.takeover_epoch(session, epoch) {
+            self.takeover_epochs.insert(session, tried + 1);
+            self.begin_attempt(number, Purpose::TakeOver(session), secret);
+            self.attach(number, session, secret, tried + 1);
+        } else {
+            // The epoch of a new holder is far above the key's, so the cluster would accept it even
+            // if the key was outdated. This request always fails, and reports the current epoch.
+            self.begin_attempt(number, Purpose::CheckKey { session, epoch }, secret);
+            self.attach(number, session, secret, FIRST_EPOCH);
+        }
+    }
+
+    /// Returns the latest epoch of the takeover of `session`, if its holder follows that of `epoch`.
+    fn takeover_epoch(&self, session: SessionId, epoch: u64) -> Option<u64> {
+        self.takeover_epochs.get(&session).copied().filter(|tried| holder(*tried) > holder(epoch))
+    }
+
+    /// Sends the call `number` again, with a holder that follows that of `epoch`.
+    fn continue_as_new_holder(&mut self, number: u64, session: SessionId, epoch: u64) {
+        if self.takeover_epoch(session, epoch).is_none() {
+            // Another client may be taking the session over concurrently. A random offset makes it
+            // unlikely that both choose the same holder.
+            let offset = match (self.random_bytes)() {
+                Some(bytes) => u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]),
+                None => 0,
+            };
+            let next = holder(epoch) + 1 + u64::from(offset);
+            // The epoch would wrap around, and the key would be checked again and again.
+            if next > holder(u64::MAX) {
+                return self.fail(number, OpError::Moved { session, epoch }.into());
             }
-        };
-        self.takeover_epochs.insert(session, next);
-        self.begin_attempt(number, Purpose::TakeOver(session), secret);
-        self.attach(number, session, secret, next);
+            self.takeover_epochs.insert(session, first_epoch_of(next));
+        }
+        self.put_back(number);
+        self.send_request(number);
     }
 
     fn attach(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
@@ -165,9 +189,14 @@ impl Link {
         let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
 
-        // A call to attach a session ends the attachment that this link already has, even if the
+        // A call that makes a new holder ends the attachment that this link already has, even if the
         // call has timed out. This response may have overtaken the member's notice of that.
-        if purpose == Purpose::TakeOver(session) {
+        let has_new_holder = match purpose {
+            Purpose::TakeOver(_) => true,
+            Purpose::Open => holder(epoch) > holder(FIRST_EPOCH),
+            Purpose::AttachAgain(_) | Purpose::CheckKey { .. } => false,
+        };
+        if has_new_holder {
             self.session_over(session, Detach::Moved);
         }
         if let Some(state) = self.sessions.get_mut(&session) {
@@ -183,14 +212,13 @@ impl Link {
             }
             self.mark_claims_unchecked(session);
             self.report_renewal(session, None, until);
-            // A call has repeated the secret of this session. As on a member, it gets the session,
-            // but under a new epoch, because the earlier handle may have writes in flight.
+            // A call has repeated the secret of this session. A member before 0.6 then makes no new
+            // holder, although the earlier handle may have writes in flight.
             if let Some(call) = self.pending.get_mut(&number) {
                 let identities = Identities::none();
                 let attach = Request::Attach { session, secret, epoch, identities };
                 call.what = Operation::Request(attach);
-                self.put_back(number);
-                self.send_request(number);
+                self.continue_as_new_holder(number, session, epoch);
             }
         } else if self.remove(number).is_some() {
             // The session is new to this link, and a caller waits for it.
@@ -227,6 +255,9 @@ impl Link {
             (Purpose::AttachAgain(session), Some(RequestError::Op(error))) => {
                 self.reattachment_failed(session, &error);
             }
+            (Purpose::CheckKey { session, epoch }, Some(RequestError::Op(error))) => {
+                self.key_checked(number, session, epoch, error);
+            }
             (Purpose::TakeOver(session), Some(RequestError::Op(error))) => {
                 self.takeover_failed(number, session, error);
             }
@@ -245,6 +276,20 @@ impl Link {
             }
             OpError::SessionEnded { .. } => self.session_over(session, Detach::Expired),
             _ => self.session_over(session, Detach::Moved),
+        }
+    }
+
+    /// Continues a call if the epoch of its key exceeds that of the session, or else fails it.
+    fn key_checked(&mut self, number: u64, session: SessionId, key_epoch: u64, error: OpError) {
+        // The call may have timed out.
+        if !self.pending.contains_key(&number) {
+            return;
+        }
+        match error {
+            OpError::Moved { epoch, .. } if epoch < key_epoch => {
+                self.continue_as_new_holder(number, session, key_epoch);
+            }
+            _ => self.fail(number, error.into()),
         }
     }
 
@@ -349,13 +394,5 @@ impl Link {
     }
 }
 
-/// Returns the upper part of an epoch, which identifies the holder. The lower part counts a link's
-/// failovers, so a failover never supersedes a later holder's attachment (rule 6).
-fn holder(epoch: u64) -> u64 {
-    epoch >> HOLDER_SHIFT
-}
-
-/// The number of low bits of an epoch that count the attempts of one holder.
-const HOLDER_SHIFT: u32 = 20;
 /// The time that a member gets to open or attach a session, before any slack.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);

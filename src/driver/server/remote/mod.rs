@@ -6,6 +6,7 @@
 
 mod admin;
 mod claims;
+mod openings;
 mod state;
 
 use std::{
@@ -28,7 +29,7 @@ use crate::{
         routes::{Routed, Routes, Waiter, Watching},
     },
     flow::Source,
-    id::{LeaseId, SessionId, Zxid},
+    id::{LeaseId, Secret, SessionId, Zxid},
     namespace::{Contents, SNAPSHOTS_MAX},
     node::Node,
     op::{Identities, OpError, Outcome, Rights},
@@ -76,6 +77,8 @@ struct RemoteClient {
     load: Load,
     /// The number of its requests that the node has accepted and not answered.
     unanswered: usize,
+    /// The secrets of the unanswered requests that open a session, by the client's number for them.
+    openings: HashMap<u64, Secret, FixedState>,
     sessions: BTreeMap<SessionId, RemoteSession>,
     /// The node's id of each watch, by the client's number for it.
     watches: HashMap<u64, WatchId, FixedState>,
@@ -215,6 +218,7 @@ impl RemoteServer {
     fn respond(&mut self, id: ConnectionId, number: u64, what: ServerPayload) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.unanswered = client.unanswered.saturating_sub(1);
+            client.openings.remove(&number);
         }
         self.send(id, number, what);
     }
@@ -515,10 +519,13 @@ impl RemoteClient {
                 let request = Request::OpenSession { secret, ttl, identities };
                 // With no member to move to, a service that has closed its unused session could
                 // not delete anything.
-                if !node.others_have_room() {
-                    return Endpoint::reopen_session(node, request).map(Some);
-                }
-                request
+                let ticket = if node.others_have_room() {
+                    Endpoint::submit(node, request)?
+                } else {
+                    Endpoint::reopen_session(node, request)?
+                };
+                self.openings.insert(number, secret);
+                return Ok(Some(ticket));
             }
             Request::Attach { session, secret, epoch, .. } => {
                 Request::Attach { session, secret, epoch, identities }

@@ -29,6 +29,9 @@ use crate::{
 pub(crate) struct SessionQueue {
     /// The epoch of the session's attachment to this member.
     pub(crate) epoch: u64,
+    /// The kind of client that has got this attachment by opening the session, if any has.
+    #[cfg(feature = "driver")]
+    pub(super) opener: Option<crate::request::OpenerKind>,
     /// The sequence number that the next submitted command must have.
     next_seq: u64,
     /// The sequence number up to which all commands have been answered.

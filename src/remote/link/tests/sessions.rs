@@ -14,6 +14,14 @@ fn detach(link: &mut Link, session: SessionId, epoch: u64, cause: Detach) {
     tell(link, 0, ServerPayload::Detached { session, epoch, cause });
 }
 
+/// Like `take_over`, and answers the check of the key.
+fn take_over_with_valid_key(link: &mut Link, session: SessionId, epoch: u64) -> u64 {
+    let number = take_over(link, session, epoch);
+    assert_eq!(attach_request(&all_sent(link)), (number, 1));
+    answer_with_error(link, number, OpError::Moved { session, epoch: epoch - 1 });
+    number
+}
+
 /// Takes the events, and returns the cause if they report the end of a session.
 fn cause_of_end(link: &mut Link) -> Option<Detach> {
     reported(link).into_iter().find_map(|event| match event {
@@ -66,7 +74,7 @@ fn a_link_that_meets_its_own_attachment_supersedes_it() {
         let (mut link, session) = link_with_session();
         if has_caller {
             link.leave_session(session);
-            take_over(&mut link, session, 1);
+            take_over_with_valid_key(&mut link, session, 2);
         }
         let (number, tried) = attach_request(&connect(&mut link));
         answer_with_error(&mut link, number, OpError::Moved { session, epoch: tried + 5 });
@@ -115,7 +123,7 @@ fn a_newer_key_takes_back_a_session_that_this_link_has_lost() {
         |link, session| detach(link, session, 2, Detach::Moved),
         |link, session| {
             link.leave_session(session);
-            let ticket = Ticket(take_over(link, session, 2));
+            let ticket = Ticket(take_over_with_valid_key(link, session, 3));
             all_sent(link);
             let error = OpError::Moved { session, epoch: FOREIGN_EPOCH };
             answer_with_error(link, ticket.0, error.clone());
@@ -127,7 +135,7 @@ fn a_newer_key_takes_back_a_session_that_this_link_has_lost() {
         let (mut link, session) = link_with_session();
         move_session(&mut link, session);
         lose(&mut link, session);
-        take_over(&mut link, session, FOREIGN_EPOCH);
+        take_over_with_valid_key(&mut link, session, FOREIGN_EPOCH);
         let (_, epoch) = attach_request(&all_sent(&mut link));
         assert!(epoch > FOREIGN_EPOCH, "case {index}");
     }
@@ -228,7 +236,7 @@ fn a_member_that_rejects_a_call_for_a_session_is_not_left() {
 #[test]
 fn a_call_to_attach_a_session_of_this_link_ends_the_earlier_attachment() {
     let (mut link, session) = link_with_session();
-    let ticket = Ticket(take_over(&mut link, session, 1 << 20));
+    let ticket = Ticket(take_over_with_valid_key(&mut link, session, 1 << 20));
     let (number, epoch) = attach_request(&all_sent(&mut link));
     tell(&mut link, number, attached(session, epoch, TTL));
     let events = reported(&mut link);
@@ -264,4 +272,26 @@ fn a_call_that_repeats_the_secret_of_a_session_of_this_link_takes_that_session_o
         panic!("{events:?}")
     };
     assert_eq!(answered, ticket);
+}
+
+#[test]
+fn a_key_that_leaves_no_epoch_for_a_new_holder_is_refused() {
+    let mut link = connected_link();
+    take_over_with_valid_key(&mut link, SessionId::new(7).unwrap(), u64::MAX);
+    assert_eq!(all_sent(&mut link), []);
+    let events = reported(&mut link);
+    assert!(matches!(events[..], [LinkEvent::Output(Output::Session { result: Err(_), .. })]));
+}
+
+#[test]
+fn a_key_is_checked_again_if_its_call_has_timed_out_during_the_check() {
+    let session = SessionId::new(7).unwrap();
+    let mut link = link();
+    link.options = link.options.with_request_timeout(SECOND);
+    connect(&mut link);
+    let number = take_over(&mut link, session, 2);
+    run_for(&mut link, SECOND);
+    answer_with_error(&mut link, number, OpError::Moved { session, epoch: 1 });
+    let number = take_over(&mut link, session, 2);
+    assert_eq!(attach_request(&all_sent(&mut link)), (number, 1));
 }

@@ -1,4 +1,4 @@
-//! A remote client that attaches, or opens again, a session that it already holds.
+//! Calls that attach, or open again, a session that already has a handle.
 
 use super::*;
 use crate::{client::Completion, id::Secret};
@@ -47,7 +47,7 @@ fn assert_replaced(out: &mut RemoteClient, old: Session, new: &Session) {
 
 #[test]
 fn a_second_handle_is_returned_although_the_response_to_its_attach_is_lost() {
-    for repeat in [attach as Repeat, open_again] {
+    for (repeat, is_retried_by_link) in [(attach as Repeat, true), (open_again, false)] {
         let (mut out, old) = holding_client();
         out.loses = |message| match &message.what {
             ServerPayload::Attached(attachment) => attachment.epoch > 1,
@@ -57,7 +57,15 @@ fn a_second_handle_is_returned_although_the_response_to_its_attach_is_lost() {
         out.run(Duration::from_millis(200));
         out.loses = |_| false;
         out.disconnect();
-        let new = out.wait(call).expect("no other client has attached the session");
+        let mut result = out.wait(call);
+        if !is_retried_by_link {
+            // These are the steps in the documentation of `open_session_with`.
+            assert!(result.unwrap_err().outcome_unknown());
+            let error = out.wait(repeat(&out.client, &old)).unwrap_err();
+            let Some(&OpError::Moved { session, epoch }) = error.op() else { panic!("{error}") };
+            result = out.wait(out.client.attach(SessionKey::new(session, SECRET, epoch + 1)));
+        }
+        let new = result.expect("no other client has attached the session");
         assert_replaced(&mut out, old, &new);
     }
 }
@@ -105,4 +113,78 @@ fn an_attach_with_a_wrong_secret_leaves_the_handle_alone() {
     assert!(matches!(error.op(), Some(OpError::BadSecret { .. })), "{error}");
     out.disconnect();
     out.wait(old.create(&path("/a"), "", CreateMode::Ephemeral)).expect("the session lives");
+}
+
+/// Returns a client of the member with this id, or the remote client, which begins at member 1.
+fn client_at(out: &RemoteClient, member: Option<u64>) -> Client {
+    member.map_or(out.client.clone(), |member| out.trio.client(member))
+}
+
+#[test]
+fn a_repeated_open_gets_no_reply_to_a_write_of_the_earlier_handle() {
+    let mut out = RemoteClient::new();
+    out.trio.leader();
+    let mut case = 0;
+    for first in [Some(1), None] {
+        for second in [Some(1), Some(2), None] {
+            for is_left in [false, true] {
+                case += 1;
+                println!("from {first:?} to {second:?}, is_left: {is_left}");
+                let secret = Secret::from_bytes([case; 16]);
+                let old = out.wait(client_at(&out, first).open_session_with(secret, TTL)).unwrap();
+                let call = client_at(&out, second).open_session_with(secret, TTL);
+                let _write = old.create(&path(&format!("/old-{case}")), "", CreateMode::Persistent);
+                if is_left {
+                    let _key = old.clone().leave();
+                }
+                let new = out.wait(call).unwrap();
+                out.run(Duration::from_millis(100));
+
+                assert_eq!((old.id(), old.over()), (new.id(), Some(Detach::Moved)));
+                let own = path(&format!("/new-{case}"));
+                let written = out.wait(new.create(&own, "", CreateMode::Persistent)).unwrap();
+                assert_eq!(written.path(), Some(&own));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_remote_client_that_has_missed_a_repeated_open_does_not_take_its_session_back() {
+    for second in [Some(1), Some(2), None] {
+        let (mut out, old) = holding_client();
+        out.loses = |message| matches!(message.what, ServerPayload::Detached { .. });
+        let new = out.wait(open_again(&client_at(&out, second), &old)).unwrap();
+        out.disconnect();
+        out.run(Duration::from_millis(300));
+        assert_replaced(&mut out, old, &new);
+    }
+}
+
+#[test]
+fn an_open_of_an_idle_session_can_be_repeated_any_number_of_times_on_its_member() {
+    let mut trio = Trio::new();
+    trio.leader();
+    let mut handles = Vec::new();
+    for _ in 0..3 {
+        let session = trio.wait(trio.client(1).open_session_with(SECRET, TTL)).unwrap();
+        assert_eq!(session.key().epoch, 1);
+        trio.wait(session.set(&Path::root(), "", None)).unwrap();
+        handles.push(session);
+    }
+}
+
+#[test]
+fn a_key_attaches_its_session_only_once() {
+    let mut out = RemoteClient::new();
+    out.trio.leader();
+    for first in [Some(1), None] {
+        for second in [Some(2), None] {
+            let opened = out.wait(out.trio.client(3).open_session(TTL)).unwrap();
+            let holder = out.wait(attach(&client_at(&out, first), &opened)).unwrap();
+            let error = out.wait(attach(&client_at(&out, second), &opened)).unwrap_err();
+            assert!(matches!(error.op(), Some(OpError::Moved { .. })), "{error}");
+            out.wait(holder.set(&Path::root(), "", None)).expect("the holder keeps the session");
+        }
+    }
 }

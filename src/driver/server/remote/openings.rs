@@ -1,0 +1,40 @@
+//! Requests to open a session that another client may still use (docs/design/sessions.md,
+//! "A repeated secret").
+
+use super::RemoteServer;
+use crate::{
+    dispatch::{
+        ids::ConnectionId,
+        routes::{Routes, Waiter},
+    },
+    node::Node,
+    remote::ServerPayload,
+    request::{Attachment, Endpoint, OpenerKind, Request},
+};
+
+impl RemoteServer {
+    /// Attaches the session for a new holder, if the request `number` has opened it and the client
+    /// must not use `attachment`. Returns `true` in that case, and the result of the attach then
+    /// answers the request.
+    pub(in crate::driver::server) fn replace_opened(
+        &mut self,
+        id: ConnectionId,
+        number: u64,
+        attachment: &Attachment,
+        node: &mut Node,
+        routes: &mut Routes,
+    ) -> bool {
+        let Some(client) = self.client(id) else { return false };
+        let Some(&secret) = client.openings.get(&number) else { return false };
+        let Some(epoch) = node.assign_opened(attachment, OpenerKind::Remote) else { return false };
+        client.openings.remove(&number);
+
+        let session = attachment.session;
+        let identities = client.who.clone();
+        match node.submit(Request::Attach { session, secret, epoch, identities }) {
+            Ok(ticket) => routes.expect(ticket, None, Waiter::Connection(id, number)),
+            Err(error) => self.respond(id, number, ServerPayload::Refused(error)),
+        }
+        true
+    }
+}
