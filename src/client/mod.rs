@@ -240,8 +240,8 @@ impl Client {
     /// node, which a remote client may have moved to, it replaces the identities.
     ///
     /// Once the session has been attached again, a retry fails with
-    /// [`OpError::Moved`](crate::OpError::Moved). Then call [`attach`](Self::attach) with the session
-    /// of that error, and a greater epoch. A remote client attaches its sessions after each
+    /// [`OpError::Moved`](crate::OpError::Moved). Then call [`attach`](Self::attach) with the
+    /// session of that error, and a greater epoch. A remote client attaches its sessions after each
     /// failover, and a retry itself does so if an earlier handle may still be in use.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();

@@ -148,7 +148,7 @@ impl Link {
         }
     }
 
-    /// Returns the latest epoch of the takeover of `session`, if its holder follows that of `epoch`.
+    /// Returns the latest epoch of a takeover of `session`, if its holder follows that of `epoch`.
     fn takeover_epoch(&self, session: SessionId, epoch: u64) -> Option<u64> {
         self.takeover_epochs.get(&session).copied().filter(|tried| holder(*tried) > holder(epoch))
     }
@@ -189,8 +189,8 @@ impl Link {
         let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
 
-        // A call that makes a new holder ends the attachment that this link already has, even if the
-        // call has timed out. This response may have overtaken the member's notice of that.
+        // A call that makes a new holder ends the attachment that this link already has, even if
+        // the call has timed out. This response may have overtaken the member's notice of that.
         let has_new_holder = match purpose {
             Purpose::TakeOver(_) => true,
             Purpose::Open => holder(epoch) > holder(FIRST_EPOCH),
