@@ -38,3 +38,19 @@ impl RemoteServer {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{id::Secret, request::SubmitError};
+
+    /// A connection can open any number of sessions, one after the other.
+    #[test]
+    fn a_secret_is_kept_only_until_the_response() {
+        let mut server = RemoteServer::default();
+        let id = ConnectionId::remote(1, 1);
+        server.clients.entry(id).or_default().openings.insert(5, Secret::from_bytes([1; 16]));
+        server.respond(id, 5, ServerPayload::Refused(SubmitError::NoLeader));
+        assert!(server.clients[&id].openings.is_empty());
+    }
+}

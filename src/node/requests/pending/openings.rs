@@ -38,3 +38,43 @@ impl PendingCommands {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{OpenerKind::*, *};
+    use crate::id::{Lineage, SessionId};
+
+    /// Returns a member that has accepted five writes under `epoch`, and that attachment.
+    fn attached(epoch: u64) -> (PendingCommands, Attachment) {
+        let session = SessionId::new(7).unwrap();
+        let mut pending = PendingCommands::default();
+        pending.attach(session, epoch, 1_000_000, 5);
+        let ttl = Duration::from_secs(1);
+        let lineage = Lineage::NONE;
+        (pending, Attachment { session, epoch, ttl, until: ttl, last_seq: 5, lineage })
+    }
+
+    #[test]
+    fn only_an_idle_handle_passes_its_attachment_on_and_only_to_a_handle() {
+        for first in [Handle, Remote] {
+            for second in [Handle, Remote] {
+                for last_seq in [4, 5] {
+                    let (mut pending, attachment) = attached(1);
+                    assert_eq!(pending.assign_opened(&attachment, first), None);
+                    let case = (first, second, last_seq);
+                    let expected = if case == (Handle, Handle, 5) { None } else { Some(1 << 20) };
+                    let repeated = Attachment { last_seq, ..attachment };
+                    assert_eq!(pending.assign_opened(&repeated, second), expected, "{case:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_open_whose_attachment_has_ended_does_not_take_the_session_from_a_later_one() {
+        let (mut pending, current) = attached(3);
+        assert_eq!(pending.assign_opened(&Attachment { epoch: 2, ..current }, Handle), None);
+    }
+}

@@ -295,3 +295,14 @@ fn a_key_is_checked_again_if_its_call_has_timed_out_during_the_check() {
     let number = take_over(&mut link, session, 2);
     assert_eq!(attach_request(&all_sent(&mut link)), (number, 1));
 }
+
+#[test]
+fn a_key_of_the_holder_that_this_link_is_trying_is_checked_like_any_other() {
+    let session = SessionId::new(7).unwrap();
+    let mut link = connected_link();
+    take_over_with_valid_key(&mut link, session, 2);
+    let (_, tried) = attach_request(&all_sent(&mut link));
+    assert_eq!(attach_request(&connect(&mut link)).1, tried + 1);
+    let number = take_over(&mut link, session, tried + 9);
+    assert_eq!(attach_request(&all_sent(&mut link)), (number, 1));
+}
