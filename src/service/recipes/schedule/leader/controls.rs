@@ -101,16 +101,16 @@ impl Leader<'_> {
         if command.mzxid != stat.mzxid {
             return false;
         }
-        let now = self.scheduler.service.now();
-        if now < command.checked_at + CHECK_INTERVAL {
+        if self.scheduler.service.now() < command.checked_at + CHECK_INTERVAL {
             return true;
         }
-        command.checked_at = now;
 
         // Trying the run itself would interrupt the wait for a due time, which could then pass its
         // `max_delay`. This transaction has no effect: if the first delete works, the second fails.
         let delete = Op::Delete { path: path.clone(), version: None };
         let result = self.guard.term().txn(Txn::all([delete.clone(), delete])).await;
+        // Counted from its start, a check that outlasts the interval would precede every run.
+        command.checked_at = self.scheduler.service.now();
         !result.is_err_and(|error| matches!(error.op_cause(), Some(OpError::NoNode { .. })))
     }
 
