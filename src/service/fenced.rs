@@ -34,7 +34,7 @@ use crate::{
 impl Term {
     /// Writes a value like [`Service::put`], fenced by this term.
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
-        self.writer().put(path, data.into())
+        self.writer().put(path.as_ref(), data.into())
     }
 
     /// Writes a value that expires like [`Service::put_with_ttl`], fenced by this term.
@@ -44,12 +44,12 @@ impl Term {
         data: impl Into<Bytes>,
         ttl: Duration,
     ) -> Completion<()> {
-        self.writer().put_with_ttl(path, data.into(), ttl)
+        self.writer().put_with_ttl(path.as_ref(), data.into(), ttl)
     }
 
     /// Creates a znode like [`Service::create`], fenced by this term.
     pub fn create(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<bool> {
-        self.writer().create(path, data.into())
+        self.writer().create(path.as_ref(), data.into())
     }
 
     /// Replaces a value like [`Service::update`], fenced by this term.
@@ -72,12 +72,12 @@ impl Term {
 
     /// Deletes a znode like [`Service::delete`], fenced by this term.
     pub fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
-        self.writer().delete(path)
+        self.writer().delete(path.as_ref())
     }
 
     /// Deletes a subtree like [`Service::delete_tree`]. Each step is fenced by this term.
     pub fn delete_tree(&self, path: impl AsRef<str>) -> Completion<Deletion> {
-        self.writer().delete_tree(path)
+        self.writer().delete_tree(path.as_ref())
     }
 
     /// Deletes a range like [`Service::delete_in_steps`]. Each step is fenced by this term.
@@ -95,16 +95,16 @@ impl Term {
 
     /// Returns a counter like [`Service::counter`], whose additions are fenced by this term.
     pub fn counter(&self, path: impl AsRef<str>) -> Counter {
-        Counter::new(self.writer(), path)
+        Counter::new(self.writer(), path.as_ref())
     }
 
     /// Adds partitions like [`Service::grow_partitions`], fenced by this term.
     pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
-        self.writer().grow_partitions(path, count)
+        self.writer().grow_partitions(path.as_ref(), count)
     }
 
     /// Sets a limit like [`Service::set_semaphore_limit`], fenced by this term.
     pub fn set_semaphore_limit(&self, path: impl AsRef<str>, limit: u32) -> Operation<'static, ()> {
-        self.writer().set_semaphore_limit(self.layout(), path, limit)
+        self.writer().set_semaphore_limit(self.layout(), path.as_ref(), limit)
     }
 }

@@ -17,6 +17,11 @@ impl Service {
     /// Fails if `path` is invalid, and otherwise as [`scan`](Self::scan) does.
     #[doc(alias("getChildren", "ls"))]
     pub fn list(&self, path: impl AsRef<str>) -> Completion<Vec<String>> {
+        self.list_at(path.as_ref())
+    }
+
+    /// Is not generic, so that it is not compiled again in the application's crate.
+    fn list_at(&self, path: &str) -> Completion<Vec<String>> {
         with_path(path, |path| {
             let scan = self.scan(List::of(path));
             self.client().run_cancellable(async move {
@@ -61,7 +66,7 @@ impl Service {
     /// Fails as [`put`](Self::put) does. Steps require the rules of release 0.4.
     #[doc(alias("deleteall", "rmr", "delete_recursive"))]
     pub fn delete_tree(&self, path: impl AsRef<str>) -> Completion<Deletion> {
-        self.writer().delete_tree(path)
+        self.writer().delete_tree(path.as_ref())
     }
 
     /// Deletes a range of children of any size, as

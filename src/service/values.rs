@@ -40,7 +40,7 @@ impl Service {
     /// ```
     #[doc(alias = "set", alias = "setData")]
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
-        self.writer().put(path, data.into())
+        self.writer().put(path.as_ref(), data.into())
     }
 
     /// Like [`put`](Self::put), but the cluster deletes the value once it has not been written for
@@ -71,7 +71,7 @@ impl Service {
         data: impl Into<Bytes>,
         ttl: Duration,
     ) -> Completion<()> {
-        self.writer().put_with_ttl(path, data.into(), ttl)
+        self.writer().put_with_ttl(path.as_ref(), data.into(), ttl)
     }
 
     /// Reads the value at `path`, or `None` if there is no znode.
@@ -85,6 +85,11 @@ impl Service {
     /// Fails if `path` is invalid, an ACL denies the read, or the timeout passes.
     #[doc(alias = "getData")]
     pub fn get(&self, path: impl AsRef<str>) -> Completion<Option<Bytes>> {
+        self.get_at(path.as_ref())
+    }
+
+    /// Is not generic, so that it is not compiled again in the application's crate.
+    fn get_at(&self, path: &str) -> Completion<Option<Bytes>> {
         with_path(path, |path| {
             let read = self.inner.read(path);
             self.client().run_read(async move { Ok(read.await?.map(|(data, _)| data)) })
@@ -97,7 +102,7 @@ impl Service {
     ///
     /// Fails if the znode has children, and otherwise as [`put`](Self::put) does.
     pub fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
-        self.writer().delete(path)
+        self.writer().delete(path.as_ref())
     }
 
     /// Submits a transaction in this service's session. Is ordered and waits as

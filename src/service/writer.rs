@@ -27,20 +27,20 @@ pub(super) enum Writer {
 }
 
 impl Writer {
-    pub(super) fn put(&self, path: impl AsRef<str>, data: Bytes) -> Completion<()> {
+    pub(super) fn put(&self, path: &str, data: Bytes) -> Completion<()> {
         with_path(path, |path| self.write(Plan::Put { path, data }))
     }
 
     pub(super) fn put_with_ttl(
         &self,
-        path: impl AsRef<str>,
+        path: &str,
         data: Bytes,
         ttl: Duration,
     ) -> Completion<()> {
         with_path(path, |path| self.write(Plan::Txn(Op::PutWithTtl { path, data, ttl }.into())))
     }
 
-    pub(super) fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
+    pub(super) fn delete(&self, path: &str) -> Completion<()> {
         with_path(path, |path| self.write(Plan::Delete { path }))
     }
 
@@ -48,7 +48,7 @@ impl Writer {
         self.submit(Plan::Txn(txn))
     }
 
-    pub(super) fn delete_tree(&self, path: impl AsRef<str>) -> Completion<Deletion> {
+    pub(super) fn delete_tree(&self, path: &str) -> Completion<Deletion> {
         with_path(path, |path| self.client().run(Deletion::of_tree(path, self.submitter())))
     }
 

@@ -52,6 +52,11 @@ impl Service {
     /// ```
     #[doc(alias = "DistributedDoubleBarrier", alias = "rendezvous")]
     pub fn barrier(&self, path: impl AsRef<str>, participants: u32) -> Operation<'static, u64> {
+        self.barrier_at(path.as_ref(), participants)
+    }
+
+    /// Is not generic, so that it is not compiled again in the application's crate.
+    fn barrier_at(&self, path: &str, participants: u32) -> Operation<'static, u64> {
         let service = self.clone();
         let path = parse_path(path);
         Operation::new(self.client(), async move {

@@ -16,7 +16,7 @@ impl Service {
     /// Returns the counter at `path`, which starts at 0.
     #[doc(alias = "DistributedAtomicLong", alias = "increment")]
     pub fn counter(&self, path: impl AsRef<str>) -> Counter {
-        Counter::new(self.writer(), path)
+        Counter::new(self.writer(), path.as_ref())
     }
 }
 
@@ -40,7 +40,7 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub(in crate::service) fn new(writer: Writer, path: impl AsRef<str>) -> Self {
+    pub(in crate::service) fn new(writer: Writer, path: &str) -> Self {
         Self { writer, path: parse_path(path) }
     }
 

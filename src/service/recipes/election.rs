@@ -63,7 +63,7 @@ impl Service {
         F: FnMut(Term) -> J,
         J: Future,
     {
-        WhileHeld::new(self.candidacy(path, Bytes::new()), Kind::Leadership, job, |job, term| {
+        WhileHeld::new(self.candidacy(path.as_ref(), Bytes::new()), Kind::Leadership, job, |job, term| {
             job.as_mut().map(|job| job(term))
         })
     }
@@ -127,7 +127,7 @@ impl Service {
         F: FnOnce(Term) -> J + Clone,
         J: Future,
     {
-        WhileHeld::new(self.candidacy(path, value.into()), Kind::Leadership, job, |job, term| {
+        WhileHeld::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership, job, |job, term| {
             job.clone().map(|job| job(term))
         })
     }
@@ -144,7 +144,7 @@ impl Service {
         value: impl Into<Bytes>,
         mut job: impl FnMut(Term) -> T,
     ) -> Result<T, Error> {
-        let mut call = Call::new(self.candidacy(path, value.into()), Kind::Leadership);
+        let mut call = Call::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership);
         loop {
             if let Some(output) = call.run_blocking(&mut job)? {
                 return Ok(output);
@@ -179,7 +179,7 @@ impl Service {
         path: impl AsRef<str>,
         value: impl Into<Bytes>,
     ) -> Completion<Candidate> {
-        with_path(path, |path| Candidate::join(self.candidacy(&path, value.into()), path))
+        with_path(path, |path| Candidate::join(self.candidacy(path.as_str(), value.into()), path))
     }
 
     /// Follows the value that the leader of the election at `path` has published, or `None` while
@@ -199,7 +199,7 @@ impl Service {
     }
 
     /// Returns the request to campaign at `path`, with `data` in the candidate's znode.
-    pub(super) fn candidacy(&self, path: impl AsRef<str>, data: Bytes) -> Request {
+    pub(super) fn candidacy(&self, path: &str, data: Bytes) -> Request {
         Request {
             data,
             role: Some(reporter::Role::Leadership),

@@ -90,7 +90,7 @@ impl Service {
     /// can set a timeout or data, and then [run](Lock::run) a job under it or
     /// [acquire](Lock::acquire) a guard.
     pub fn lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.queue(path, Role::Lock))
+        Lock(self.queue(path.as_ref(), Role::Lock))
     }
 
     /// Returns the lock at `path` with a zero [timeout](Lock::timeout). A job runs only if no other
@@ -126,7 +126,7 @@ impl Service {
     /// ```
     #[doc(alias = "RwLock", alias = "InterProcessReadWriteLock", alias = "shared_lock")]
     pub fn read_lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.queue(path, Role::Reader))
+        Lock(self.queue(path.as_ref(), Role::Reader))
     }
 
     /// Returns the exclusive side of the [read-write lock](Self::read_lock) at `path`.
@@ -134,11 +134,11 @@ impl Service {
     /// Curator's `InterProcessReadWriteLock` does not see a plain [`lock`](Self::lock), so use this
     /// on a path that is shared with it.
     pub fn write_lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.queue(path, Role::Writer))
+        Lock(self.queue(path.as_ref(), Role::Writer))
     }
 
     /// Returns the request to contend at `path` in `role`.
-    pub(super) fn queue(&self, path: impl AsRef<str>, role: Role) -> Request {
+    pub(super) fn queue(&self, path: &str, role: Role) -> Request {
         Request::new(self, parse_path(path).map(|path| Queue { path, role }))
     }
 }

@@ -18,7 +18,7 @@ pub struct Assignment(
 );
 
 impl Assignment {
-    pub(super) fn follow(client: &Client, path: impl AsRef<str>) -> Completion<Followed<Self>> {
+    pub(super) fn follow(client: &Client, path: &str) -> Completion<Followed<Self>> {
         match Paths::new(path) {
             Ok(paths) => Followed::load(client, paths.owners, Scope::Subtree, |znodes| {
                 Self(Arc::clone(znodes))

@@ -8,6 +8,7 @@
 //! `probation`, and revises the `plan` with a `strategy`.
 
 mod assignment;
+mod erased;
 mod failure;
 mod groups;
 mod key;
@@ -19,13 +20,13 @@ mod probation;
 mod roster;
 mod strategy;
 
-use std::{fmt, sync::Arc, thread, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use futures_util::TryFutureExt;
 
 pub(in crate::service) use self::groups::Groups;
-use self::member::GroupMember;
+use self::erased::{BoxedJob, ResultSlot};
 pub use self::{
     assignment::Assignment, failure::PartitionFailure, key::partition_of, strategy::Group,
 };
@@ -38,7 +39,7 @@ use crate::{
     path::Path,
     service::operating::Part,
     service::{
-        FailurePolicy, Followed, Operation, Service, Term, job::JobGuard, parse_path,
+        FailurePolicy, Followed, Operation, Service, Term, parse_path,
         writer::Writer,
     },
 };
@@ -107,11 +108,15 @@ impl Service {
         F: FnOnce(u32, Term) -> J + Clone + Send + 'a,
         J: Future<Output: Send> + Send + 'a,
     {
-        let member = GroupMember::new(self, path, partitioning.into());
-        let start = move |partition, guard: Arc<JobGuard>| async move {
-            Ok(Some(job(partition, guard.term().clone()).await))
-        };
-        Operation::new(self.client(), async move { member?.run(start).await })
+        let result = ResultSlot::new();
+        let slot = result.clone();
+        let job = BoxedJob::new(move |partition, term| {
+            let job = job.clone();
+            let slot = slot.clone();
+            Box::pin(async move { slot.offer(job(partition, term).await) })
+        });
+        let call = erased::run(self, path.as_ref(), partitioning.into(), job);
+        Operation::new(self.client(), call.map_ok(move |()| result.take()))
     }
 
     /// Like [`partitions`](Self::partitions), but blocks, and runs each job on a thread of its own.
@@ -135,31 +140,10 @@ impl Service {
         partitioning: impl Into<Partitioning>,
         job: impl Fn(u32, Term) -> T + Sync,
     ) -> Result<T, Error> {
-        let member = GroupMember::new(self, path, partitioning.into())?;
-        let client = self.client();
-        let job = &job;
-        thread::scope(|scope| {
-            let start = move |partition, guard: Arc<JobGuard>| {
-                // The output may borrow from the caller, which the result of a promise cannot.
-                let output = Arc::new(Mutex::new(None));
-                let slot = Arc::clone(&output);
-                let (returned, promise) = client.promise();
-                let thread = thread::Builder::new().name(format!("partition-{partition}"));
-                // The thread owns the guard, so the claim is released only once the job returns.
-                let spawned = thread.spawn_scoped(scope, move || {
-                    let result = guard.term().catch(|| job(partition, guard.term().clone()));
-                    *slot.lock() = result;
-                    promise.fill(Ok(()));
-                });
-                let spawned =
-                    spawned.map(drop).map_err(|error| Error::NoThread { why: error.to_string() });
-                async move {
-                    spawned?;
-                    returned.await.map(|()| output.lock().take())
-                }
-            };
-            client.block_on(member.run(start))
-        })
+        let result = ResultSlot::new();
+        let job = |partition, term| result.offer(job(partition, term));
+        erased::run_blocking(self, path.as_ref(), partitioning.into(), &job)?;
+        Ok(result.take())
     }
 
     /// Returns the term of a [partition](Self::partitions) at `path`, if this service owns it now.
@@ -194,7 +178,7 @@ impl Service {
     /// 65,536, and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails
     /// as [`update`](Self::update) does.
     pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
-        self.writer().grow_partitions(path, count)
+        self.writer().grow_partitions(path.as_ref(), count)
     }
 
     /// Follows the owners of the [partitions](Self::partitions) at `path`. The caller need not own
@@ -214,14 +198,14 @@ impl Service {
     /// # Ok(()) }
     /// ```
     pub fn follow_partitions(&self, path: impl AsRef<str>) -> Completion<Followed<Assignment>> {
-        Assignment::follow(self.client(), path)
+        Assignment::follow(self.client(), path.as_ref())
     }
 }
 
 impl Writer {
     pub(in crate::service) fn grow_partitions(
         self,
-        path: impl AsRef<str>,
+        path: &str,
         count: u32,
     ) -> Operation<'static, ()> {
         let client = self.client().clone();

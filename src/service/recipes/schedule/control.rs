@@ -72,7 +72,7 @@ pub struct ScheduleStatus {
 }
 
 impl ScheduleControl {
-    pub(super) fn new(service: &Service, path: impl AsRef<str>) -> Self {
+    pub(super) fn new(service: &Service, path: &str) -> Self {
         Self { service: service.clone(), path: parse_path(path) }
     }
 

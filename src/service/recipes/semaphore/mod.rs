@@ -62,6 +62,11 @@ impl Service {
     /// Returns `count` permits of a [`semaphore`](Self::semaphore), which are acquired together or
     /// not at all. `count` must be at most the limit, and at most 1,024.
     pub fn permits(&self, path: impl AsRef<str>, limit: u32, count: u32) -> Lock {
+        self.permits_at(path.as_ref(), limit, count)
+    }
+
+    /// Is not generic, so that it is not compiled again in the application's crate.
+    fn permits_at(&self, path: &str, limit: u32, count: u32) -> Lock {
         let semaphore =
             parse_path(path).and_then(|path| Semaphore::new(self.layout, path, limit, count));
         Lock(Request::new(self, semaphore))
@@ -78,7 +83,7 @@ impl Service {
     /// Fails if `limit` is 0 or the path has another use, and otherwise as
     /// [`update`](Self::update) does.
     pub fn set_semaphore_limit(&self, path: impl AsRef<str>, limit: u32) -> Operation<'static, ()> {
-        self.writer().set_semaphore_limit(self.layout, path, limit)
+        self.writer().set_semaphore_limit(self.layout, path.as_ref(), limit)
     }
 }
 
@@ -86,7 +91,7 @@ impl Writer {
     pub(in crate::service) fn set_semaphore_limit(
         self,
         layout: Layout,
-        path: impl AsRef<str>,
+        path: &str,
         limit: u32,
     ) -> Operation<'static, ()> {
         let client = self.client().clone();
