@@ -69,3 +69,8 @@ copy_tree() {
     git ls-files -z --cached --others --exclude-standard |
         tar --create --null --files-from - --ignore-failed-read | tar --extract --directory "$1"
 }
+
+# readme_program FILE: prints the first Rust program in that Markdown file.
+readme_program() {
+    awk '/^```rust/ { inside = 1; next } inside && /^```/ { exit } inside' "$1"
+}

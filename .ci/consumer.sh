@@ -41,7 +41,7 @@ tokio = { version = "1", features = ["macros", "rt-multi-thread", "time"] }
 [profile.dev]
 debug = false
 MANIFEST
-    awk '/^```rust/ { inside = 1; next } inside && /^```/ { exit } inside' "$tree/README.md" |
+    readme_program "$tree/README.md" |
         sed -e 's/\.listen(.*)/.listen("127.0.0.1:0")/' \
             -e 's/\.founders(.*)/.founders(["127.0.0.1:0"])/' >"$app/src/main.rs"
     cd "$app"

@@ -16,6 +16,7 @@ use slog::Logger;
 use thiserror::Error;
 
 use crate::{
+    collections::CollectOrdered,
     id::{ClusterId, NodeId},
     release::Release,
     time::as_micros,
@@ -538,7 +539,7 @@ impl ConfigBuilder {
     /// clients with [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables
     /// these checks.
     pub fn configured_members(mut self, members: impl IntoIterator<Item = NodeId>) -> Self {
-        self.config.configured_members = members.into_iter().collect();
+        self.config.configured_members = members.into_iter().collect_set();
         self
     }
 

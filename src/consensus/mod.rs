@@ -44,7 +44,7 @@ mod window;
 
 use std::{
     any::Any,
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -54,6 +54,7 @@ use raft::{
 };
 
 use crate::{
+    collections::SmallMap,
     id::NodeId,
     mutant::Mutant,
     wire::{HardState, RaftMessage},
@@ -134,7 +135,7 @@ pub(crate) struct Consensus {
     read_contexts: VecDeque<[u8; 16]>,
     ended: Option<Ended>,
     /// The number of rejected messages, by reason.
-    rejected: BTreeMap<Rejected, u64>,
+    rejected: SmallMap<Rejected, u64>,
 }
 
 /// The term and commit index announced by a leader.
@@ -190,7 +191,7 @@ impl Consensus {
             opening_leader: None,
             read_contexts: VecDeque::new(),
             ended: None,
-            rejected: BTreeMap::new(),
+            rejected: SmallMap::new(),
         };
         consensus.settle();
         Ok(consensus)

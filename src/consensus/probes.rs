@@ -6,17 +6,16 @@
 //! queue behind a large append, so their responses arrive in a burst, and the copies would occupy
 //! the link many times as long as the original.
 
-use std::collections::BTreeMap;
-
 use raft::{
     ProgressState,
     eraftpb::{Message, MessageType},
 };
 
 use super::Consensus;
+use crate::collections::{SmallMap, SmallMapExt};
 
 /// The large probe that each peer was sent recently, by raft's id of the peer.
-pub(super) type RecentProbes = BTreeMap<u64, RecentProbe>;
+pub(super) type RecentProbes = SmallMap<u64, RecentProbe>;
 
 /// A probe that must not be repeated yet.
 #[derive(Debug)]
@@ -65,7 +64,7 @@ impl Consensus {
 
     /// Forgets the probes that may now be repeated.
     pub(super) fn tick_probes(&mut self) {
-        self.recent_probes.retain(|_, probe| {
+        self.recent_probes.retain_mut(|_, probe| {
             probe.ticks_left -= 1;
             probe.ticks_left > 0
         });

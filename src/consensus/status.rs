@@ -1,10 +1,11 @@
 //! Read-only accessors for the consensus state.
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
 use raft::{ProgressState, StateRole, eraftpb::MessageType};
 
 use crate::{
+    collections::SmallMap,
     id::NodeId,
     wire::{Promise, RaftMessage},
 };
@@ -237,7 +238,7 @@ impl Consensus {
     }
 
     /// Returns the number of rejected messages, by reason.
-    pub(crate) fn counters(&self) -> &BTreeMap<Rejected, u64> {
+    pub(crate) fn counters(&self) -> &SmallMap<Rejected, u64> {
         &self.rejected
     }
 }

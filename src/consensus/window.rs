@@ -5,13 +5,16 @@
 //! of that burst, so the peer would never catch up under load. The window is therefore reduced
 //! after a loss and grows again with each acknowledgement, as TCP's congestion window does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Consensus, Replication, Role, status::Progress};
-use crate::id::NodeId;
+use crate::{
+    collections::{SmallMap, SmallMapExt},
+    id::NodeId,
+};
 
 /// The reduced windows. All other peers have the configured one.
-pub(super) type Windows = BTreeMap<NodeId, Window>;
+pub(super) type Windows = SmallMap<NodeId, Window>;
 
 /// The reduced window of one peer.
 #[derive(Debug)]

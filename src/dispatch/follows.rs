@@ -23,6 +23,7 @@ use crate::{
             stream::Delivery,
         },
     },
+    collections::CollectOrdered,
     cost::{self, Unit},
     dispatch::routes::{Routes, Waiter, Watching},
     id::Zxid,
@@ -308,7 +309,7 @@ impl Follows {
         self.by_path.insert((cell.path.clone(), id));
         self.group_of.insert(id, id);
         let group = Group {
-            cells: BTreeMap::from([(id, cell)]),
+            cells: std::iter::once((id, cell)).collect_map(),
             selection,
             watch: None,
             feed: None,

@@ -20,6 +20,7 @@ use crate::{
             writes::QueuedWrite,
         },
     },
+    collections,
     dispatch::{
         ids::{ConnectionId, RecipeRequest},
         sessions::{SessionWrite, Sessions},
@@ -187,7 +188,7 @@ impl Routes {
         }
 
         // Fail the callers in the order of their requests, and not in that of the hash map.
-        tickets.sort_unstable();
+        collections::sort(&mut tickets);
         for ticket in tickets {
             if let Some(pending) = self.requests.get_mut(&ticket) {
                 pending.waiter.give_up();
@@ -265,13 +266,13 @@ impl Routes {
     /// Fails the requests and watches of handles, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
-        requests.sort_by_key(|(ticket, _)| *ticket);
+        collections::sort_by_key(&mut requests, |(ticket, _)| *ticket);
         for (_, pending) in requests {
             pending.waiter.fail(Failure::Gone(gone));
         }
 
         let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
-        watches.sort_by_key(|(watch, _)| *watch);
+        collections::sort_by_key(&mut watches, |(watch, _)| *watch);
         for (_, watching) in watches {
             match watching {
                 Watching::Handle(stream, _) => stream.end(gone.error(false)),

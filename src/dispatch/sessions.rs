@@ -17,6 +17,7 @@ use crate::{
         lease::LeaseCell,
         state::{gate::UnreadRefusal, session::SessionCell},
     },
+    collections::{self, CollectOrdered},
     dispatch::ids::ConnectionId,
     id::{LeaseId, SessionId},
     mutant::Mutant,
@@ -99,7 +100,7 @@ impl Sessions {
     pub(crate) fn of_handles(&self, max: usize) -> Vec<SessionId> {
         let owned =
             self.attached.values().filter(|session| matches!(session.owner, Owner::Handle(_)));
-        let ids: BTreeSet<SessionId> = owned.map(|session| session.id).collect();
+        let ids = owned.map(|session| session.id).collect_set();
         ids.into_iter().take(max).collect()
     }
 
@@ -408,7 +409,7 @@ impl Sessions {
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.keep_alives.clear();
         let mut sessions: Vec<_> = self.attached.drain().collect();
-        sessions.sort_by_key(|(id, _)| *id);
+        collections::sort_by_key(&mut sessions, |(id, _)| *id);
         if !matches!(gone, NodeGone::Replaced) {
             return;
         }

@@ -1,14 +1,12 @@
 //! A transport between the hosts of one process, for tests and examples.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
+    collections::SmallMap,
     driver::{Inbox, MadeFor, Transport},
     id::NodeId,
     node::Message,
@@ -33,7 +31,7 @@ pub struct MemoryNetwork {
 
 #[derive(Debug, Default)]
 struct Links {
-    inboxes: BTreeMap<NodeId, Inbox>,
+    inboxes: SmallMap<NodeId, Inbox>,
     /// The blocked links, as `(from, to)`.
     cut: BTreeSet<(NodeId, NodeId)>,
 }

@@ -3,9 +3,10 @@
 //! Raft knows members only by id. The controller fills this directory from introductions, and uses
 //! it to dial the members and to name them in messages.
 
-use std::{collections::BTreeMap, fmt::Write as _, iter, time::Duration};
+use std::{fmt::Write as _, iter, time::Duration};
 
 use crate::{
+    collections::{self, SmallMap},
     id::{Lineage, NodeId},
     tcp::is_address,
 };
@@ -46,9 +47,9 @@ impl Location {
 /// The last known location of each member.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    locations: BTreeMap<NodeId, Location>,
+    locations: SmallMap<NodeId, Location>,
     /// For entries that are not members, the time when that was first noticed.
-    unlisted_since: BTreeMap<NodeId, Duration>,
+    unlisted_since: SmallMap<NodeId, Duration>,
     /// The lineage of the cluster that this instance last belonged to.
     lineage: Option<Lineage>,
     version: u64,
@@ -115,7 +116,7 @@ impl Directory {
                 None => format!("member {id}"),
             });
         }
-        names.sort();
+        collections::sort(&mut names);
         match names.pop() {
             None => "no member".to_owned(),
             Some(only) if names.is_empty() => only,

@@ -11,6 +11,7 @@ use super::{
     settings::Settings,
 };
 use crate::{
+    collections::CollectOrdered,
     id::{Lineage, NodeId},
     node::bootstrap_check::{
         BootstrapCheck, CheckOptions, Name, Permit, ProcessId, Report, Wait, listening_period,
@@ -79,7 +80,7 @@ pub(super) fn find_cluster(
     let entries = members.iter().flat_map(|member| &member.peers);
     let cluster = Cluster {
         lineage: members.iter().find_map(|member| member.lineage),
-        members: entries.filter(|entry| entry.is_member).map(|entry| entry.id).collect(),
+        members: entries.filter(|entry| entry.is_member).map(|entry| entry.id).collect_set(),
     };
     Ok(Some(cluster))
 }
@@ -193,12 +194,12 @@ pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, pe
             is_incomplete_seed || peers.running_process_error(address).is_some()
         })
         .map(|address| name(address))
-        .collect();
+        .collect_set();
     let silent = settings
         .addresses()
         .filter(|address| peers.has_silent_socket(address))
         .map(|address| name(address))
-        .collect();
+        .collect_set();
     check.set_unanswered(pending, silent);
 }
 

@@ -7,6 +7,7 @@ use prost::Message as _;
 
 use super::directory::{LOCATIONS_MAX, Location};
 use crate::{
+    collections::CollectOrdered,
     id::{Lineage, NodeId},
     node::Status,
     proto,
@@ -204,11 +205,11 @@ impl Introduction {
                 boot: record.opening,
                 leaves: record.leaves,
             },
-            founders: record.founders.lines().map(str::to_owned).collect(),
+            founders: record.founders.lines().map(str::to_owned).collect_set(),
             seen: record.seen,
             lineage: decode_lineage(&record.lineage),
-            predecessors: record.predecessors.chunks(16).filter_map(decode_lineage).collect(),
-            succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect(),
+            predecessors: record.predecessors.chunks(16).filter_map(decode_lineage).collect_set(),
+            succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect_set(),
             is_serving: record.serving,
             cannot_vote: record.cannot_vote,
             stopping: NodeId::new(record.stopping),

@@ -5,7 +5,6 @@
 //! addresses from the connections of its probes.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
@@ -15,7 +14,11 @@ use super::{
     peers::{Peers, Responder},
     settings::Settings,
 };
-use crate::{id::NodeId, mutant::Mutant};
+use crate::{
+    collections::{self, SmallMap},
+    id::NodeId,
+    mutant::Mutant,
+};
 
 /// What an instance has learned about its own addresses.
 #[derive(Debug, Default)]
@@ -28,7 +31,7 @@ pub(super) struct OwnAddress {
     /// It must not lose its vote to the instance that has its old IP address in the meantime.
     remembered: Option<(String, Duration)>,
     /// This instance's IP addresses on the path to each probed address.
-    paths: BTreeMap<String, Vec<IpAddr>>,
+    paths: SmallMap<String, Vec<IpAddr>>,
 }
 
 impl OwnAddress {
@@ -130,7 +133,7 @@ impl OwnAddress {
     fn ips(&self, settings: &Settings) -> Vec<IpAddr> {
         let mut ips: Vec<IpAddr> = self.paths.values().flatten().copied().collect();
         // A sidecar proxy connects to its application from a loopback address.
-        ips.sort_by_key(IpAddr::is_loopback);
+        collections::sort_by_key(&mut ips, IpAddr::is_loopback);
         let own = match settings.anchor {
             Some(anchor) => anchor.ip,
             None => settings.listen.ip(),

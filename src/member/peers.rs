@@ -4,18 +4,23 @@
 //! is probed, and their results are combined into one [`ProbeResult`]. A process is identified by
 //! its nonce, because an empty instance has no member id, and a copy has that of its original.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use super::introduction::{Introduction, Stage};
-use crate::{id::NodeId, node::bootstrap_check::RECENT, tcp::ProbeError};
+use crate::{
+    collections::{self, CollectOrdered, SmallMap, SmallMapExt},
+    id::NodeId,
+    node::bootstrap_check::RECENT,
+    tcp::ProbeError,
+};
 
 /// The schedule and the results of an instance's probes.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     /// The state of each address that is probed.
-    probes: BTreeMap<String, Probe>,
+    probes: SmallMap<String, Probe>,
     /// The other processes that were heard from, by their nonces.
-    contacts: BTreeMap<u64, Contact>,
+    contacts: SmallMap<u64, Contact>,
 }
 
 /// The latest introduction of another instance, from a probe in either direction.
@@ -74,7 +79,7 @@ struct Probe {
     /// While a probe is in flight, the time at which it is considered lost.
     deadline: Option<Duration>,
     /// The latest responder at each socket address of the name, once there has been a result.
-    sockets: BTreeMap<Option<SocketAddr>, Option<Responder>>,
+    sockets: SmallMap<Option<SocketAddr>, Option<Responder>>,
     result: Option<ProbeResult>,
 }
 
@@ -112,7 +117,7 @@ impl Peers {
     /// `intervals` has every address of interest. All others are forgotten.
     pub(super) fn start_probes(
         &mut self,
-        intervals: &BTreeMap<String, Duration>,
+        intervals: &SmallMap<String, Duration>,
         now: Duration,
     ) -> Vec<String> {
         self.probes.retain(|address, _| intervals.contains_key(address));
@@ -131,7 +136,7 @@ impl Peers {
         }
 
         // The most overdue go first, so that unreachable addresses cannot starve the others.
-        due.sort();
+        collections::sort(&mut due);
         due.truncate(IN_FLIGHT_MAX.saturating_sub(in_flight));
         for (_, address) in &due {
             let probe = self.probes.entry((*address).clone()).or_default();
@@ -143,7 +148,7 @@ impl Peers {
     }
 
     /// Returns the time at which the next of these probes is due.
-    pub(super) fn next_due(&self, intervals: &BTreeMap<String, Duration>) -> Duration {
+    pub(super) fn next_due(&self, intervals: &SmallMap<String, Duration>) -> Duration {
         let mut earliest = Duration::MAX;
         for (address, interval) in intervals {
             let Some(probe) = self.probes.get(address) else { continue };
@@ -192,7 +197,8 @@ impl Peers {
 
         // Results are kept only for the socket addresses to which the name still resolves.
         let mut earlier = std::mem::take(&mut probe.sockets);
-        probe.sockets = sockets.iter().map(|key| (*key, earlier.remove(key).flatten())).collect();
+        probe.sockets =
+            sockets.iter().map(|key| (*key, earlier.remove(key).flatten())).collect_small_map();
         probe.sockets.insert(socket, Some(responder.clone()));
 
         let Some(responder) = probe.combine(responder) else { return };

@@ -4,10 +4,13 @@
 //! it performs a linearizable read, and then returns the challenge. That read proves that a leader
 //! has a quorum without the damaged store, so the store holds nothing that the cluster needs.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::introduction::Introduction;
-use crate::id::Lineage;
+use crate::{
+    collections::{SmallMap, SmallMapExt},
+    id::Lineage,
+};
 
 /// The state of an instance whose store is damaged.
 #[derive(Debug)]
@@ -56,7 +59,7 @@ impl Repair {
 
 /// The challenges that a member has received from damaged instances.
 #[derive(Debug, Default)]
-pub(super) struct Challenges(BTreeMap<u64, Progress>);
+pub(super) struct Challenges(SmallMap<u64, Progress>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Progress {

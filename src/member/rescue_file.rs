@@ -15,7 +15,7 @@ use super::{
     data_dir::{DataDir, RESCUED},
     rescue::RescueError,
 };
-use crate::wal::WalError;
+use crate::{collections::CollectOrdered, wal::WalError};
 
 /// The rescues that were requested through the file, and whose outcome is not reported yet.
 #[derive(Debug, Default)]
@@ -148,7 +148,7 @@ fn read_request(dir: &DataDir) -> Result<Option<String>, WalError> {
 
 /// Splits a request into addresses or ids. Quotes and a byte order mark count as separators.
 fn parse(text: &str) -> BTreeSet<String> {
-    text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
+    text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase).collect_set()
 }
 
 fn is_separator(character: char) -> bool {

@@ -22,6 +22,7 @@ use super::{
     instance::Instance,
 };
 use crate::{
+    collections::CollectOrdered,
     driver::{HostSequence, SystemClock},
     tcp::TcpHandle,
 };
@@ -128,7 +129,7 @@ impl Runtime {
                 .iter()
                 .filter(|link| link.connected)
                 .map(|link| link.peer)
-                .collect(),
+                .collect_set(),
             misdirected_from: self.transport.take_misdirected(),
         };
 

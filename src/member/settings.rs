@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use crate::id::{ClusterId, NodeId};
+use crate::{
+    collections::CollectOrdered,
+    id::{ClusterId, NodeId},
+};
 
 /// The options of the `Builder`, and the facts about this process that are known at its start.
 #[derive(Clone, Debug)]
@@ -49,7 +52,7 @@ impl Settings {
     }
 
     pub(super) fn founder_ids(&self) -> BTreeSet<NodeId> {
-        self.founders.iter().map(|address| self.founder_id(address)).collect()
+        self.founders.iter().map(|address| self.founder_id(address)).collect_set()
     }
 
     /// Returns whether `address` is known to lead to this instance without a probe.

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     client::{Client, Completion, Error, Written},
+    collections::CollectOrdered,
     config::Config,
     driver::probes::reserved::ReservedZnodes,
     driver::{Host, Inbox, Log, MemoryNetwork},
@@ -136,7 +137,7 @@ impl Succession {
     pub(super) fn lineages(&self) -> BTreeSet<Lineage> {
         let recorded = self.followed.latest();
         let recorded = recorded.keys().filter_map(|path| Lineage::from_hex(path.name()));
-        recorded.chain(self.pending.as_ref().map(|pending| pending.lineage)).collect()
+        recorded.chain(self.pending.as_ref().map(|pending| pending.lineage)).collect_set()
     }
 
     /// Starts to record `lineage`, or stops recording if it is `None`.

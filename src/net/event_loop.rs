@@ -5,7 +5,6 @@
 #![expect(clippy::disallowed_methods, reason = "this module polls sockets with real deadlines")]
 
 use std::{
-    collections::BTreeMap,
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
@@ -19,6 +18,8 @@ use std::{
 
 use mio::{Events, Interest, Poll, Registry, Token, event::Event, event::Source};
 use parking_lot::Mutex;
+
+use crate::collections::{SmallMap, SmallMapExt};
 
 /// A protocol handler that owns sockets on an event loop.
 ///
@@ -47,7 +48,7 @@ pub(crate) enum NextTurn {
 pub(crate) struct EventLoop {
     poll: Poll,
     events: Events,
-    entries: BTreeMap<usize, ServiceEntry>,
+    entries: SmallMap<usize, ServiceEntry>,
     shared: Arc<Shared>,
 }
 
@@ -117,7 +118,7 @@ impl EventLoop {
             pending: Mutex::new(PendingServices { taken: 1, ..PendingServices::default() }),
         };
         let events = Events::with_capacity(EVENTS_MAX);
-        Ok(Self { poll, events, entries: BTreeMap::new(), shared: Arc::new(shared) })
+        Ok(Self { poll, events, entries: SmallMap::new(), shared: Arc::new(shared) })
     }
 
     /// Runs a single service on a new thread until the service finishes.
@@ -164,7 +165,7 @@ impl EventLoop {
         self.adopt_pending();
         let now = Instant::now();
         let shared = &self.shared;
-        self.entries.retain(|number, slot| {
+        self.entries.retain_mut(|number, slot| {
             if !(slot.service_waker.take() | slot.is_due) && now < slot.due_at {
                 return true;
             }
@@ -217,7 +218,9 @@ impl EventLoop {
 
     fn adopt_pending(&mut self) {
         let pending = std::mem::take(&mut self.shared.pending.lock().waiting);
-        self.entries.extend(pending);
+        for (number, entry) in pending {
+            self.entries.insert(number, entry);
+        }
     }
 }
 

@@ -1,11 +1,13 @@
 //! Rate limiting for connection warnings, so that remote hosts cannot flood the log.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{net::IpAddr, time::Duration};
+
+use crate::collections::SmallMap;
 
 /// The warnings logged in the last minute, by address and message.
 #[derive(Debug, Default)]
 pub(crate) struct LogRateLimiter {
-    logged: BTreeMap<(IpAddr, String), Duration>,
+    logged: SmallMap<(IpAddr, String), Duration>,
 }
 
 impl LogRateLimiter {

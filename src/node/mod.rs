@@ -121,6 +121,7 @@ pub type Member = MemberEntry;
 
 use self::reporting::elections::{Cause, Elections};
 use crate::{
+    collections::CollectOrdered,
     config::Config,
     consensus::Consensus,
     cost::{self, Unit},
@@ -304,7 +305,7 @@ impl Node {
             self.fragments.tick(&mut self.drain.messages);
         }
         let congested = self.fragments.congested().flat_map(|address| self.ids_at(address));
-        self.consensus.set_congested(congested.collect());
+        self.consensus.set_congested(congested.collect_set());
     }
 
     /// Reports that a peer is unreachable. This is only a hint, which avoids needless messages.

@@ -31,12 +31,7 @@ impl Writer {
         with_path(path, |path| self.write(Plan::Put { path, data }))
     }
 
-    pub(super) fn put_with_ttl(
-        &self,
-        path: &str,
-        data: Bytes,
-        ttl: Duration,
-    ) -> Completion<()> {
+    pub(super) fn put_with_ttl(&self, path: &str, data: Bytes, ttl: Duration) -> Completion<()> {
         with_path(path, |path| self.write(Plan::Txn(Op::PutWithTtl { path, data, ttl }.into())))
     }
 

@@ -25,6 +25,7 @@ use super::{
     status::InboundStatus,
 };
 use crate::{
+    collections::SmallMap,
     config::MEMBERS_MAX,
     id::NodeId,
     net::{DescriptorBudget, LogRateLimiter, Registration, Stream},
@@ -53,7 +54,7 @@ pub(super) struct Handshakes {
     refused: Refused,
     /// The sender and the intended receiver of the connections that were meant for other members,
     /// with the address that they came from.
-    pub(super) misdirected: BTreeMap<(NodeId, NodeId), IpAddr>,
+    pub(super) misdirected: SmallMap<(NodeId, NodeId), IpAddr>,
     log_limiter: LogRateLimiter,
     /// Only the counters of accepted and refused connections are used.
     status: InboundStatus,
@@ -108,7 +109,7 @@ impl Handshakes {
             next_number: FIRST_NUMBER,
             authenticated: Vec::new(),
             refused: Refused::default(),
-            misdirected: BTreeMap::new(),
+            misdirected: SmallMap::new(),
             log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
@@ -199,7 +200,9 @@ impl Handshakes {
         *self.status.refused.entry(refusal).or_default() += 1;
         let is_misdirected = refusal == TcpRefusal::OtherReceiver;
         if is_misdirected && self.misdirected.len() < MEMBERS_MAX {
-            self.misdirected.extend(hello.map(|hello| ((hello.from, hello.to), address.ip())));
+            if let Some(hello) = hello {
+                self.misdirected.insert((hello.from, hello.to), address.ip());
+            }
         }
         let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
         if !claimed.is_empty() || protocol_refusals.contains(&refusal) {

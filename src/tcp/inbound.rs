@@ -27,6 +27,7 @@ use super::{
     status::InboundStatus,
 };
 use crate::{
+    collections::SmallMap,
     id::NodeId,
     net::{Registration, Stream},
 };
@@ -38,7 +39,7 @@ pub(super) struct Inbound {
     /// By socket number, which is also the order of age.
     connections: BTreeMap<usize, Connection>,
     /// The connections of each member id, oldest first.
-    members: BTreeMap<NodeId, Vec<usize>>,
+    members: SmallMap<NodeId, Vec<usize>>,
     /// The remote clients that have just completed their handshake.
     clients: Vec<AcceptedClient>,
     /// The members that have just completed their handshake.
@@ -118,7 +119,7 @@ impl Inbound {
         Self {
             handshakes,
             connections: BTreeMap::new(),
-            members: BTreeMap::new(),
+            members: SmallMap::new(),
             clients: Vec::new(),
             contacts: Vec::new(),
             status: InboundStatus::default(),
@@ -226,7 +227,7 @@ impl Inbound {
 
     /// Takes the sender and the intended receiver of each connection that was meant for another
     /// member, with the address that it came from.
-    pub(super) fn take_misdirected(&mut self) -> BTreeMap<(NodeId, NodeId), IpAddr> {
+    pub(super) fn take_misdirected(&mut self) -> SmallMap<(NodeId, NodeId), IpAddr> {
         std::mem::take(&mut self.handshakes.misdirected)
     }
 

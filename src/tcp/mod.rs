@@ -392,7 +392,7 @@ impl TcpHandle {
     /// Returns the source of a connection that was meant for another member, if one has arrived
     /// since the last call.
     pub(crate) fn take_misdirected(&self) -> Option<std::net::IpAddr> {
-        self.network.lock().take_misdirected().into_values().next()
+        self.network.lock().take_misdirected().values().next().copied()
     }
 
     /// Changes the member's id to one that no peer has seen before.

@@ -5,13 +5,7 @@
 //! reach all of its present addresses. Each request and each response carries the sender's
 //! *presence*: the encoded `PeerProbe` in which a node describes itself.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,6 +15,7 @@ use super::{
     network::Network,
 };
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     config::MEMBERS_MAX,
     driver::NameProbes,
     id::NodeId,
@@ -31,7 +26,7 @@ use crate::{
 struct State {
     presence: Bytes,
     /// The members that are probed, with their addresses.
-    members: BTreeMap<NodeId, Member>,
+    members: SmallMap<NodeId, Member>,
     presences: Vec<(PresenceSource, Bytes)>,
 }
 
@@ -71,9 +66,9 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
         }
         let pending = state.members.iter().filter(|(_, member)| member.finished.is_some());
         Findings {
-            pending: pending.map(|(id, _)| *id).collect(),
+            pending: pending.map(|(id, _)| *id).collect_set(),
             presences: mem::take(&mut state.presences),
-            misdirected: network.take_misdirected().into_keys().collect(),
+            misdirected: network.take_misdirected().keys().copied().collect_set(),
         }
     })
 }

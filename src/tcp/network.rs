@@ -31,6 +31,7 @@ use super::{
     status::{InboundStatus, TcpStatus},
 };
 use crate::{
+    collections::{CollectOrdered, SmallMap, SmallMapExt},
     driver::{Inbox, SystemClock},
     id::{ClusterId, NodeId},
     net::{LoopHandle, NextTurn, Registration, Service},
@@ -68,7 +69,7 @@ impl LocalContext {
 pub(super) struct Network {
     local: LocalContext,
     local_addr: SocketAddr,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, Peer>,
     /// The addresses of the parked peers, which are neither dialed nor sent any frames. None of
     /// them is in `peers`.
     parked: BTreeMap<NodeId, String>,
@@ -123,7 +124,7 @@ impl Network {
             renewal,
             local,
             local_addr,
-            peers: BTreeMap::new(),
+            peers: SmallMap::new(),
             parked: BTreeMap::new(),
             own_address: None,
             probes: Probes::default(),
@@ -203,7 +204,7 @@ impl Network {
 
     /// Takes the sender and the intended receiver of each connection that was meant for another
     /// member, with the address that it came from.
-    pub(super) fn take_misdirected(&mut self) -> BTreeMap<(NodeId, NodeId), IpAddr> {
+    pub(super) fn take_misdirected(&mut self) -> SmallMap<(NodeId, NodeId), IpAddr> {
         self.inbound.as_mut().map(Inbound::take_misdirected).unwrap_or_default()
     }
 
@@ -295,7 +296,7 @@ impl Network {
 
         let addresses = || {
             let dialed = self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone()));
-            dialed.chain(self.parked.clone()).collect()
+            dialed.chain(self.parked.clone()).collect_map()
         };
         let (more, clients_next) = self.clients.turn(&self.local, addresses, now);
 

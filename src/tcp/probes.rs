@@ -3,12 +3,7 @@
 //! Invariant: a socket address has at most one request in flight for each name, and each result is
 //! reported at once. A silent address therefore never delays the others.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 
@@ -19,12 +14,15 @@ use super::{
     network::LocalContext,
     outbound::Peer,
 };
-use crate::config::MEMBERS_MAX;
+use crate::{
+    collections::{CollectOrdered, SmallMap, SmallMapExt},
+    config::MEMBERS_MAX,
+};
 
 /// The names that are being probed.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    names: BTreeMap<String, Name>,
+    names: SmallMap<String, Name>,
 }
 
 #[derive(Debug, Default)]
@@ -35,7 +33,7 @@ struct Name {
     sockets: Vec<SocketAddr>,
     /// The addresses that wait for a free socket. `None` is a name that the application dials.
     due: BTreeSet<Option<SocketAddr>>,
-    in_flight: BTreeMap<Option<SocketAddr>, Peer>,
+    in_flight: SmallMap<Option<SocketAddr>, Peer>,
     /// A lookup that has failed, and is not reported yet.
     failure: Option<DialFault>,
 }
@@ -92,7 +90,7 @@ impl Probes {
         if self.names.values().all(|name| name.due.is_empty()) {
             return;
         }
-        let used: BTreeSet<usize> = self.requests().map(|peer| peer.number()).collect();
+        let used = self.requests().map(|peer| peer.number()).collect_set();
         let first = local.options.peers_max + 1;
         for number in (first..first + SOCKETS_MAX).filter(|number| !used.contains(number)) {
             let waiting = self.names.iter_mut().filter(|(_, name)| !name.due.is_empty());
@@ -144,7 +142,7 @@ impl Name {
             report(None, Err(ProbeError::silent(fault.to_string())));
         }
         let mut next = Duration::MAX;
-        self.in_flight.retain(|socket, peer| {
+        self.in_flight.retain_mut(|socket, peer| {
             let due_at = peer.turn(local, now);
             let Some(result) = peer.take_answer(local, now) else {
                 next = next.min(due_at);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::hello::TcpRefusal;
 #[cfg(feature = "metrics")]
 use crate::driver::Traffic;
-use crate::{id::NodeId, node::Peer};
+use crate::{collections::CollectOrdered, id::NodeId, node::Peer};
 
 /// A snapshot of the state of a [`TcpTransport`](super::TcpTransport).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,7 +62,7 @@ impl TcpStatus {
     /// Returns the address and reachability of each peer, for the member's status.
     pub(super) fn reached(self) -> BTreeMap<NodeId, Peer> {
         let peers = self.peers.into_iter();
-        peers.map(|status| (status.peer, Peer::new(status.address, status.connected))).collect()
+        peers.map(|status| (status.peer, Peer::new(status.address, status.connected))).collect_map()
     }
 }
 

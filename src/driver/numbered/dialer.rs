@@ -3,14 +3,14 @@
 //! The addresses come from the configuration and from the replicated state, which also lists the
 //! servers that have since joined or moved.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use super::{Action, Addresses, ensemble::of_server, is_same_server, server};
-use crate::{id::NodeId, node::Status};
+use crate::{
+    collections::{CollectOrdered, SmallMap},
+    id::NodeId,
+    node::Status,
+};
 
 /// The state of a transport's connection to one member id.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,8 +34,8 @@ pub(super) struct Dialer {
     given: Addresses,
     /// The new id and the address of each server that has answered a dial of its old id, by server
     /// number. An entry is removed when that new id becomes a member.
-    successors: BTreeMap<u64, (NodeId, String)>,
-    links: BTreeMap<NodeId, Link>,
+    successors: SmallMap<u64, (NodeId, String)>,
+    links: SmallMap<NodeId, Link>,
 }
 
 /// The addresses of one peer.
@@ -54,7 +54,7 @@ struct Link {
 impl Dialer {
     /// Dials the servers in `given` for the member `id`.
     pub(super) fn new(id: NodeId, given: Addresses, actions: &mut Vec<Action>) -> Self {
-        let mut dialer = Self { id, given, successors: BTreeMap::new(), links: BTreeMap::new() };
+        let mut dialer = Self { id, given, successors: SmallMap::new(), links: SmallMap::new() };
         dialer.connect(BTreeSet::new(), &Addresses::new(), Duration::ZERO, actions);
         dialer
     }
@@ -69,7 +69,7 @@ impl Dialer {
         actions: &mut Vec<Action>,
     ) {
         self.find_successors(status, connections);
-        let mut wanted: BTreeSet<NodeId> = status.members.keys().copied().collect();
+        let mut wanted = status.members.keys().copied().collect_set();
         wanted.extend(recorded.keys());
         wanted.extend(self.successors.values().map(|(successor, _)| successor));
         self.connect(wanted, recorded, now, actions);
@@ -104,8 +104,7 @@ impl Dialer {
         now: Duration,
         actions: &mut Vec<Action>,
     ) {
-        let servers: BTreeSet<u64> =
-            wanted.iter().chain([&self.id]).map(|member| server(*member)).collect();
+        let servers = wanted.iter().chain([&self.id]).map(|member| server(*member)).collect_set();
         wanted.extend(self.given.keys().filter(|id| !servers.contains(&server(**id))));
         wanted.remove(&self.id);
 

@@ -13,12 +13,7 @@ pub(crate) mod stopping;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
@@ -31,6 +26,7 @@ use self::{
 };
 use crate::{
     client::Client,
+    collections::{CollectOrdered, SmallMap},
     driver::{Transport, numbered},
     id::NodeId,
     node::{Node, Role, Status, Waiting},
@@ -79,7 +75,7 @@ struct State {
     /// Whether the next turn asks the other voters for their reports.
     wants_reports: bool,
     /// The latest report of each voter.
-    reports: BTreeMap<NodeId, Report>,
+    reports: SmallMap<NodeId, Report>,
 }
 
 /// A voter's answer to the question whether it is up.
@@ -190,7 +186,7 @@ impl Probes {
             turned_at: clock.now(),
             stopped: None,
             wants_reports: false,
-            reports: BTreeMap::new(),
+            reports: SmallMap::new(),
         });
         let silence_max = turn_interval_max + RESPONSE_TIMEOUT;
         let shared = Shared {
@@ -310,7 +306,9 @@ impl State {
             if let Some(Report { synced: Some(synced), stopping, .. }) =
                 self.report_since(id, since)
             {
-                return Some(synced.iter().copied().filter(|id| *stopping != Some(*id)).collect());
+                return Some(
+                    synced.iter().copied().filter(|id| *stopping != Some(*id)).collect_set(),
+                );
             }
         }
         None
@@ -360,7 +358,7 @@ impl Shared {
                 listed(&status.strangers)
             ));
         }
-        let voters: BTreeSet<NodeId> = stopping::voters(status).collect();
+        let voters = stopping::voters(status).collect_set();
         if status.belongs && !status.configured.is_empty() && voters != status.configured {
             warnings.push(format!(
                 "the voters are {}, but the configuration lists {}: unless a member is being \

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::stopping::voters;
 use crate::{
+    collections::CollectOrdered,
     id::NodeId,
     node::{Message, Node, Role, Status},
     wire::ReportMessage,
@@ -48,5 +49,5 @@ pub(in crate::driver) fn respond(request: &ReportMessage, node: &Node) -> Option
 /// Returns the leader and the voters that have caught up with it, as far as they fit in a report.
 fn synced_voters(leader: &Status) -> BTreeSet<NodeId> {
     let others = voters(leader).filter(|id| leader.synced.contains(id));
-    [leader.id].into_iter().chain(others).take(ReportMessage::SYNCED_MAX).collect()
+    [leader.id].into_iter().chain(others).take(ReportMessage::SYNCED_MAX).collect_set()
 }

@@ -8,7 +8,7 @@
 //! Invariant: each request that expects a response gets exactly one, unless its gateway has ended.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{HashMap, VecDeque},
     mem,
     sync::Arc,
 };
@@ -21,6 +21,7 @@ use crate::{
         Changes, Error, NodeGone,
         state::gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
+    collections::{SmallMap, SmallMapExt},
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, Watching},
@@ -40,7 +41,7 @@ use crate::{
 /// The open gateways of a member.
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
-    open: BTreeMap<u64, OpenGateway>,
+    open: SmallMap<u64, OpenGateway>,
     /// The clients whose requests wait for capacity, in round-robin order.
     queue: VecDeque<ConnectionId>,
     /// The clients in `queue` whose last request in flight has just been answered. Their next

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 
 use super::Server;
 use crate::{
+    collections,
     dispatch::routes::{Routed, Routes},
     node::Node,
     op::{Identities, Identity},
@@ -43,7 +44,9 @@ impl Server {
         closed += self.gateways.closed_load;
 
         let mut clients: Vec<_> = self.remote.loads().chain(self.gateways.loads()).collect();
-        clients.sort_unstable_by_key(|client| (Reverse(client.load.messages()), client.connection));
+        collections::sort_by_key(&mut clients, |client| {
+            (Reverse(client.load.messages()), client.connection)
+        });
         clients.truncate(CLIENTS_MAX);
         for client in clients.iter_mut().skip(NAMES_MAX) {
             client.name = None;

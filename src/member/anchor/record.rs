@@ -1,10 +1,15 @@
 //! The record in an anchor, and its text format (docs/design/anchor.md, "The record").
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::{config::MEMBERS_MAX, id::Lineage, tcp::is_address};
+use crate::{
+    collections::{CollectOrdered, SmallMap},
+    config::MEMBERS_MAX,
+    id::Lineage,
+    tcp::is_address,
+};
 
 /// The contents of an anchor.
 ///
@@ -180,7 +185,9 @@ impl Record {
             return Err(RecordError::Format(header.chars().take(QUOTED_MAX).collect()));
         }
 
-        let fields = Fields(lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect());
+        let fields = Fields(
+            lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect_small_map(),
+        );
         let name = fields.one("cluster", Some)?;
         if name != escape(cluster) {
             return Err(RecordError::OtherCluster(name.chars().take(QUOTED_MAX).collect()));
@@ -213,7 +220,7 @@ impl Record {
 }
 
 /// The lines of a record, by their first words.
-struct Fields<'a>(BTreeMap<&'a str, &'a str>);
+struct Fields<'a>(SmallMap<&'a str, &'a str>);
 
 impl<'a> Fields<'a> {
     /// Parses the rest of the line that starts with `key` as one value.

@@ -22,6 +22,7 @@ use super::{
     settings::{Settings, node_id},
 };
 use crate::{
+    collections::CollectOrdered,
     config::{Config, ConfigBuilder, default_logger},
     driver::{Driver, Host, HostContext, HostError, Inbox, PlaceholderEndpoint, SystemClock},
     id::{ClusterId, NodeId},
@@ -192,7 +193,7 @@ impl Builder {
     /// For a sole founder, port 0 stands for the port that this instance listens on.
     #[doc(alias = "voters", alias = "initial_cluster")]
     pub fn founders<T: ToString>(mut self, places: impl IntoIterator<Item = T>) -> Self {
-        self.founders = places.into_iter().map(|address| normalize(&address)).collect();
+        self.founders = places.into_iter().map(|address| normalize(&address)).collect_set();
         self
     }
 
@@ -284,7 +285,7 @@ impl Builder {
     /// Empty founders do not bootstrap if a seed has data. A seed that is down does not stop them;
     /// [`never_found`](Self::never_found) does.
     pub fn seeds<T: ToString>(mut self, addresses: impl IntoIterator<Item = T>) -> Self {
-        self.seeds = addresses.into_iter().map(|address| normalize(&address)).collect();
+        self.seeds = addresses.into_iter().map(|address| normalize(&address)).collect_set();
         self
     }
 
@@ -529,7 +530,11 @@ impl Builder {
         let port = listen.port();
         let settings = Settings {
             cluster: self.cluster.clone(),
-            founders: self.founders.iter().map(|address| replace_port_0(address, port)).collect(),
+            founders: self
+                .founders
+                .iter()
+                .map(|address| replace_port_0(address, port))
+                .collect_set(),
             seeds: self.seeds.clone(),
             found_at_once: self.found_at_once,
             never_found: self.never_found,

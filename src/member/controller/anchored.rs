@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Action, Controller, ISOLATION_MAX, TransportAction};
 use crate::{
+    collections,
     driver::probes::stopping::voters,
     id::Lineage,
     member::{
@@ -193,7 +194,7 @@ impl Controller {
         let node = self.node.as_ref().expect("a status belongs to a node");
         let mut members: Vec<_> = status.members.iter().collect();
         // The record lists the voters first.
-        members.sort_by_key(|(_, entry)| !entry.voter);
+        collections::sort_by_key(&mut members, |(_, entry)| !entry.voter);
         let locations = members.iter().filter_map(|(id, _)| self.directory.get(**id));
         let mut recent = self.peers.heard_since(now.saturating_sub(RECENT));
         MemberFacts {

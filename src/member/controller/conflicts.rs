@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{Controller, Report};
 use crate::{
+    collections::{self, CollectOrdered},
     member::{
         discovery::list,
         introduction::{Introduction, Stage},
@@ -64,7 +65,7 @@ impl Controller {
         let shared = self.bootstrap_check.shared_names(now, DNS_CACHE_MAX);
         report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
 
-        report.warnings.sort();
+        collections::sort(&mut report.warnings);
         report.warnings.dedup();
         report
     }
@@ -125,7 +126,7 @@ impl Controller {
     fn voters_warning(&self, status: &Status) -> Option<String> {
         let founders = &self.settings.founders;
         let voters = status.members.iter().filter(|(_, member)| member.voter);
-        let voters = voters.map(|(id, _)| self.directory.name(&[*id])).collect();
+        let voters = voters.map(|(id, _)| self.directory.name(&[*id])).collect_set();
         if founders.is_empty() || voters == *founders {
             return None;
         }

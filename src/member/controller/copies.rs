@@ -4,19 +4,19 @@
 //! A restarted member and a copy of its directory introduce themselves alike. The difference is
 //! that the original of a copy still answers at its known address.
 
-use std::{collections::BTreeMap, mem, net::IpAddr, time::Duration};
+use std::{mem, net::IpAddr, time::Duration};
 
 use super::Controller;
 use crate::{
-    config::MEMBERS_MAX, id::NodeId, member::introduction::Introduction, mutant::Mutant,
-    node::bootstrap_check::RECENT,
+    collections::SmallMap, config::MEMBERS_MAX, id::NodeId, member::introduction::Introduction,
+    mutant::Mutant, node::bootstrap_check::RECENT,
 };
 
 /// What this instance knows about copies of its peers, and about being a copy itself.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// The callers that are ignored because of their member id, by the nonce of the process.
-    suspects: BTreeMap<u64, Suspect>,
+    suspects: SmallMap<u64, Suspect>,
     /// The address at which a member has last reported the original of this instance, and when.
     original: Option<(String, Duration)>,
     /// Whether this process has ever followed a leader, or been one.

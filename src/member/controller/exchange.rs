@@ -11,6 +11,7 @@ use std::{
 
 use super::Controller;
 use crate::{
+    collections::CollectOrdered,
     id::NodeId,
     member::{
         directory::Location,
@@ -187,7 +188,7 @@ impl Controller {
             _ => self.id(),
         };
         let predecessors = match status {
-            Some(status) => status.predecessors.iter().copied().collect(),
+            Some(status) => status.predecessors.iter().copied().collect_set(),
             None => BTreeSet::new(),
         };
         let succeeded = match &self.node {
@@ -315,13 +316,13 @@ impl Controller {
     /// instance's own report takes precedence over these.
     fn learn_second_hand_locations(&mut self, sender: &Introduction) {
         let lineage = self.lineage();
-        let first_hand: BTreeSet<NodeId> = self
+        let first_hand = self
             .peers
             .introductions()
             .filter(|peer| peer.may_share(lineage) && !peer.location.address.is_empty())
             .filter_map(|peer| peer.id)
             .chain(self.id())
-            .collect();
+            .collect_set();
         let is_sender_in_log = match (self.status(), sender.id) {
             (Some(status), Some(id)) => status.members.contains_key(&id),
             _ => false,

@@ -4,13 +4,11 @@
 //! time. The rules that choose the change are in `reconcile.rs` for a cluster with founders, and in
 //! `anchor/votes.rs` for one with an anchor.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{Controller, NodeStart};
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     driver::probes::stopping::voters,
     id::NodeId,
     member::{
@@ -32,11 +30,11 @@ pub(super) struct LeaderState {
     /// change of the previous leader.
     barrier: Option<u64>,
     /// For each member that is not synced, the last time at which it was synced or heard from.
-    last_seen: BTreeMap<NodeId, Duration>,
+    last_seen: SmallMap<NodeId, Duration>,
     /// The change in flight, and the time at which it is given up.
     pending: Option<(Change, Duration)>,
     /// Changes that are skipped until the given time, so that they cannot block other changes.
-    delayed: BTreeMap<Change, Duration>,
+    delayed: SmallMap<Change, Duration>,
 }
 
 impl LeaderState {
@@ -214,7 +212,7 @@ impl Controller {
             .keys()
             .filter(|id| **id != status.id && !status.synced.contains(id))
             .map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)))
-            .collect();
+            .collect_small_map();
 
         for contact in self.peers.contacts() {
             if !contact.introduction.may_share(lineage) {

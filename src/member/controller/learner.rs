@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::Controller;
 use crate::{
+    collections::CollectOrdered,
     driver::probes::stopping::voters,
     id::NodeId,
     member::{introduction::Stage, lifecycle::Lifecycle},
@@ -22,7 +23,7 @@ impl Controller {
             return None;
         }
 
-        let mut needed: BTreeSet<NodeId> = voters(status).chain(status.leader).collect();
+        let mut needed = voters(status).chain(status.leader).collect_set();
         // Only a probe of the known address tells a copy from a member that has moved.
         needed.extend(self.copies.contested_ids());
         for peer in self.peers.introductions() {

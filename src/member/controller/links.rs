@@ -4,14 +4,11 @@
 //! A probe is one exchange of introductions. A dialed address has a lasting connection, which
 //! carries the frames of the node.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use super::{Action, Controller, NodeStart};
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     id::NodeId,
     member::{
         anchor::Call,
@@ -152,21 +149,24 @@ impl Controller {
             .filter(|entry| entry.is_member)
             .map(|entry| entry.id);
         let known = status.members.keys().copied().chain([status.id]);
-        known.chain(self.applicants(now)).chain(reported).collect()
+        known.chain(self.applicants(now)).chain(reported).collect_set()
     }
 
     /// Returns every address that this instance probes, with its interval.
-    fn probe_intervals(&self) -> BTreeMap<String, Duration> {
+    fn probe_intervals(&self) -> SmallMap<String, Duration> {
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             let mut addresses = check.addresses.clone();
             if self.anchor.is_some() {
                 // A peer with a leader lets the member resume while the anchor is down.
                 addresses.extend(self.directory.iter().map(|(_, known)| known.address.clone()));
             }
-            return addresses.into_iter().map(|address| (address, SEARCH_INTERVAL)).collect();
+            return addresses
+                .into_iter()
+                .map(|address| (address, SEARCH_INTERVAL))
+                .collect_small_map();
         }
 
-        let mut addresses: BTreeSet<&String> = self.founders().iter().collect();
+        let mut addresses = self.founders().iter().collect_set();
         addresses.extend(&self.settings.seeds);
         for (id, location) in self.directory.iter() {
             if Some(id) != self.id() && !self.parked.contains_key(&id) {
@@ -177,7 +177,7 @@ impl Controller {
         addresses
             .into_iter()
             .map(|address| (address.clone(), self.probe_interval(address)))
-            .collect()
+            .collect_small_map()
     }
 
     /// Returns the preferred address of a member, and its alternates if that does not lead to it.

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::Controller;
 use crate::{
     client::Client,
+    collections::CollectOrdered,
     driver::probes::stopping::{Remainder, StopRequest, Voters, voters},
     id::NodeId,
     member::peers::Responder,
@@ -102,8 +103,8 @@ impl Controller {
             heard.find(|peer| peer.is_serving && peer.peers.iter().any(|entry| entry.is_synced))?
         };
         let leader = report.id?;
-        let mut synced: BTreeSet<NodeId> =
-            report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id).collect();
+        let mut synced =
+            report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id).collect_set();
         synced.insert(leader);
 
         // A member whose disk hangs cannot ask for the permission to stop, so it must not count on

@@ -14,22 +14,23 @@
 //!
 //! The `Mutant` conditions are deliberate bugs that only tests enable.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use slog::{Logger, info, warn};
 
-use crate::{id::NodeId, invariant::ensure, mutant::Mutant};
+use crate::{
+    collections::{CollectOrdered, SmallMap},
+    id::NodeId,
+    invariant::ensure,
+    mutant::Mutant,
+};
 
 /// The evidence from which an empty process decides whether it may bootstrap a cluster.
 #[derive(Debug)]
 pub(crate) struct BootstrapCheck {
     own: ProcessId,
     options: CheckOptions,
-    founders: BTreeMap<Name, Founder>,
+    founders: SmallMap<Name, Founder>,
     /// The names with an address that has neither answered nor failed yet, or at which a process
     /// runs that does not tell its state. They delay the bootstrap, unless `found_at_once` is set.
     pending: BTreeSet<Name>,
@@ -161,7 +162,10 @@ impl BootstrapCheck {
         Self {
             own,
             options,
-            founders: founders.into_iter().map(|name| (name, Founder::default())).collect(),
+            founders: founders
+                .into_iter()
+                .map(|name| (name, Founder::default()))
+                .collect_small_map(),
             pending: BTreeSet::new(),
             silent: BTreeSet::new(),
             listens_since: None,

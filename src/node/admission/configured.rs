@@ -4,13 +4,11 @@
 //! A leader or sole voter probes each configured peer that is not a member. The response shows
 //! whether the peer is empty and waits to be added, or belongs to a second cluster.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeSet, fmt};
 
 use super::{Action, Admission, Context, removal_notice};
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     id::{Lineage, NodeId},
     node::Waiting,
     request::listed,
@@ -41,7 +39,7 @@ impl fmt::Display for Conflict {
 #[derive(Debug, Default)]
 pub(super) struct ConfiguredPeers {
     /// The last probe from each of them. It does not expire: a peer that is down keeps its data.
-    probes: BTreeMap<NodeId, PeerProbe>,
+    probes: SmallMap<NodeId, PeerProbe>,
     /// A conflict that the owner of the node has detected.
     reported_conflict: Option<Conflict>,
     /// The voters that were last compared with the configuration.
@@ -211,7 +209,7 @@ impl Admission {
     /// Returns the configured peers that are empty and wait to be added.
     pub(in crate::node) fn applicants(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
         let joining = self.configured.probes.iter().filter(|(_, probe)| probe.is_joining);
-        joining.map(|(&id, _)| id).filter(|&id| cx.is_outsider(id)).collect()
+        joining.map(|(&id, _)| id).filter(|&id| cx.is_outsider(id)).collect_set()
     }
 
     /// Returns the wait of a founder that cannot bootstrap because a peer has a restored cluster.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    collections::CollectOrdered,
     config::Config,
     id::{Lineage, NodeId},
     mutant::Mutant,
@@ -102,7 +103,7 @@ impl Context<'_> {
 
     /// Returns the configured members, each under the ids that its server has in the cluster.
     pub(in crate::node) fn configured_members(&self) -> BTreeSet<NodeId> {
-        self.config.configured_members.iter().flat_map(|id| self.current_ids(*id)).collect()
+        self.config.configured_members.iter().flat_map(|id| self.current_ids(*id)).collect_set()
     }
 
     /// Returns the ids that the server of `configured` has in the cluster, or else `configured`.

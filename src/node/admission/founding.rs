@@ -19,6 +19,7 @@ use super::{
 #[cfg(feature = "driver")]
 use crate::wire::Body;
 use crate::{
+    collections::CollectOrdered,
     config::Config,
     id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
@@ -332,7 +333,7 @@ impl Admission {
         let known = self.known_non_founders(cx);
         let silent = known.difference(&self.bootstrap.answered).copied().map(Name::Member);
         let pending = self.bootstrap.pending.iter().copied().map(Name::Member);
-        self.bootstrap.check.set_unanswered(pending.collect(), silent.collect());
+        self.bootstrap.check.set_unanswered(pending.collect_set(), silent.collect_set());
 
         let previous_wait = self.waits_for_permit();
         self.bootstrap.decision = self.bootstrap.check.decide(uptime(cx));

@@ -15,13 +15,14 @@
 
 mod founding;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use thiserror::Error;
 
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     id::{Incarnation, NodeId, StoreId},
     mutant::Mutant,
     node::{cluster::membership::Membership, reporting::status::Ended},
@@ -60,15 +61,15 @@ pub(crate) struct Identity {
     member_since_ms: Option<u64>,
     /// The latest incarnation of this member, and of each peer that has sent a frame and is not
     /// known to be removed.
-    pins: BTreeMap<NodeId, Incarnation>,
+    pins: SmallMap<NodeId, Incarnation>,
     /// Newer incarnations that other peers have reported.
-    reported: BTreeMap<NodeId, Incarnation>,
+    reported: SmallMap<NodeId, Incarnation>,
     /// Members that peers have reported, but that are not in this member's log yet.
-    introduced: BTreeMap<NodeId, StoreId>,
+    introduced: SmallMap<NodeId, StoreId>,
     /// The durable state that each peer has confirmed during this boot.
-    promises: BTreeMap<NodeId, Promise>,
+    promises: SmallMap<NodeId, Promise>,
     /// The last persisted value of `pins`.
-    durable_pins: BTreeMap<NodeId, Incarnation>,
+    durable_pins: SmallMap<NodeId, Incarnation>,
     /// Founders that have reported the same stores as those pinned here.
     agreeing: BTreeSet<NodeId>,
     /// The agreeing founders that have also seen this member's agreement.
@@ -208,11 +209,11 @@ impl Identity {
             replaced: BTreeSet::new(),
             unlisted_by: BTreeSet::new(),
             member_since_ms: None,
-            pins: BTreeMap::from([(id, own)]),
-            reported: BTreeMap::new(),
-            introduced: BTreeMap::new(),
-            promises: BTreeMap::new(),
-            durable_pins: BTreeMap::new(),
+            pins: std::iter::once((id, own)).collect_small_map(),
+            reported: SmallMap::new(),
+            introduced: SmallMap::new(),
+            promises: SmallMap::new(),
+            durable_pins: SmallMap::new(),
             agreeing: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             other_bootstrap: None,
@@ -263,7 +264,9 @@ impl Identity {
         if let Some(previous) = pins.iter().find(|pin| pin.node == self.id) {
             self.opening.before.push(previous.incarnation.boot);
         }
-        self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
+        for pin in pins {
+            self.pins.insert(pin.node, pin.incarnation);
+        }
         self.pins.insert(self.id, self.own);
 
         self.replaced = replaced;
@@ -762,10 +765,14 @@ fn is_newer_or_same(known: Incarnation, sender: Incarnation) -> bool {
 
 /// Decodes concatenated store ids. Returns `None` if the last one is incomplete.
 fn decode_stores(bytes: &[u8]) -> Option<BTreeSet<StoreId>> {
-    bytes.chunks(16).map(|id| id.try_into().ok().map(StoreId::from_bytes)).collect()
+    let mut stores = BTreeSet::new();
+    for id in bytes.chunks(16) {
+        stores.insert(StoreId::from_bytes(id.try_into().ok()?));
+    }
+    Some(stores)
 }
 
-fn pins_of(pins: &BTreeMap<NodeId, Incarnation>) -> impl Iterator<Item = Pin> {
+fn pins_of(pins: &SmallMap<NodeId, Incarnation>) -> impl Iterator<Item = Pin> {
     pins.iter().map(|(&node, &incarnation)| Pin { node, incarnation })
 }
 

@@ -5,10 +5,11 @@
 //! for another of its ids with a probe, from which the leader learns the current id. The leader
 //! adds that id as a learner, and promotes it if the server should vote.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Action, Admission, Context, removal_notice};
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     id::{Incarnation, Lineage, NodeId},
     mutant::Mutant,
     node::cluster::numbered::{is_replacement, observer_marker},
@@ -20,7 +21,7 @@ use crate::{
 pub(super) struct Replacements {
     /// For the address of each configured or actual member, the id that has last answered there and
     /// the tick of that answer.
-    answers: BTreeMap<NodeId, (NodeId, u64)>,
+    answers: SmallMap<NodeId, (NodeId, u64)>,
     /// Whether this learner has seen a voter with another id of its own server.
     replaces_voter: bool,
     /// Whether the leader has said that it will not promote this learner by itself.
@@ -120,7 +121,7 @@ impl Admission {
     pub(in crate::node) fn recent_answers(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
         let age_max = cx.election_timeouts(ANSWER_ELECTIONS);
         let answers = self.replacements.answers.values();
-        answers.filter(|(_, tick)| cx.tick - tick <= age_max).map(|(id, _)| *id).collect()
+        answers.filter(|(_, tick)| cx.tick - tick <= age_max).map(|(id, _)| *id).collect_set()
     }
 
     /// Returns the learners that the policy for servers promotes once they have caught up.

@@ -6,10 +6,11 @@
 //! tells them apart, so a member probes an unknown sender before it follows that sender or stops
 //! for its rejection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Action, Admission, Context, context::MISSING_ELECTIONS};
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, StoreId},
     mutant::Mutant,
@@ -24,7 +25,7 @@ pub(super) struct Strangers {
     /// Members of other clusters that treat this member as their peer.
     ids: BTreeSet<NodeId>,
     /// The latest probe of each sender, with the store that sent it.
-    probes: BTreeMap<NodeId, (StoreId, PeerProbe)>,
+    probes: SmallMap<NodeId, (StoreId, PeerProbe)>,
     /// The cluster that this member joins while it is empty.
     chosen: Option<ChosenCluster>,
 }
@@ -83,7 +84,8 @@ impl Admission {
     ) {
         let probes = &mut self.strangers.probes;
         if probes.len() >= MEMBERS_MAX && !probes.contains_key(&from) {
-            probes.pop_first();
+            let (&lowest, _) = probes.first().expect("the map is full");
+            probes.remove(&lowest);
         }
         probes.insert(from, (store, probe));
 
@@ -200,7 +202,7 @@ impl Admission {
     /// configuration lists.
     pub(in crate::node) fn strangers(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
         let unrelated = self.unrelated_peers(cx).map(|(id, _)| id);
-        self.strangers.ids.iter().copied().chain(unrelated).collect()
+        self.strangers.ids.iter().copied().chain(unrelated).collect_set()
     }
 
     /// Returns the wait of a server to which some of the `silent` voters send nothing, although

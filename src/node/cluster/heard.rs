@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    collections::CollectOrdered,
     consensus::MembershipChange,
     id::NodeId,
     mutant::Mutant,
@@ -80,7 +81,7 @@ impl Node {
 
     /// Returns the unresponsive voters.
     pub(in crate::node) fn silent(&self, membership: &Membership) -> BTreeSet<NodeId> {
-        membership.voters().into_iter().filter(|id| !self.is_responsive(*id)).collect()
+        membership.voters().into_iter().filter(|id| !self.is_responsive(*id)).collect_set()
     }
 
     /// Returns `true` if the leader can expect `member` to acknowledge the next entry. A responsive

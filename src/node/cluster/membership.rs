@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message as _;
 
 use crate::{
+    collections::CollectOrdered,
     config::MEMBERS_MAX,
     consensus::MembershipChange,
     id::{NodeId, StoreId},
@@ -30,7 +31,7 @@ pub(crate) struct Membership {
 impl Membership {
     /// Creates the initial membership, in which all founders are voters with unknown stores.
     pub(crate) fn founding(founders: &BTreeSet<NodeId>) -> Self {
-        let members = founders.iter().map(|&id| (id, MemberEntry::new(true, None))).collect();
+        let members = founders.iter().map(|&id| (id, MemberEntry::new(true, None))).collect_map();
         Self { members, removed: BTreeSet::new() }
     }
 
@@ -90,7 +91,7 @@ impl Membership {
     }
 
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        self.members.iter().filter(|(_, member)| member.voter).map(|(&id, _)| id).collect()
+        self.members.iter().filter(|(_, member)| member.voter).map(|(&id, _)| id).collect_set()
     }
 
     /// Returns the metadata of a snapshot with this membership.

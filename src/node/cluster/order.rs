@@ -12,16 +12,17 @@
 
 use std::collections::BTreeMap;
 
-#[cfg(any(test, feature = "sim"))]
 use crate::{
-    config::Config,
-    invariant::{SCAN_MAX, check_total, ensure},
-};
-use crate::{
+    collections::SmallMap,
     consensus::is_append,
     id::{Incarnation, NodeId},
     node::Node,
     wire::{Body, ChangeAsk, FRAME_BYTES_MAX, Forward, Frame},
+};
+#[cfg(any(test, feature = "sim"))]
+use crate::{
+    config::Config,
+    invariant::{SCAN_MAX, check_total, ensure},
 };
 
 /// The frames that wait for earlier frames of their senders.
@@ -36,7 +37,7 @@ pub(in crate::node) struct Order {
     /// For the senders in `held`, the tick at which any frame of theirs has last arrived.
     last_arrivals: BTreeMap<NodeId, u64>,
     /// On the leader, the newest request of each member that has been processed.
-    requests: BTreeMap<NodeId, Request>,
+    requests: SmallMap<NodeId, Request>,
 }
 
 #[derive(Debug)]

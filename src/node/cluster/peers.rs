@@ -3,12 +3,11 @@
 //! A frame is reassembled (`fragments`), decoded, put back in its sender's order (`order`) and
 //! checked by the node's admission. Only then is its body dispatched.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
+    collections::CollectOrdered,
     command::{Batch, Command, CommandError, KeepAlive},
     consensus::Rejected,
     id::NodeId,
@@ -394,5 +393,5 @@ impl ForwardedCommands {
 
 /// Returns `true` if two lists have the same ids, in any order.
 fn are_same_ids(one: &[u64], other: &[u64]) -> bool {
-    one.iter().collect::<BTreeSet<_>>() == other.iter().collect::<BTreeSet<_>>()
+    one.iter().copied().collect_set() == other.iter().copied().collect_set()
 }

@@ -8,9 +8,10 @@
 //! then. A release without such changes has the rules of its predecessor, so there is nothing to
 //! activate, and it can always be rolled back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     command::Command,
     config::{NEW_HISTORY_BYTES, Parameters},
     id::{Lineage, NodeId},
@@ -21,7 +22,7 @@ use crate::{
 /// The releases that peers have announced during this boot.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Releases {
-    announced: BTreeMap<NodeId, Release>,
+    announced: SmallMap<NodeId, Release>,
     /// Set on the leader while all members can apply later rules than those in force.
     supported: Option<Supported>,
 }
@@ -77,7 +78,7 @@ impl Node {
     /// Returns the members that are not known to run `release` or a later one.
     fn members_before(&self, release: Release) -> BTreeSet<NodeId> {
         let members = self.membership.members.keys().copied();
-        members.filter(|&member| self.release_of(member) < release).collect()
+        members.filter(|&member| self.release_of(member) < release).collect_set()
     }
 
     /// Returns the newest release whose rules this member and all others can apply.

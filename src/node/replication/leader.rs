@@ -14,6 +14,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    collections::SmallMap,
     command::{Batch, Command, Entry, KEEP_ALIVES_MAX, KeepAlive},
     config::Config,
     consensus::{Consensus, Replication},
@@ -69,7 +70,7 @@ pub(crate) struct Leadership {
     /// The last count that this leader has proposed in `Command::AwaitVoters`.
     awaited_voters: Option<u32>,
     /// The store ids that this leader has proposed to record in the log.
-    proposed_pins: BTreeMap<NodeId, StoreId>,
+    proposed_pins: SmallMap<NodeId, StoreId>,
     /// The index of the last state comparison proposed.
     comparison_index: u64,
     /// The target of the leadership transfer that this member requested in order to shut down.

@@ -10,11 +10,12 @@
 //! may therefore hold up a backlog of writes only for a limited time, which its [`Holdup`] counts.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     time::Duration,
 };
 
 use crate::{
+    collections::{SmallMap, SmallMapExt},
     config::Config,
     flow::{LinkSpeed, QueueTime, Throughput, WINDOW_BYTES_MIN},
     id::NodeId,
@@ -28,10 +29,10 @@ pub(super) struct Pace {
     entries: VecDeque<Proposed>,
     /// The size of all entries of this term.
     bytes: u64,
-    followers: BTreeMap<NodeId, Follower>,
+    followers: SmallMap<NodeId, Follower>,
     /// The followers that have recently held up a backlog. These records outlast those in
     /// `followers`, or a link that keeps losing entries would start over each time.
-    holdups: BTreeMap<NodeId, Holdup>,
+    holdups: SmallMap<NodeId, Holdup>,
     /// The number of ticks for which any follower has held up the current backlog.
     backlog_ticks: u32,
     /// The time of the last of those ticks.
@@ -197,7 +198,7 @@ impl Pace {
         now: Duration,
     ) -> Vec<NodeId> {
         let mut left_behind = Vec::new();
-        self.holdups.retain(|&id, holdup| {
+        self.holdups.retain_mut(|&id, holdup| {
             if !self.followers.get(&id).is_some_and(|follower| follower.is_close) {
                 holdup.behind_at = now;
                 if holdup.is_exhausted && !holdup.is_reported {

@@ -9,6 +9,7 @@ use std::{
 use thiserror::Error;
 
 use crate::{
+    collections::CollectOrdered,
     command::CommandError,
     config::Limits,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
@@ -493,7 +494,7 @@ impl Node {
             ended: self.ended.clone(),
             divergence: self.integrity.divergence(),
             refused_frames: self.admission.refused_frames(),
-            rejected_messages: counters.map(|(why, &count)| (why.to_string(), count)).collect(),
+            rejected_messages: counters.map(|(why, &count)| (why.to_string(), count)).collect_map(),
             pending: self.pending.len() + self.reads.len(),
             watches: self.watches.len() + self.claims.len(),
             sessions: self.namespace.sessions(),
@@ -509,7 +510,9 @@ impl Node {
             upgrade: self.upgrade(),
             lag: self.lag(),
             promotable: self.promotable(),
-            added_as_observers: member_ids.filter(|id| self.was_added_as_observer(*id)).collect(),
+            added_as_observers: member_ids
+                .filter(|id| self.was_added_as_observer(*id))
+                .collect_set(),
             awaits_promotion: self.awaits_promotion(),
             removed_applicants: self.removed_applicants(),
             stopping: self.namespace.stopping_member(),
@@ -586,7 +589,7 @@ impl Node {
             return BTreeSet::new();
         }
         let members = self.membership.members.keys().copied();
-        members.filter(|id| *id != self.config.id && self.keeps_up(*id)).collect()
+        members.filter(|id| *id != self.config.id && self.keeps_up(*id)).collect_set()
     }
 
     /// Returns `true` if a write has taken so long that it counts as stalled.

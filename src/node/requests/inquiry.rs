@@ -10,6 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
+    collections::CollectOrdered,
     config::{Limits, Parameters},
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
@@ -135,13 +136,15 @@ fn to_record(status: Status) -> proto::StatusRecord {
 /// Decodes a status. Returns `None` if a field is invalid. Fields that the record does not carry
 /// are left empty.
 fn from_record(record: proto::StatusRecord) -> Option<Status> {
-    let members = record.members.into_iter().map(|member| {
+    let mut members = BTreeMap::new();
+    for member in record.members {
         let store = decode_store(&member.store);
-        Some((NodeId::new(member.id)?, MemberEntry::new(member.voter, store)))
-    });
-    let peers = record.peers.into_iter().map(|peer| {
-        Some((NodeId::new(peer.id)?, Peer::new(decode_text(&peer.address), peer.connected)))
-    });
+        members.insert(NodeId::new(member.id)?, MemberEntry::new(member.voter, store));
+    }
+    let mut peers = BTreeMap::new();
+    for peer in record.peers {
+        peers.insert(NodeId::new(peer.id)?, Peer::new(decode_text(&peer.address), peer.connected));
+    }
     let boot = Boot { counter: record.boot, nonce: record.nonce };
     let rejected = record
         .rejected_messages
@@ -189,8 +192,8 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         removed_applicants: BTreeSet::new(),
         stopping: None,
         is_late_founder: false,
-        members: members.collect::<Option<BTreeMap<_, _>>>()?,
-        peers: peers.collect::<Option<BTreeMap<_, _>>>()?,
+        members,
+        peers,
         belongs: record.belongs,
         waiting,
         strangers: decode_ids(&record.strangers),
@@ -198,7 +201,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         ended: None,
         divergence: record.divergence.and_then(divergence_from_record),
         refused_frames: record.refused_frames,
-        rejected_messages: rejected.collect(),
+        rejected_messages: rejected.collect_map(),
         pending: usize::try_from(record.pending).ok()?,
         watches: usize::try_from(record.watches).ok()?,
         sessions: usize::try_from(record.sessions).ok()?,
@@ -294,7 +297,7 @@ fn divergence_from_record(record: proto::DivergenceRecord) -> Option<Divergence>
                 .digests
                 .iter()
                 .filter_map(|vote| Some((NodeId::new(vote.node)?, vote.digest)));
-            Divergence::Unresolved { index: record.index, digests: digests.collect() }
+            Divergence::Unresolved { index: record.index, digests: digests.collect_map() }
         }
         2 => Divergence::Quarantined(mismatch),
         3 => Divergence::Replaced { mismatch, index: record.replaced_at },
@@ -316,5 +319,5 @@ fn encode_ids(ids: &BTreeSet<NodeId>) -> Vec<u64> {
 
 /// Decodes member ids, and skips invalid ones.
 fn decode_ids(ids: &[u64]) -> BTreeSet<NodeId> {
-    ids.iter().copied().filter_map(NodeId::new).collect()
+    ids.iter().copied().filter_map(NodeId::new).collect_set()
 }

@@ -7,15 +7,15 @@
 //! This state belongs to the Raft term, not to a `Leadership`: a leader whose state is replaced
 //! after a quarantine can go on in the same term.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::{id::NodeId, mutant::Mutant};
+use crate::{collections::SmallMap, id::NodeId, mutant::Mutant};
 
 /// The frames that this member has accepted as the leader of one term.
 #[derive(Debug, Default)]
 pub(in crate::node) struct ReplayWindows {
     term: u64,
-    windows: BTreeMap<NodeId, ReplayWindow>,
+    windows: SmallMap<NodeId, ReplayWindow>,
 }
 
 /// The frames that have arrived from one boot of a member.
@@ -40,7 +40,7 @@ impl ReplayWindows {
         number: u64,
     ) -> bool {
         if self.term != term {
-            *self = Self { term, windows: BTreeMap::new() };
+            *self = Self { term, windows: SmallMap::new() };
         }
         let window = self.windows.entry(from).or_default();
         if window.nonce != nonce {

@@ -6,15 +6,12 @@
 //! request was sent after theirs. A retransmission is therefore just another round, and the rounds
 //! before it stay valid however long their responses take.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-    time::Duration,
-};
+use std::{collections::VecDeque, mem, time::Duration};
 
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
+    collections::SmallMap,
     config::{Config, MEMBERS_MAX},
     id::NodeId,
     mutant::Mutant,
@@ -33,7 +30,7 @@ pub(in crate::node) struct ReadRounds {
     /// The reads of the next round.
     forming: Vec<PendingRead>,
     /// The newest request of each follower, if this member is the leader.
-    forming_remote: BTreeMap<NodeId, Context>,
+    forming_remote: SmallMap<NodeId, Context>,
     /// Whether a round is needed even if `forming` is empty.
     is_due: bool,
     /// The unconfirmed rounds. Invariant: in the order of their numbers. Checked by
@@ -57,7 +54,7 @@ struct Round {
     is_deferrable: bool,
     reads: Vec<PendingRead>,
     /// The requests of followers that this round answers, if this member is the leader.
-    remote: BTreeMap<NodeId, Context>,
+    remote: SmallMap<NodeId, Context>,
 }
 
 /// The request that begins a round.
@@ -75,7 +72,7 @@ pub(in crate::node) struct Confirmed {
     pub(in crate::node) began: Duration,
     pub(in crate::node) reads: Vec<PendingRead>,
     /// The followers to respond to.
-    pub(in crate::node) remote: BTreeMap<NodeId, Context>,
+    pub(in crate::node) remote: SmallMap<NodeId, Context>,
 }
 
 impl ReadRounds {
@@ -84,7 +81,7 @@ impl ReadRounds {
             nonce,
             election_ticks: config.election_ticks.into(),
             forming: Vec::new(),
-            forming_remote: BTreeMap::new(),
+            forming_remote: SmallMap::new(),
             is_due: false,
             in_flight: VecDeque::new(),
             last_number: 0,
@@ -189,7 +186,7 @@ impl ReadRounds {
         }
 
         let mut confirmed =
-            Confirmed { began: newest.began, reads: Vec::new(), remote: BTreeMap::new() };
+            Confirmed { began: newest.began, reads: Vec::new(), remote: SmallMap::new() };
         for round in self.in_flight.drain(..count) {
             confirmed.reads.extend(round.reads);
             for (follower, context) in round.remote {
@@ -246,7 +243,7 @@ impl Round {
 }
 
 /// Records a follower's request, unless a later one of the same boot has overtaken it.
-fn keep_newest(requests: &mut BTreeMap<NodeId, Context>, follower: NodeId, context: Context) {
+fn keep_newest(requests: &mut SmallMap<NodeId, Context>, follower: NodeId, context: Context) {
     let (nonce, number) = split_context(context);
     let kept = requests.entry(follower).or_insert(context);
     let (kept_nonce, kept_number) = split_context(*kept);

@@ -8,7 +8,6 @@
 //! staged all of it (docs/design/snapshots.md, "Transfer").
 
 use std::{
-    collections::BTreeMap,
     fmt,
     io::{self, Read},
     sync::Arc,
@@ -17,6 +16,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    collections::SmallMap,
     id::{ClusterId, Lineage, NodeId, Zxid},
     namespace::{Decoder, Encoder, Frozen, Namespace},
     node::{
@@ -338,9 +338,9 @@ pub(crate) fn decode(decoder: Decoder) -> Result<(Namespace, Membership), String
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     /// Transfers to members that lack entries which the log no longer has.
-    pub(crate) outgoing: BTreeMap<NodeId, Outgoing>,
+    pub(crate) outgoing: SmallMap<NodeId, Outgoing>,
     /// Transfers to quarantined members, which replace their diverged state with the copy.
-    pub(crate) states: BTreeMap<NodeId, Outgoing>,
+    pub(crate) states: SmallMap<NodeId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) local: Option<Local>,
 }
@@ -377,7 +377,7 @@ impl Transfers {
 
 /// Removes and returns the transfers that match `is_over`, or `None` if there are none.
 pub(crate) fn remove_matching(
-    from: &mut BTreeMap<NodeId, Outgoing>,
+    from: &mut SmallMap<NodeId, Outgoing>,
     is_over: impl Fn(&Outgoing) -> bool,
 ) -> Option<Vec<Outgoing>> {
     let mut over = Vec::new();

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     id::{NodeId, Zxid},
     mutant::Mutant,
     namespace::Namespace,
@@ -27,7 +28,7 @@ pub(crate) struct Digests {
     /// Comparisons without a result, oldest first.
     comparisons: VecDeque<Comparison>,
     /// The newest reports of each voter, this member included: index and digest.
-    reports: BTreeMap<NodeId, VecDeque<(u64, u64)>>,
+    reports: SmallMap<NodeId, VecDeque<(u64, u64)>>,
     /// Requests from peers for the digest at an index that has not been applied yet.
     deferred_requests: BTreeMap<NodeId, u64>,
     /// The last index at which a majority had the same digest as this member, or 0.
@@ -211,7 +212,7 @@ impl Digests {
             }
 
             let in_majority = votes.iter().filter(|&(_, &vote)| vote == majority_digest);
-            let voters = in_majority.map(|(&id, _)| id).collect();
+            let voters = in_majority.map(|(&id, _)| id).collect_set();
             let last_good = agreed.map(|(_, zxid)| zxid).or(self.agreed_zxid);
             return Some(Minority { index, zxid, own_digest, majority_digest, voters, last_good });
         }
@@ -302,7 +303,7 @@ impl Digests {
 
     /// Returns the digests that `voters` have reported for `index`.
     fn votes(&self, index: u64, voters: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
-        voters.iter().filter_map(|&voter| Some((voter, self.report(voter, index)?))).collect()
+        voters.iter().filter_map(|&voter| Some((voter, self.report(voter, index)?))).collect_map()
     }
 
     /// Returns the digest that `member` has reported for `index`.
@@ -321,7 +322,7 @@ pub(crate) fn majority(votes: &BTreeMap<NodeId, u64>, voters: usize) -> Option<u
 /// Returns whether a comparison without a majority should be reported. That requires differing
 /// digests, and that the missing reports have timed out or could not complete a majority.
 fn is_unresolved(votes: &BTreeMap<NodeId, u64>, voters: usize, has_timed_out: bool) -> bool {
-    let distinct: BTreeSet<u64> = votes.values().copied().collect();
+    let distinct = votes.values().copied().collect_set();
     let missing = voters - votes.len();
     let largest_group = distinct.iter().map(|digest| count(votes, *digest)).max().unwrap_or(0);
     let is_hopeless = largest_group + missing <= voters / 2;

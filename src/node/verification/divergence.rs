@@ -13,6 +13,7 @@
 use std::{collections::BTreeSet, mem};
 
 use crate::{
+    collections::CollectOrdered,
     id::NodeId,
     mutant::Mutant,
     namespace::{Decoder, Digest},
@@ -224,8 +225,7 @@ impl Node {
     /// Returns the peers that a quarantined member may query. Its own membership is not enough:
     /// those members may all have left, and others may have joined.
     fn known_members(&self) -> BTreeSet<NodeId> {
-        let mut all: BTreeSet<NodeId> =
-            self.admission.pinned_members().chain(self.others()).collect();
+        let mut all = self.admission.pinned_members().chain(self.others()).collect_set();
         if let Some(Quarantine { phase: Phase::Verify(staged), .. }) = &self.integrity.quarantine {
             all.extend(&staged.voters);
         }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    collections::CollectOrdered,
     id::{NodeId, Zxid},
     namespace::Namespace,
     node::{
@@ -233,7 +234,7 @@ impl Quarantine {
             return None;
         };
         let votes = self.votes.iter().filter(|(id, _)| staged.voters.contains(id));
-        let votes = votes.map(|(id, digest)| (*id, *digest)).collect();
+        let votes = votes.map(|(id, digest)| (*id, *digest)).collect_map();
         let digest = majority(&votes, staged.voters.len())?;
         Some(if digest == staged.digest { Verdict::Confirmed } else { Verdict::Rejected })
     }

@@ -1,6 +1,6 @@
 //! The channels of a remote client, which carry out the actions of its dialer.
 
-use std::{collections::BTreeMap, fmt, mem, time::Duration};
+use std::{fmt, mem, time::Duration};
 
 use bytes::Bytes;
 use slog::Logger;
@@ -9,6 +9,7 @@ use super::{Channel, Packet};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 use crate::{
+    collections::{CollectOrdered, SmallMap, SmallMapExt},
     id::NodeId,
     remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
 };
@@ -17,10 +18,10 @@ use crate::{
 pub(crate) struct ClientChannels {
     dialer: Dialer,
     /// The members by the addresses that the dialer has for them.
-    members: BTreeMap<String, NodeId>,
+    members: SmallMap<String, NodeId>,
     limits: Limits,
     next_nonce: u64,
-    dials: BTreeMap<SocketId, Dial>,
+    dials: SmallMap<SocketId, Dial>,
     connection: Option<Connection>,
     outgoing: Vec<(NodeId, Bytes)>,
 }
@@ -62,8 +63,7 @@ impl ClientChannels {
         logger: Logger,
         mut random: impl FnMut() -> u64 + Send + 'static,
     ) -> Self {
-        let members: BTreeMap<String, NodeId> =
-            members.iter().map(|id| (format!("member {id}"), *id)).collect();
+        let members = members.iter().map(|id| (format!("member {id}"), *id)).collect_small_map();
         let next_nonce = random();
         let fraction = move || random() as f64 / u64::MAX as f64;
         Self {
@@ -71,7 +71,7 @@ impl ClientChannels {
             members,
             limits: Limits { message_bytes, frame_bytes },
             next_nonce,
-            dials: BTreeMap::new(),
+            dials: SmallMap::new(),
             connection: None,
             outgoing: Vec::new(),
         }

@@ -1,12 +1,16 @@
 //! The addresses that a client knows, and the order in which it dials them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use crate::{mutant::Mutant, remote::link::ReportedAddresses};
+use crate::{
+    collections::{CollectOrdered, SmallMap, SmallMapExt},
+    mutant::Mutant,
+    remote::link::ReportedAddresses,
+};
 
 /// The known addresses of members, each with its recent history.
 #[derive(Debug)]
-pub(super) struct Candidates(BTreeMap<String, Candidate>);
+pub(super) struct Candidates(SmallMap<String, Candidate>);
 
 /// The recent history of one address.
 #[derive(Debug, Default)]
@@ -41,7 +45,7 @@ impl Candidates {
         let candidates = given
             .into_iter()
             .map(|address| (address, Candidate { is_given: true, ..Candidate::default() }));
-        Self(candidates.collect())
+        Self(candidates.collect_small_map())
     }
 
     /// Adds the addresses that a member has reported. A complete list replaces the earlier ones,

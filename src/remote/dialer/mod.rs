@@ -11,18 +11,14 @@ mod candidates;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    fmt,
-    time::Duration,
-};
+use std::{collections::VecDeque, fmt, time::Duration};
 
 use slog::{Logger, debug, info, warn};
 
 use self::candidates::{Candidates, Failure};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
-use crate::{mutant::Mutant, remote::Link};
+use crate::{collections::SmallMap, mutant::Mutant, remote::Link};
 
 /// The search for a member that serves a link.
 pub(crate) struct Dialer {
@@ -30,7 +26,7 @@ pub(crate) struct Dialer {
     /// Returns a number from 0 to 1.
     random: Box<dyn FnMut() -> f64 + Send>,
     logger: Logger,
-    sockets: BTreeMap<SocketId, Socket>,
+    sockets: SmallMap<SocketId, Socket>,
     /// The socket that the link uses.
     current: Option<SocketId>,
     /// Whether the link has accepted that socket's member, which ends the search.
@@ -91,7 +87,7 @@ impl Dialer {
             candidates: Candidates::new(given),
             random: Box::new(random),
             logger,
-            sockets: BTreeMap::new(),
+            sockets: SmallMap::new(),
             current: None,
             is_settled: false,
             actions: VecDeque::new(),

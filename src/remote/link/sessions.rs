@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Link, keep_alives::KeptLease, requests::Operation};
 use crate::{
+    collections::CollectOrdered,
     id::{LeaseId, Secret, SessionId},
     mutant::Mutant,
     namespace::FIRST_EPOCH,
@@ -230,7 +231,7 @@ impl Link {
                 acked: 0,
                 short_ttl: None,
                 closed_by: None,
-                leases: BTreeMap::from([(None, KeptLease::new(ttl, self.now))]),
+                leases: std::iter::once((None, KeptLease::new(ttl, self.now))).collect_map(),
             };
             let epoch = state.reported_epoch();
             self.sessions.insert(session, state);

@@ -63,9 +63,12 @@ impl Service {
         F: FnMut(Term) -> J,
         J: Future,
     {
-        WhileHeld::new(self.candidacy(path.as_ref(), Bytes::new()), Kind::Leadership, job, |job, term| {
-            job.as_mut().map(|job| job(term))
-        })
+        WhileHeld::new(
+            self.candidacy(path.as_ref(), Bytes::new()),
+            Kind::Leadership,
+            job,
+            |job, term| job.as_mut().map(|job| job(term)),
+        )
     }
 
     /// Runs `job` on this thread whenever this instance is the leader. Waits as
@@ -127,9 +130,12 @@ impl Service {
         F: FnOnce(Term) -> J + Clone,
         J: Future,
     {
-        WhileHeld::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership, job, |job, term| {
-            job.clone().map(|job| job(term))
-        })
+        WhileHeld::new(
+            self.candidacy(path.as_ref(), value.into()),
+            Kind::Leadership,
+            job,
+            |job, term| job.clone().map(|job| job(term)),
+        )
     }
 
     /// Like [`lead_blocking`](Self::lead_blocking), and publishes `value` as

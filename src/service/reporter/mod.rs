@@ -32,6 +32,7 @@ use super::{
 };
 use crate::{
     client::Session,
+    collections::CollectOrdered,
     cost::{self, Unit},
     id::{SessionId, Zxid},
     path::Path,
@@ -228,7 +229,7 @@ impl Reporter {
     /// of a claim").
     fn describe_waits(&self, service: &Inner, record: &mut SessionRecord, now: Duration) {
         let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
-        let current: BTreeSet<u32> = paths.iter().map(RecentFailure::checksum_of).collect();
+        let current = paths.iter().map(RecentFailure::checksum_of).collect_set();
         // A call that is not polled never begins its job, so its claim would look new forever.
         record.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
         // Earlier recipes stay, so that the next wait at one of them costs no write.

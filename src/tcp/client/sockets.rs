@@ -1,10 +1,11 @@
 //! The sockets of a remote client, which carry out the actions of its dialer.
 
-use std::{collections::BTreeMap, fmt, io, time::Duration};
+use std::{fmt, io, time::Duration};
 
 use mio::event::Event;
 
 use crate::{
+    collections::SmallMap,
     id::ClusterId,
     net::{Registration, Stream},
     remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
@@ -23,7 +24,7 @@ pub(super) struct Sockets {
     options: TcpOptions,
     registration: Registration,
     dialer: Dialer,
-    dials: BTreeMap<SocketId, Dial>,
+    dials: SmallMap<SocketId, Dial>,
     connection: Option<Box<Connection>>,
     /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
@@ -56,7 +57,7 @@ impl Sockets {
             options,
             registration,
             dialer,
-            dials: BTreeMap::new(),
+            dials: SmallMap::new(),
             connection: None,
         }
     }

@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use crate::collections::CollectOrdered;
+
 /// The inode of a simulated file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
@@ -107,8 +109,8 @@ impl Node {
 
     /// Evicts clean pages, so that reads return only durable or dirty data.
     pub(super) fn drop_cached(&mut self) {
-        let dirty: BTreeSet<u64> =
-            self.undo.iter().flat_map(|undo| undo.sector..undo.sector + undo.sectors).collect();
+        let dirty =
+            self.undo.iter().flat_map(|undo| undo.sector..undo.sector + undo.sectors).collect_set();
         for (sector, before) in std::mem::take(&mut self.lost) {
             if dirty.contains(&sector) {
                 self.lost.insert(sector, before);

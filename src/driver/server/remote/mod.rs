@@ -24,6 +24,7 @@ use self::{
 };
 use crate::{
     client::state::stream::Delivery,
+    collections::{SmallMap, SmallMapExt},
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, Watching},
@@ -47,7 +48,7 @@ use crate::{
 /// The remote clients of a member, on all transports.
 #[derive(Debug, Default)]
 pub(super) struct RemoteServer {
-    remote_queues: BTreeMap<u64, OpenQueue>,
+    remote_queues: SmallMap<u64, OpenQueue>,
     clients: HashMap<ConnectionId, RemoteClient, FixedState>,
     announcer: Announcer,
     /// The total load of the clients that have disconnected.
@@ -170,7 +171,7 @@ impl RemoteServer {
     pub(super) fn end(&mut self) {
         self.clients.clear();
         self.hand_over();
-        for queue in mem::take(&mut self.remote_queues).into_values() {
+        for (_, queue) in mem::take(&mut self.remote_queues) {
             queue.remote_queue.outgoing.end(None);
         }
     }

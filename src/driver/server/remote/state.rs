@@ -1,9 +1,10 @@
 //! The state that a member reports to its clients: when they connect, and when it changes.
 
-use std::{collections::BTreeSet, mem, time::Duration};
+use std::{mem, time::Duration};
 
 use super::RemoteServer;
 use crate::{
+    collections::{self, CollectOrdered},
     dispatch::ids::ConnectionId,
     node::Node,
     remote::{MemberState, PROTOCOL_VERSION, RemoteQueue, ServerPayload},
@@ -79,7 +80,7 @@ impl RemoteServer {
         if !self.announcer.has_requested_progress {
             self.announcer.has_requested_progress = true;
             let watches = self.clients.values().flat_map(|client| client.watches.values());
-            let watches = BTreeSet::from_iter(watches.copied());
+            let watches = watches.copied().collect_set();
             for &watch in &watches {
                 node.progress(watch);
             }
@@ -116,7 +117,7 @@ impl RemoteServer {
     /// Sends the state to the clients. Each queue has its own list of addresses.
     fn announce(&mut self, node: &Node, when: Announce) {
         let mut clients: Vec<ConnectionId> = self.clients.keys().copied().collect();
-        clients.sort_unstable();
+        collections::sort(&mut clients);
         for clients in clients.chunk_by(|one, next| one.queue == next.queue) {
             let Some(queue) = self.remote_queues.get_mut(&clients[0].queue) else {
                 continue;

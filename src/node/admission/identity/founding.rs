@@ -13,10 +13,11 @@
 //! both would complete the bootstrap, each with a different store. With it, each would have had to
 //! switch stores before the other, which is impossible.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{BootstrapStage, Identity, is_newer_or_same};
 use crate::{
+    collections::{CollectOrdered, SmallMap},
     id::{Incarnation, NodeId, StoreId},
     node::reporting::waiting::Waiting,
     release::Release,
@@ -70,8 +71,8 @@ impl Identity {
             self.other_bootstrap = None;
         }
 
-        let peer_pins: BTreeMap<NodeId, Incarnation> =
-            hello.pins.iter().map(|pin| (pin.node, pin.incarnation)).collect();
+        let peer_pins =
+            hello.pins.iter().map(|pin| (pin.node, pin.incarnation)).collect_small_map();
         if hello.founded && store_in(&peer_pins, self.id) == Some(self.own.store) {
             self.adopt_pins(&peer_pins);
             return Ok(());
@@ -104,7 +105,7 @@ impl Identity {
     /// Adopts the pins of a founder that has completed the bootstrap. All of those stores have
     /// pinned each other, so they define the cluster. Waiting for the other founders could block
     /// forever, because they may have left since.
-    fn adopt_pins(&mut self, peer_pins: &BTreeMap<NodeId, Incarnation>) {
+    fn adopt_pins(&mut self, peer_pins: &SmallMap<NodeId, Incarnation>) {
         for (&id, &adopted) in peer_pins {
             let knows_later_boot = self
                 .pin(id)
@@ -179,7 +180,7 @@ impl Identity {
     /// Sets the new checksum after a founder was reconfigured before the bootstrap completed.
     pub(crate) fn set_bootstrap(&mut self, bootstrap: u32) {
         self.bootstrap = bootstrap;
-        let founders = self.founders.iter().flatten().copied().collect::<BTreeSet<_>>();
+        let founders = self.founders.iter().flatten().copied().collect_set();
         self.pins.retain(|id, _| founders.contains(id));
     }
 
@@ -252,13 +253,13 @@ impl Identity {
 /// Returns `true` if two sets of pins both have a store for every founder, and the same one.
 fn have_same_stores(
     founders: &BTreeSet<NodeId>,
-    one: &BTreeMap<NodeId, Incarnation>,
-    other: &BTreeMap<NodeId, Incarnation>,
+    one: &SmallMap<NodeId, Incarnation>,
+    other: &SmallMap<NodeId, Incarnation>,
 ) -> bool {
     founders.iter().all(|&id| one.contains_key(&id) && store_in(one, id) == store_in(other, id))
 }
 
-fn store_in(pins: &BTreeMap<NodeId, Incarnation>, id: NodeId) -> Option<StoreId> {
+fn store_in(pins: &SmallMap<NodeId, Incarnation>, id: NodeId) -> Option<StoreId> {
     pins.get(&id).map(|pin| pin.store)
 }
 

@@ -16,6 +16,7 @@ use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, stale::StaleIds
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, check_total, ensure};
 use crate::{
+    collections::SmallMap,
     flow::LinkSpeed,
     id::NodeId,
     node::Message,
@@ -30,7 +31,7 @@ pub(super) struct Incoming {
     /// Invariant: the memory that `frames` use. Checked by `check_invariants`.
     pub(super) bytes: usize,
     /// The senders whose pieces have been requested recently.
-    pulls: BTreeMap<NodeId, Pull>,
+    pulls: SmallMap<NodeId, Pull>,
     arrivals: Arrivals,
     /// The frames that were completed last. Late duplicates of their pieces are ignored.
     completed: VecDeque<(NodeId, Split)>,

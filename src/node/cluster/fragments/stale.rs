@@ -3,15 +3,16 @@
 //! Each such piece would begin a frame whose other pieces are requested in vain. A steady trickle
 //! of them would keep the requests of all current frames waiting.
 
-use std::collections::BTreeMap;
-
 use super::{FRAMES_MAX, RETAINED_TICKS};
-use crate::id::NodeId;
+use crate::{
+    collections::{SmallMap, SmallMapExt},
+    id::NodeId,
+};
 
 /// The progress of the ids of each boot of each sender. The ids of a boot count up from a random
 /// number, so their upper half tells the boots apart.
 #[derive(Debug, Default)]
-pub(super) struct StaleIds(BTreeMap<(NodeId, u64), Marks>);
+pub(super) struct StaleIds(SmallMap<(NodeId, u64), Marks>);
 
 /// The newest frame id of one boot, now and at two earlier times.
 #[derive(Debug)]

@@ -16,6 +16,7 @@ use super::{
     window::{self, Load, Position},
 };
 use crate::{
+    collections,
     command::KeepAlive,
     flow::{Admission, FairQueue, Flow},
     id::SessionId,
@@ -118,7 +119,7 @@ impl PendingCommands {
         }
 
         // The sort is stable, so the commands of a session keep their order.
-        unsent.sort_by_key(|(tick, _)| *tick);
+        collections::sort_by_key(&mut unsent, |(tick, _)| *tick);
         self.outbox = FairQueue::default();
         for (_, key) in unsent {
             match key {

@@ -25,8 +25,8 @@ use std::{fmt, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 
-pub(in crate::service) use self::groups::Groups;
 use self::erased::{BoxedJob, ResultSlot};
+pub(in crate::service) use self::groups::Groups;
 pub use self::{
     assignment::Assignment, failure::PartitionFailure, key::partition_of, strategy::Group,
 };
@@ -38,10 +38,7 @@ use crate::{
     client::{Completion, Error},
     path::Path,
     service::operating::Part,
-    service::{
-        FailurePolicy, Followed, Operation, Service, Term, parse_path,
-        writer::Writer,
-    },
+    service::{FailurePolicy, Followed, Operation, Service, Term, parse_path, writer::Writer},
 };
 
 /// # Partitions

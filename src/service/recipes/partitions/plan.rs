@@ -16,7 +16,7 @@ use super::{
     roster::{Member, Probation, identity_of, is_member},
     strategy::rebalance,
 };
-use crate::client::Error;
+use crate::{client::Error, collections::CollectOrdered};
 
 /// The partitions of each member, by name.
 #[derive(PartialEq, Eq, Debug)]
@@ -68,8 +68,7 @@ impl<'a> Plan<'a> {
         }
 
         // A member that is not eligible still gets a line, without partitions.
-        let shares: BTreeMap<_, _> =
-            eligible.iter().map(|member| member.name).zip(shares).collect();
+        let shares = eligible.iter().map(|member| member.name).zip(shares).collect_map();
         let mut lines = Vec::with_capacity(members.len());
         for member in members {
             let share = shares.get(member.name).map_or(&[][..], Vec::as_slice);
@@ -89,8 +88,8 @@ impl<'a> Plan<'a> {
     ) -> Vec<(&'m Member<'m>, Vec<u32>)> {
         let mut vacant = self.vacant_shares(members);
         // The members are sorted by age, so the last of each identity remains in the map.
-        let newest: BTreeMap<_, _> =
-            members.iter().map(|member| (identity_of(member.name), member.name)).collect();
+        let newest =
+            members.iter().map(|member| (identity_of(member.name), member.name)).collect_map();
         let is_any_proven = members.iter().any(Member::is_proven);
 
         let mut is_taken = vec![false; count as usize];
@@ -122,10 +121,10 @@ impl<'a> Plan<'a> {
 
     /// Returns the shares of the members that have left the group, by their identities.
     fn vacant_shares(&self, members: &[Member<'_>]) -> BTreeMap<&str, &Vec<u32>> {
-        let names: BTreeSet<&str> = members.iter().map(|member| member.name).collect();
+        let names = members.iter().map(|member| member.name).collect_set();
         let departed =
             self.0.iter().filter(|(name, share)| !names.contains(*name) && !share.is_empty());
-        departed.filter_map(|(name, share)| Some((identity_of(name)?, share))).collect()
+        departed.filter_map(|(name, share)| Some((identity_of(name)?, share))).collect_map()
     }
 }
 
@@ -187,7 +186,7 @@ pub(super) fn share_of(data: &[u8], name: &str) -> BTreeSet<u32> {
     let Some(share) = lines(data).find_map(|line| line.strip_prefix(name)) else {
         return BTreeSet::new();
     };
-    share.split(' ').filter_map(parse_partition).collect()
+    share.split(' ').filter_map(parse_partition).collect_set()
 }
 
 /// Returns the number of partitions of each member that has any, without parsing them.

@@ -3,11 +3,9 @@
 //! A member's znode is named `<session><number>-<identity>-member`, and has no identity in release
 //! 0.3. While it is on probation, there is also `<session><number>-probation`.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use crate::{path::Path, service::snapshots::Znodes};
+use crate::{collections::CollectOrdered, path::Path, service::snapshots::Znodes};
 
 /// One member of a group.
 pub(super) struct Member<'a> {
@@ -31,12 +29,12 @@ pub(super) enum Probation {
 
 /// Returns the members, oldest session first.
 pub(super) fn roster(znodes: &Znodes) -> Vec<Member<'_>> {
-    let probations: BTreeMap<&str, _> = znodes
+    let probations = znodes
         .iter()
         .filter_map(|(path, data)| {
             Some((path.name().strip_suffix(PROBATION_SUFFIX)?, (path, Probation::parse(data))))
         })
-        .collect();
+        .collect_map();
     let members = znodes.iter().filter(|(path, _)| is_member(path.name()));
     members
         .map(|(path, address)| {

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
+use crate::collections;
+
 /// The state of a group, from which a [strategy](super::Partitioning::strategy) assigns partitions.
 ///
 /// ```
@@ -79,7 +81,7 @@ pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]
 /// all groups differ enough. Each of the `sizes` is `smaller`, or one more.
 fn balance_across_groups(sizes: &mut [usize], smaller: usize, elsewhere: &[usize]) {
     let mut by_load: Vec<_> = (0..sizes.len()).collect();
-    by_load.sort_by_key(|member| (elsewhere[*member], Reverse(*member)));
+    collections::sort_by_key(&mut by_load, |member| (elsewhere[*member], Reverse(*member)));
     let (givers, takers): (Vec<usize>, Vec<usize>) =
         by_load.into_iter().partition(|member| sizes[*member] > smaller);
     for (giver, taker) in givers.into_iter().rev().zip(takers) {
@@ -95,7 +97,7 @@ fn balance_across_groups(sizes: &mut [usize], smaller: usize, elsewhere: &[usize
 /// Returns sizes that differ by at most one. The members of the lowest `rank` get the larger ones.
 fn share_sizes<K: Ord>(members: usize, count: usize, rank: impl Fn(usize) -> K) -> Vec<usize> {
     let mut ranked: Vec<_> = (0..members).collect();
-    ranked.sort_by_key(|member| rank(*member));
+    collections::sort_by_key(&mut ranked, |member| rank(*member));
     let mut sizes = vec![count / members; members];
     for member in ranked.iter().take(count % members) {
         sizes[*member] += 1;

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::{Schedule, unix_ms};
 use crate::{
     client::{Error, state::followed::Scope},
+    collections,
     op::Op,
     path::Path,
     recipes::layout::sequence,
@@ -175,7 +176,7 @@ fn queue(znodes: &Znodes) -> Vec<(&Path, Option<CandidateData<'_>>)> {
     let candidates = znodes.iter().filter(|(path, _)| sequence(path.name()).is_some());
     let mut queue: Vec<_> =
         candidates.map(|(path, data)| (path, CandidateData::parse(data))).collect();
-    queue.sort_by_cached_key(|(path, _)| sequence(path.name()));
+    collections::sort_by_key(&mut queue, |(path, _)| sequence(path.name()));
     queue
 }
 

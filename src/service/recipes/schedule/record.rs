@@ -20,7 +20,7 @@
 //! remembers that the times from the end of the gap to 15:10 must not run again.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     ops::{Range, RangeInclusive},
     str,
 };
@@ -33,7 +33,10 @@ use super::{
     clock::ClockStep,
     outcomes::{OpenRun, Outcomes, outcome_of_last_attempt},
 };
-use crate::{client::Error, mutant::Mutant, op::Stat, service::operating::Run, task::guarded};
+use crate::{
+    client::Error, collections::SmallMap, mutant::Mutant, op::Stat, service::operating::Run,
+    task::guarded,
+};
 
 /// The progress of a schedule. Release 0.3 knows only `last`. The `outcomes` have a znode of their
 /// own, and the other fields are the record's *notes*.
@@ -113,7 +116,7 @@ impl Record {
 
         // The times between the outcomes and `last` get their results from the runs, and are
         // otherwise unknown. The last attempt at each time replaces the earlier ones.
-        let mut results = BTreeMap::new();
+        let mut results = SmallMap::new();
         for run in runs {
             if !run.is_requested && outcomes.until < run.due_ms && run.due_ms <= last {
                 results.insert(run.due_ms, outcome_of_last_attempt(run));

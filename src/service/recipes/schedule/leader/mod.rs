@@ -17,7 +17,6 @@ mod storage;
 mod turns;
 
 use std::{
-    collections::BTreeMap,
     mem,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -48,6 +47,7 @@ use super::{
 };
 use crate::{
     client::Error,
+    collections::SmallMap,
     id::Zxid,
     mutant::Mutant,
     namespace::may_have_been_restored,
@@ -89,7 +89,7 @@ pub(super) struct Leader<'a> {
     tenure_began_at: Duration,
     turn: Turn<'a>,
     /// An operator's commands that this leader has failed to delete, and now ignores.
-    undeletable_commands: BTreeMap<Path, Undeletable>,
+    undeletable_commands: SmallMap<Path, Undeletable>,
     pause_check: Option<PauseCheck>,
     /// The time at which an earlier leader's last attempt at the next due time ended, or began if
     /// its end is unknown. The delay before the next attempt is counted from then.
@@ -178,7 +178,7 @@ impl<'a> Leader<'a> {
             turn: scheduler.share.begin_turn(),
             fence_zxid: guard.term().token(),
             token: None,
-            undeletable_commands: BTreeMap::new(),
+            undeletable_commands: SmallMap::new(),
             pause_check: None,
             inherited_attempt_at: None,
             backoff: None,
@@ -411,7 +411,7 @@ impl<'a> Leader<'a> {
         let own = clock::own_offset(service);
         let mut readings = Readings { own, witnesses: Vec::new(), cluster };
 
-        let mut offsets = BTreeMap::new();
+        let mut offsets = SmallMap::new();
         let patience = ANSWER_MAX + service.client().shared().write_latency.allowance(1);
         let deadline = service.now() + patience;
         loop {
