@@ -41,12 +41,18 @@ install_kubernetes() {
     done
 }
 
+# rust_targets JOB: installs the targets of the steps that .ci/jobs/platforms.sh gives that job.
+rust_targets() {
+    awk -v wanted="$1" '$1 == "job" { job = $2 } $1 == "step" && job == wanted { print $NF }' \
+        .ci/jobs/platforms.sh | xargs rustup target add
+}
+
 usage="usage: $0 run|simulation|mutation|compatibility|before-release|packaging|platforms|systems ..."
 [ $# -gt 0 ] || { echo "$usage" >&2 && exit 2; }
 packages python3 python3-pip curl
 for job in "$@"; do
     case $job in
-    run | before-release) ;;
+    run) ;;
     simulation)
         packages g++
         toolchain nightly
@@ -65,10 +71,15 @@ for job in "$@"; do
         install_actionlint
         ;;
     platforms)
-        packages protobuf-compiler gcc-mingw-w64-x86-64-win32 wine wine64 musl-tools qemu-user \
-            gcc-{aarch64,s390x,i686}-linux-gnu libc6-dev-{arm64,s390x,i386}-cross libc6-i386 lib32gcc-s1
+        packages protobuf-compiler gcc-mingw-w64-x86-64-win32 wine wine64 gcc-i686-linux-gnu \
+            libc6-dev-i386-cross libc6-i386 lib32gcc-s1
         rustup component add clippy
-        sed -n 's/^step .* \.ci\/platforms\.sh //p' .ci/jobs/platforms.sh | xargs rustup target add
+        rust_targets platforms
+        ;;
+    before-release)
+        packages protobuf-compiler musl-tools qemu-user gcc-{aarch64,s390x}-linux-gnu \
+            libc6-dev-{arm64,s390x}-cross
+        rust_targets before-release
         ;;
     systems)
         packages iproute2 nftables util-linux vde-switch vde-wirefilter openssl etcd-server \
