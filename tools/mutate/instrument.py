@@ -6,6 +6,7 @@ import subprocess
 from collections import defaultdict
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 import sites
 
@@ -64,7 +65,7 @@ def instrument(tree: Path, sources: dict[str, bytes], mutants: dict[int, sites.M
         (tree / file).write_bytes(sites.rewrite(source, by_file[file]))
 
 
-def culprits(messages: list[dict], mutants: dict[int, sites.Mutant]) -> set[int]:
+def culprits(messages: list[dict[str, Any]], mutants: dict[int, sites.Mutant]) -> set[int]:
     """Blames an error on the mutants between its first span and its primary one."""
     found = set()
     for message in (line["message"] for line in messages if line["reason"] == "compiler-message"):
