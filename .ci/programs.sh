@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5 [--real-time]
+# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5|0.6 [--real-time]
 #
 # Compiles the examples, integration tests, benchmarks and packages of that release against this
-# tree, and runs its deterministic tests and its examples. The benchmarks are only compiled.
+# tree, and runs its deterministic tests and its examples. The benchmarks are only compiled. From
+# 0.6 on, the example and the tests of its `quorate-anchors` use that crate of this tree.
 #
 # With --real-time, runs all other tests instead. They can fail on a busy machine and cannot be
 # repaired, so they run only before a release.
@@ -19,6 +20,9 @@ fi
 main() {
     create_workspace
     adapt_manifests
+    if since 0.6; then
+        adapt_anchors
+    fi
     patch_programs
     # Cargo compares modification times, so the programs are compiled again only if their patches
     # or the library may have changed.
@@ -31,6 +35,9 @@ main() {
     else
         run_deterministic_tests
         run_examples
+        if since 0.6; then
+            test_anchors || failed+=(quorate-anchors)
+        fi
     fi
     if [ ${#failed[@]} -gt 0 ]; then
         printf 'failed: %s\n' "${failed[@]}" >&2
@@ -69,8 +76,10 @@ adapt_manifests() {
     edit 's/^name = "quorate"$/name = "programs"/' Cargo.toml
     edit "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml
     for package in "${packages[@]}"; do
-        # The fixtures of 0.5 that use the library are in the package `tests`.
-        [ "$release $package" != "0.5 testkit" ] || continue
+        # From 0.5 on, the fixtures that use the library are in the package `tests`.
+        if since 0.5 && [ "$package" = testkit ]; then
+            continue
+        fi
         edit '/^quorate = /{s|path = "|path = "../|;s|version = "[^"]*", ||}' "$package/Cargo.toml"
     done
 
@@ -88,6 +97,19 @@ adapt_manifests() {
     # The profile would optimize all tests and benchmarks of a package with this name.
     edit 's/^name = "quorate-tests"$/name = "released-tests"/' tests/Cargo.toml
     edit 's/^quorate-tests = /released-tests = /' cli/Cargo.toml
+}
+
+# The package in `anchors` loses its library too. It remains a workspace of its own.
+adapt_anchors() {
+    local manifest=anchors/Cargo.toml features
+    features=$(toml_list kubernetes postgres)
+    local library="quorate-anchors = { path = \"$tree/anchors\", features = $features }"
+    rm -r anchors/src
+    cp "$tree/anchors/Cargo.lock" anchors
+    edit 's/^name = "quorate-anchors"$/name = "anchors-programs"/' "$manifest"
+    edit "/^\[dependencies\]$/a $library" "$manifest"
+    edit "/^quorate = /{s|path = \"..\"|path = \"$tree\"|;s|version = \"[^\"]*\", ||}" "$manifest"
+    edit 's/^testkit = { /&package = "released-testkit", /' "$manifest"
 }
 
 patch_programs() {
@@ -150,14 +172,16 @@ patch_programs() {
                 tests/integration/embedding/datagrams.rs
             ;;
         0.5)
-            # The test expects an upgrade to end with the rules of 0.5.
-            local rules="major: ${newest_rules%.*}, minor: ${newest_rules#*.}"
-            edit "/^const NEWEST_RULES/s/major: 0, minor: 5/$rules/" \
-                tests/integration/storage/releases.rs
             # A unit test builds a `ClientLoad`, which is hidden, and now has the client's name.
             edit 's/^            connection: (1, number),$/& name: None,/' cli/src/clients.rs
             ;;
     esac
+    if since 0.5 && [ "$release" != "$newest_rules" ]; then
+        # The test expects an upgrade to end with the rules of its own release.
+        local rules="major: ${newest_rules%.*}, minor: ${newest_rules#*.}"
+        edit "/^const NEWEST_RULES/s/major: 0, minor: [0-9]*/$rules/" \
+            tests/integration/storage/releases.rs
+    fi
     if [ "$release" != 0.1 ]; then
         ignore_later_metrics
     fi
@@ -235,6 +259,9 @@ select_deterministic_tests() {
             'embedding::workers::*' 'service::fenced::*' 'service::lifetimes::*' \
             'service::watches::*'
     fi
+    if since 0.6; then
+        select_tests --test=integration 'cost::*'
+    fi
 }
 
 # select_tests TARGET [PATTERN | -PATTERN]...: adds the tests of a target that match a glob pattern
@@ -301,6 +328,13 @@ run_examples() {
         read -ra words <<<"$example"
         "$target/checked/examples/${words[0]}" "${words[@]:1}" || failed+=("example $example")
     done
+}
+
+# The example and the other tests need servers, so they are only compiled. The target directory is
+# that of the step `anchors`.
+test_anchors() {
+    local crate=(--manifest-path anchors/Cargo.toml --all-features --target-dir "$target/anchors")
+    cargo build "${crate[@]}" --examples --test '*' && cargo test "${crate[@]}" --test conformance
 }
 
 # The profile optimizes the library, but not the programs. They use deprecated items, and Cargo

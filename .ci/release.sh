@@ -29,8 +29,12 @@ case $release in
         commit=4dbdbaba358ca0273f42a00d8b3cb05c32581318
         packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
         ;;
+    0.6)
+        commit=af77d4ed855c447e304f3ad8b908a03ac51ed1c8
+        packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
+        ;;
     *)
-        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4 or 0.5" >&2
+        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4, 0.5 or 0.6" >&2
         exit 2
         ;;
 esac
@@ -50,6 +54,11 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR=$target
 # As in .ci/run, so that its build of this tree is reused.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+
+# since RELEASE: succeeds if `$release` is that release or a later one.
+since() {
+    printf '%s\n' "$1" "$release" | sort --version-sort --check=quiet
+}
 
 # export_release DIR: replaces DIR by the tree of the release, without its workspace and profiles.
 # Adds the package `shared-features`, which the caller must make a member of the workspace.

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# .ci/upgrade.sh 0.1|0.2|0.3|0.4|0.5
+# .ci/upgrade.sh 0.1|0.2|0.3|0.4|0.5|0.6
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
 # then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
-# clients of both releases against them. For 0.5, instances of both releases also share a schedule.
+# clients of both releases against them. From 0.5 on, instances of both also share a schedule.
 #
 # It uses the debug build of this tree, and compiles the library of the release without optimization.
 set -euo pipefail
@@ -16,7 +16,9 @@ cp Cargo.lock "$work/source"
 # Cargo must not take an earlier build of this tree, with the same version, for the release.
 manifests=("$work/source/Cargo.toml")
 # The other packages depend on the library, so they are told apart by its version.
-[ "$release" != 0.5 ] || manifests+=("$work/source/testkit/Cargo.toml")
+if since 0.5; then
+    manifests+=("$work/source/testkit/Cargo.toml")
+fi
 edit 's/^version = "\(.*\)"$/version = "\1+released"/' "${manifests[@]}"
 {
     printf '\n[workspace]\nmembers = %s\n\n' "$(toml_list shared-features "${packages[@]}")"
@@ -32,8 +34,9 @@ if [ "$release" != 0.1 ]; then
     programs+=(service examples/upgrade_client)
 fi
 
-if [ "$release" = 0.5 ]; then
-    cp tests/upgrade/scheduler.rs "$work/source/examples/upgrade_scheduler.rs"
+if since 0.5; then
+    # Later releases have the scheduler themselves.
+    since 0.6 || cp tests/upgrade/scheduler.rs "$work/source/examples/upgrade_scheduler.rs"
     targets+=(--example upgrade_scheduler)
     programs+=(examples/upgrade_scheduler)
 fi
@@ -50,8 +53,8 @@ build() {
 }
 
 build "$work/source" "$work/old"
-if [ "$release" = 0.5 ]; then
-    # Only the command line of this tree shows the outcomes of a schedule.
+if since 0.5; then
+    # The command line of this tree reads the outcomes of the schedule.
     targets+=(--bin quorate)
     programs+=(quorate)
 fi
@@ -61,6 +64,6 @@ python3 tests/upgrade/roll_members.py "$work/old/examples/member" "$work/new/exa
 if [ "$release" != 0.1 ]; then
     python3 tests/upgrade/roll_services.py "$release" "$newest_rules" "$work/old" "$work/new"
 fi
-if [ "$release" = 0.5 ]; then
-    python3 -B tests/upgrade/share_schedule.py "$work/old" "$work/new"
+if since 0.5; then
+    python3 -B tests/upgrade/share_schedule.py "$release" "$work/old" "$work/new"
 fi

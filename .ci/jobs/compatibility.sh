@@ -11,11 +11,26 @@ semver() {
             . .ci/release.sh "$release"
             cargo semver-checks --package quorate --all-features --release-type minor \
                 --baseline-rev "$commit"
+            if since 0.6; then
+                anchors_semver
+            fi
         )
     done
 }
 
-releases=(0.1 0.2 0.3 0.4 0.5)
+# Compares the crate in `anchors` with that of the release that .ci/release.sh has selected.
+anchors_semver() {
+    local baseline=$target/release-$release/api
+    rm -rf "$baseline"
+    mkdir -p "$baseline"
+    git archive "$commit" | tar -x -C "$baseline"
+    # An application selects the version of Kubernetes with a feature of k8s-openapi. The tool
+    # cannot enable a feature of a dependency.
+    K8S_OPENAPI_ENABLED_VERSION=1.34 cargo semver-checks --manifest-path anchors/Cargo.toml \
+        --all-features --release-type minor --baseline-root "$baseline/anchors"
+}
+
+releases=(0.1 0.2 0.3 0.4 0.5 0.6)
 
 job compatibility
 for release in "${releases[@]}"; do

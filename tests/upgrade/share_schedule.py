@@ -1,6 +1,6 @@
-"""Runs one at-most-once schedule on instances of release 0.5 and of this tree.
+"""Runs one at-most-once schedule on instances of an earlier release and of this tree.
 
-share_schedule.py OLD_DIR NEW_DIR
+share_schedule.py RELEASE OLD_DIR NEW_DIR
 
 Each directory is the output of a Cargo build, with `service` and `examples/upgrade_scheduler`.
 NEW_DIR also has `quorate`. The instances take turns and are killed, the schedule is rolled back,
@@ -9,7 +9,7 @@ and it is upgraded again, as are the members. Exits with 0 if:
 - no due time is run twice;
 - from the first run of a new instance on, each due time has exactly one outcome, which is true;
 - the runs of old instances are recorded as done;
-- a run of a past time is refused while an old instance takes part, and is made after that.
+- a run of a past time is refused while an instance of 0.5 takes part, and is otherwise made once.
 """
 
 import json
@@ -90,6 +90,18 @@ class Operator:
         total = len(instance.runs) + count
         self.wait_until(f"runs of {instance.process.args[0]}", lambda: len(instance.runs) >= total)
 
+    def repeat(self, due_ms: int, instance: Instance) -> None:
+        """Has the only `instance` run a past time again, and removes that run from its list."""
+        # The session of an instance of 0.5 may have to expire first.
+        wait_until("the request to be accepted", lambda: self.request_run(due_ms).returncode == 0)
+
+        def is_done() -> bool:
+            self.read_outcomes()
+            return self.requested.get(due_ms) == "done" and due_ms in instance.runs
+
+        wait_until("the requested run", is_done)
+        instance.runs.remove(due_ms)
+
 
 def check(outcomes: dict[int, str], old: list[Instance], new: list[Instance]) -> None:
     old_runs = [due for instance in old for due in instance.runs]
@@ -108,7 +120,7 @@ def check(outcomes: dict[int, str], old: list[Instance], new: list[Instance]) ->
     print(f"{len(old_runs)} old and {len(new_runs)} new runs: {dict(Counter(outcomes.values()))}")
 
 
-def main(old_build: str, new_build: str) -> None:
+def main(release: str, old_build: str, new_build: str) -> None:
     with Cluster(old_build) as cluster:
         cluster.wait_healthy()
         operator = Operator(cluster, new_build)
@@ -119,9 +131,10 @@ def main(old_build: str, new_build: str) -> None:
         new = [Instance(cluster, new_build, 1)]
         for instance in (new[0], old[0], new[0]):
             operator.await_runs(instance, 3)
-        refused = operator.request_run(old[0].runs[0])
-        if refused.returncode != 1 or "release 0.5" not in refused.stderr:
-            raise SystemExit(f"a run of a past time was not refused: {refused}")
+        if release == "0.5":
+            refused = operator.request_run(old[0].runs[0])
+            if refused.returncode != 1 or "release 0.5" not in refused.stderr:
+                raise SystemExit(f"a run of a past time was not refused: {refused}")
 
         # Each release takes over from a leader of the other that has just made a run.
         operator.await_runs(new[0], 1)
@@ -138,6 +151,8 @@ def main(old_build: str, new_build: str) -> None:
         old.append(Instance(cluster, old_build, 2))
         new[1].stop()
         operator.await_runs(old[1], 12)
+        if release != "0.5":
+            operator.repeat(old[0].runs[1], old[1])
         new.append(Instance(cluster, new_build, 0))
         for member in MEMBERS:
             cluster.replace(member, new_build)
@@ -146,19 +161,8 @@ def main(old_build: str, new_build: str) -> None:
         old[1].stop()
         operator.await_runs(new[2], 2)
 
-        first = old[0].runs[0]
-        # The session of an old instance may have to expire first.
-        wait_until(
-            "the request to be accepted", lambda: operator.request_run(first).returncode == 0
-        )
-
-        def has_repeated_first() -> bool:
-            operator.read_outcomes()
-            return operator.requested.get(first) == "done"
-
-        wait_until("the requested run", has_repeated_first)
+        operator.repeat(old[0].runs[0], new[2])
         new[2].stop()
-        new[2].runs.remove(first)
         operator.read_outcomes()
         check(operator.outcomes, old, new)
 
