@@ -27,18 +27,14 @@
 //! A failure is shrunk and printed with the command that reproduces it. For example,
 //! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
 
-mod anchored;
 mod batch;
 mod coverage;
 mod instances;
 mod mix;
+mod modes;
 mod mutants;
-mod numbered;
-mod obstacles;
-mod offender;
 mod options;
 mod reproduce;
-mod schedules;
 mod totals;
 mod unsurvivable;
 
@@ -48,6 +44,7 @@ use quorate::sim::{FaultKind, Plan, swarm::Swarm};
 
 use batch::Batch;
 use mix::Mix;
+use modes::MODES;
 use options::{Options, take_flag};
 use reproduce::Failure;
 use totals::Totals;
@@ -67,11 +64,7 @@ fn main() -> ExitCode {
 /// Runs the simulations that the arguments select.
 fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
     let only_instances = take_flag(&mut arguments, "--instances");
-    let only_numbered = take_flag(&mut arguments, "--numbered");
-    let only_offender = take_flag(&mut arguments, "--offender");
-    let only_obstacles = take_flag(&mut arguments, "--obstacles");
-    let only_schedules = take_flag(&mut arguments, "--schedules");
-    let only_anchored = take_flag(&mut arguments, "--anchored");
+    let flags = MODES.map(|mode| take_flag(&mut arguments, mode.flag));
     let options = Options::parse(&arguments, &OPTIONS)?;
     let batch = Batch::from_options(&options, 1000)?;
     let selected = |name, is_flag: bool| match options.get(name) {
@@ -79,19 +72,17 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
         None => Ok(is_flag.then(|| batch.clone())),
     };
     let instances = selected("--instances", only_instances)?;
-    let numbered = selected("--numbered", only_numbered)?;
-    let offender = selected("--offender", only_offender)?;
-    let obstacles = selected("--obstacles", only_obstacles)?;
-    let schedules = selected("--schedules", only_schedules)?;
-    let anchored = selected("--anchored", only_anchored)?;
-    let modes = [&instances, &numbered, &offender, &obstacles, &schedules, &anchored];
-    if modes.into_iter().any(Option::is_some) {
-        anchored.iter().try_for_each(anchored::table)?;
-        schedules.iter().try_for_each(schedules::table)?;
-        obstacles.iter().try_for_each(obstacles::table)?;
-        offender.iter().try_for_each(offender::table)?;
-        instances.iter().try_for_each(instances::table)?;
-        return numbered.iter().try_for_each(numbered::table);
+    let mut modes = Vec::new();
+    for (mode, is_flag) in MODES.iter().zip(flags) {
+        if let Some(batch) = selected(mode.flag, is_flag)? {
+            modes.push((mode, batch));
+        }
+    }
+    if instances.is_some() || !modes.is_empty() {
+        for (mode, batch) in modes {
+            mode.run(&batch)?;
+        }
+        return instances.iter().try_for_each(instances::table);
     }
     let swarm = configure(&options)?;
     if let Ok(text) = env::var("QUORATE_SIM") {
@@ -112,8 +103,9 @@ fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
         return Ok(());
     }
     instances::table(&batch)?;
-    numbered::table(&batch)?;
-    schedules::table(&batch)?;
+    for mode in MODES.iter().filter(|mode| mode.is_default) {
+        mode.run(&batch)?;
+    }
     unsurvivable::table(batch.count() / SEEDS_PER_UNSURVIVABLE_RUN + 1)
 }
 
