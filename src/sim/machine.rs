@@ -170,6 +170,10 @@ impl Machine {
         }
     }
 
+    pub(super) fn status(&self) -> Option<Status> {
+        self.node().map(|node| node.status())
+    }
+
     /// Returns whether it rejoins under a new id after the loss of its data.
     pub(super) fn heals(&self) -> bool {
         !matches!(self.setup, Setup::Host)

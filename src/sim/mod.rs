@@ -151,6 +151,7 @@ mod packet;
 mod process;
 mod program;
 mod rng;
+mod runner;
 mod search;
 #[cfg(feature = "tcp")]
 mod servers;

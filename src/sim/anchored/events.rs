@@ -8,6 +8,7 @@ use crate::{
     member::{ALLOW_EMPTY, RescueError, anchor::VOTERS},
     op::reserved,
     path::Path,
+    sim::runner::Runner as _,
     wal::Keep,
 };
 
@@ -15,7 +16,7 @@ impl Deployment {
     pub(super) fn update_with_surge(&mut self) -> Result<(), String> {
         for old in self.pods_of(PRODUCTION) {
             let new = self.start(PRODUCTION);
-            self.wait("the new pod is ready", |world| world.is_ready(new))?;
+            self.wait_until("the new pod is ready", |world| world.is_ready(new))?;
             self.stop(old);
         }
         Ok(())
@@ -30,7 +31,7 @@ impl Deployment {
             self.stop(old);
             self.run_for_up_to(Duration::from_secs(5))?;
             let new = self.start(PRODUCTION);
-            self.wait("the new pod is ready", |world| world.is_ready(new))?;
+            self.wait_until("the new pod is ready", |world| world.is_ready(new))?;
         }
         Ok(())
     }
@@ -72,7 +73,9 @@ impl Deployment {
             self.start(PRODUCTION);
         }
         for at in self.pods_of(PRODUCTION) {
-            self.wait("a pod names the remedy", |world| world.waiting(at).contains("rescue"))?;
+            self.wait_until("a pod names the remedy", |world| {
+                world.waiting(at).contains("rescue")
+            })?;
         }
         self.environments[PRODUCTION].observed.borrow_mut().acknowledged.truncate(old);
         let allows_empty = self.rng.chance(500_000);
@@ -120,7 +123,7 @@ impl Deployment {
         self.kill(self.leader(PRODUCTION).expect("the cluster is healthy"));
         let new = self.start(PRODUCTION);
         self.wait_for_grants()?;
-        self.wait("the new pod blames the anchor", |world| {
+        self.wait_until("the new pod blames the anchor", |world| {
             world.waiting(new).contains("the anchor, which cannot be used")
         })
     }
@@ -143,7 +146,7 @@ impl Deployment {
             self.environments[STAGING].anchor.set(copy, self.cluster.now);
             self.run_for(Duration::from_secs(6))?;
         }
-        self.wait("staging names the cause", |world| world.waiting(pod).contains("copied"))?;
+        self.wait_until("staging names the cause", |world| world.waiting(pod).contains("copied"))?;
         let outcome = self.rescue(pod, true)?;
         let is_refused = matches!(outcome, Err(RescueError::HasLeader { .. }));
         ensure(is_refused, &format!("a rescue of the copy ends with {outcome:?}"))?;
@@ -164,17 +167,18 @@ impl Deployment {
         self.heal();
         self.start(PRODUCTION);
         // Only a cluster that is dead may be rescued.
-        self.wait("all pods run, or have stopped", |world| {
+        self.wait_until("all pods run, or have stopped", |world| {
             world.pods.iter().all(|(at, pod)| {
                 let machine = &world.cluster.machines[*at];
                 let runs = machine.process().is_some() && machine.paused_until <= world.cluster.now;
                 runs && !pod.application.borrow().is_stopping
             })
         })?;
-        if !self.run_until(Duration::from_secs(60), |world| world.is_healthy(PRODUCTION))? {
+        let healthy = |world: &mut Self| world.is_healthy(PRODUCTION).then_some(());
+        if self.run_until(Duration::from_secs(60), healthy)?.is_none() {
             self.rescue_anywhere(true)?;
         }
-        self.wait("the storm is over", |world| world.is_healthy(PRODUCTION))?;
+        self.wait_until("the storm is over", |world| world.is_healthy(PRODUCTION))?;
         if self.anchor().record().and_then(|record| record.lineage()) != lineage {
             self.forget_writes(PRODUCTION);
         }
@@ -227,7 +231,7 @@ impl Deployment {
         for at in self.pods_of(environment) {
             self.stop(at);
         }
-        self.wait("all pods have stopped", |world| world.pods_of(environment).is_empty())?;
+        self.wait_until("all pods have stopped", |world| world.pods_of(environment).is_empty())?;
         self.forget_writes(environment);
         Ok(())
     }
@@ -238,7 +242,7 @@ impl Deployment {
         at: usize,
         allows_empty: bool,
     ) -> Result<crossbeam_channel::Receiver<Result<(), RescueError>>, String> {
-        self.wait("the pod runs", |world| world.cluster.machines[at].process().is_some())?;
+        self.wait_until("the pod runs", |world| world.cluster.machines[at].process().is_some())?;
         let machine = &self.cluster.machines[at];
         let words = if allows_empty { [ALLOW_EMPTY.to_owned()].into() } else { BTreeSet::new() };
         let (requester, outcome) = crossbeam_channel::bounded(1);
@@ -253,7 +257,7 @@ impl Deployment {
         allows_empty: bool,
     ) -> Result<Result<(), RescueError>, String> {
         let outcome = self.request_rescue(at, allows_empty)?;
-        self.wait("the rescue has an outcome", |_| !outcome.is_empty())?;
+        self.wait_until("the rescue has an outcome", |_| !outcome.is_empty())?;
         Ok(outcome.recv().expect("it has an outcome"))
     }
 
@@ -289,7 +293,7 @@ impl Deployment {
     pub(super) fn wait_for_grants(&mut self) -> Result<(), String> {
         for _ in 0..2 {
             let token = self.environments[PRODUCTION].observed.borrow().highest_token;
-            self.wait("the lock is granted", |world| {
+            self.wait_until("the lock is granted", |world| {
                 world.environments[PRODUCTION].observed.borrow().highest_token > token
             })?;
         }

@@ -22,10 +22,9 @@ use self::{
 use crate::{
     id::{Lineage, NodeId},
     member::anchor::{self, LEAVE_TIMEOUT, VOTERS},
-    node::Status,
     service::Term,
     sim::{
-        Cluster, Faults, Program, Rng, builder::MachineKind, machine::State,
+        Cluster, Faults, Program, Rng, builder::MachineKind, machine::State, runner::Runner,
         world::World as Conditions,
     },
 };
@@ -44,6 +43,8 @@ struct Deployment {
     machines: u64,
     /// The addresses of former pods.
     free_ips: Vec<Ipv4Addr>,
+    /// The members that have run in former pods.
+    former_members: BTreeSet<NodeId>,
 }
 
 struct Environment {
@@ -96,6 +97,7 @@ impl Deployment {
             environments,
             applications,
             free_ips: Vec::new(),
+            former_members: BTreeSet::new(),
         }
     }
 
@@ -138,6 +140,11 @@ impl Deployment {
         let machine = &mut self.cluster.machines[at];
         machine.state = State::Dead(NO_POD.to_owned());
         self.free_ips.push(std::mem::replace(&mut machine.settings_mut().ip, unused));
+        for (member, home) in &self.cluster.homes {
+            if *home == machine.id {
+                self.former_members.insert(*member);
+            }
+        }
     }
 
     /// Restarts the process of a pod, which keeps its disk and its address.
@@ -157,46 +164,22 @@ impl Deployment {
         self.anchor().unreachable_from.clear();
     }
 
-    fn run_for(&mut self, time: Duration) -> Result<(), String> {
-        self.run_until(time, |_| false).map(drop)
-    }
-
-    /// Runs until `is_done`, or for at most `limit`. Returns whether it is done.
-    fn run_until(
-        &mut self,
-        limit: Duration,
-        mut is_done: impl FnMut(&mut Self) -> bool,
-    ) -> Result<bool, String> {
-        let end = self.cluster.now + limit;
-        while self.cluster.now < end {
-            if is_done(self) {
-                return Ok(true);
-            }
-            self.cluster.run_script_for(STEP)?;
-            self.exchange_calls();
-            self.advance_stops();
-            self.check()?;
-        }
-        Ok(false)
-    }
-
     /// Runs until `is_done`. Fails if that takes unreasonably long.
-    fn wait(
+    fn wait_until(
         &mut self,
         expectation: &str,
-        is_done: impl FnMut(&mut Self) -> bool,
+        mut is_done: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), String> {
-        let is_done = self.run_until(TIMEOUT, is_done)?;
-        ensure(is_done, &format!("timed out waiting until {expectation}"))
+        self.wait(expectation, |world| is_done(world).then_some(()))
     }
 
     /// Waits until the environment is healthy and its applications work. Checks that no
     /// acknowledged write is lost, and returns the lineage.
     fn settle(&mut self, environment: usize) -> Result<Lineage, String> {
-        self.wait("the cluster is healthy", |world| world.is_healthy(environment))?;
+        self.wait_until("the cluster is healthy", |world| world.is_healthy(environment))?;
         let observed = Rc::clone(&self.environments[environment].observed);
         let written = observed.borrow().acknowledged.clone();
-        self.wait("a lock holder writes", |world| {
+        self.wait_until("a lock holder writes", |world| {
             observed.borrow().acknowledged.len() > written.len() && world.is_healthy(environment)
         })?;
         let leader = self.leader(environment).expect("the cluster is healthy");
@@ -299,10 +282,6 @@ impl Deployment {
             && self.pods[&at].application.borrow().term.as_ref().is_some_and(Term::is_held)
     }
 
-    fn status(&self, at: usize) -> Option<Status> {
-        self.cluster.machines[at].node().map(|node| node.status())
-    }
-
     fn leader(&self, environment: usize) -> Option<usize> {
         let mut pods = self.pods_of(environment).into_iter();
         pods.find(|at| self.cluster.machines[*at].node().is_some_and(|node| node.is_leader()))
@@ -356,21 +335,37 @@ impl Deployment {
                     && self.is_ready(at)
             })
     }
+}
 
-    /// Describes every pod and record, for the report of a failure.
-    fn describe(&self) -> String {
-        let mut text = format!("at {:?}, with {}\n", self.cluster.now, self.conditions);
+impl Runner for Deployment {
+    /// Long enough for an unreliable anchor to answer steadily for the wait of a record.
+    const TIMEOUT: Duration = Duration::from_secs(300);
+
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The anchors work at a fixed interval, so a step is never shortened.
+    fn step(&mut self, _remaining: Duration) -> Result<(), String> {
+        self.cluster.run_script_for(STEP)?;
+        self.exchange_calls();
+        self.advance_stops();
+        self.check()
+    }
+
+    /// A new pod has nothing to do with the deleted one whose simulated machine it reuses.
+    fn may_share_machine(&self, voter: NodeId) -> bool {
+        self.former_members.contains(&voter)
+    }
+
+    fn describe_setup(&self) -> String {
+        let mut text = format!("{}\n", self.conditions);
         for (number, environment) in self.environments.iter().enumerate() {
             text += &format!("environment {number}: {:?}\n", environment.anchor.text());
             for at in self.pods_of(number) {
                 let settings = self.cluster.machines[at].settings();
-                let status = self.status(at).map(|status| {
-                    let voters = status.members.iter().filter(|(_, entry)| entry.voter);
-                    let voters: Vec<_> = voters.map(|(id, _)| id.as_u64()).collect();
-                    (status.id, status.role, status.lineage, status.check_ready(), voters)
-                });
                 text += &format!("  {at} at {} on {:?}: ", settings.ip, settings.anchored_on);
-                text += &format!("{:?} {status:?}\n", self.waiting(at));
+                text += &format!("{:?}\n", self.waiting(at));
             }
         }
         text
@@ -386,5 +381,3 @@ const STAGING: usize = 1;
 const NO_POD: &str = "it runs no pod";
 /// The interval at which the anchors work and the checks run.
 const STEP: Duration = Duration::from_millis(50);
-/// Long enough for an unreliable anchor to answer steadily for the wait of a record.
-const TIMEOUT: Duration = Duration::from_secs(300);

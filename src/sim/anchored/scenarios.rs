@@ -11,7 +11,7 @@ use crate::{
         anchor::{Record, State},
     },
     op::Identities,
-    sim::{FaultKind, Faults, builder::CLUSTER, machine::DIR},
+    sim::{FaultKind, Faults, builder::CLUSTER, machine::DIR, runner::Runner as _},
 };
 
 /// A name, and the steps that it stands for.
@@ -120,13 +120,13 @@ impl Deployment {
         let others = self.pods_of(PRODUCTION);
         let client = self.cluster.client(self.cluster.machines[0].id).ok_or("pod 0 is down")?;
         let raised = client.with_identities(Identities::superuser()).set_limits(Limits::default());
-        self.wait("the limits are set", |_| raised.is_done())?;
+        self.wait_until("the limits are set", |_| raised.is_done())?;
         raised.wait().map_err(|error| error.to_string())?;
         let holder = self.start(PRODUCTION);
         self.pods[&holder].application.borrow_mut().ttl = Duration::from_secs(600);
         self.pods[&holder].application.borrow_mut().keeps_lock = true;
-        self.wait("it has the lock", |world| world.holds_lock(holder))?;
-        self.wait("the votes have settled", |world| world.is_healthy(PRODUCTION))?;
+        self.wait_until("it has the lock", |world| world.holds_lock(holder))?;
+        self.wait_until("the votes have settled", |world| world.is_healthy(PRODUCTION))?;
         self.isolate(holder);
         self.anchor().unreachable_from.insert(holder);
         for at in others {
@@ -253,7 +253,7 @@ impl Deployment {
         self.crash(0, Duration::from_secs(3_600));
         self.stop(1);
         self.stop(2);
-        self.wait("they have stopped", |world| world.pods.len() == 1)?;
+        self.wait_until("they have stopped", |world| world.pods.len() == 1)?;
         self.forget_writes(PRODUCTION);
         let next = self.start(PRODUCTION);
         self.wait_for_state(State::Running)?;
@@ -317,11 +317,11 @@ impl Deployment {
         self.anchor().is_down = true;
         let away = self.voters(PRODUCTION)[0];
         self.isolate(away);
-        self.wait("it is removed", |world| {
+        self.wait_until("it is removed", |world| {
             (0..4).any(|at| world.status(at).is_some_and(|status| status.members.len() == 3))
         })?;
         self.cluster.network.heal(self.cluster.now);
-        self.wait("it is ready again", |world| world.is_ready(away))
+        self.wait_until("it is ready again", |world| world.is_ready(away))
     }
 
     fn damage_a_store(&mut self) -> Result<(), String> {
@@ -354,7 +354,7 @@ impl Deployment {
     }
 
     fn wait_for_state(&mut self, state: State) -> Result<(), String> {
-        self.wait(&format!("the record is {state:?}"), |world| {
+        self.wait_until(&format!("the record is {state:?}"), |world| {
             world.anchor().record().is_some_and(|record| record.state == state)
         })
     }

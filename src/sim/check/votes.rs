@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{id::NodeId, sim::Cluster};
 
-/// Checks the membership of every running member. `is_checked` selects machines by their ids.
+/// Checks the membership of every running member. `is_checked` selects the voters that count.
 pub(in crate::sim) fn check_votes(
     cluster: &Cluster,
     is_checked: impl Fn(NodeId) -> bool,
@@ -12,9 +12,10 @@ pub(in crate::sim) fn check_votes(
     for node in cluster.machines.iter().filter_map(|machine| machine.node()) {
         let mut votes = BTreeMap::new();
         for voter in node.voters() {
-            let Some(&home) = cluster.homes.get(&voter).filter(|home| is_checked(**home)) else {
+            let Some(&home) = cluster.homes.get(&voter) else { continue };
+            if !is_checked(voter) {
                 continue;
-            };
+            }
             if let Some(other) = votes.insert(home, voter) {
                 let id = node.id();
                 return Err(format!(

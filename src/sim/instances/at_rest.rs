@@ -4,7 +4,7 @@
 use std::{ops::Range, time::Duration};
 
 use super::{Conditions, run::Run};
-use crate::service::Service;
+use crate::{service::Service, sim::runner::Runner as _};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Longer than a probe interval, and than an instance remembers a contact.

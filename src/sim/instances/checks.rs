@@ -8,7 +8,6 @@ use crate::{
     id::{Lineage, Zxid},
     op::CreateMode,
     path::Path,
-    sim::check::check_votes,
 };
 
 #[derive(Default)]
@@ -79,7 +78,6 @@ impl Checks {
 
 impl World {
     pub(super) fn check(&mut self) -> Result<(), String> {
-        check_votes(&self.cluster, |_| true)?;
         self.check_voter_count()?;
         (0..self.cluster.machines.len()).try_for_each(|at| self.check_writes(at))
     }

@@ -8,6 +8,7 @@ use crate::{
     sim::{
         deployments::{Family, Fate, Listed, Order, Outcome},
         names::Record,
+        runner::Runner as _,
     },
 };
 

@@ -27,7 +27,9 @@ use crate::{
     client::Client,
     id::NodeId,
     node::Status,
-    sim::{Cluster, builder::MachineKind, machine::Machine, world::World as Conditions},
+    sim::{
+        Cluster, builder::MachineKind, machine::Machine, runner::Runner, world::World as Conditions,
+    },
 };
 
 pub(super) fn families() -> Vec<super::deployments::Family> {
@@ -73,29 +75,6 @@ impl World {
         Self { cluster, conditions, size, checks, progress, applications, recipes: None }
     }
 
-    /// Runs until `done` returns a value, or for at most `limit`.
-    fn run_until<T>(
-        &mut self,
-        limit: Duration,
-        mut done: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Result<Option<T>, String> {
-        let end = self.cluster.now + limit;
-        while self.cluster.now < end {
-            if let Some(found) = done(self) {
-                return Ok(Some(found));
-            }
-            self.check()?;
-            self.check_recipes()?;
-            self.check_progress()?;
-            self.cluster.run_script_for(POLL_INTERVAL.min(end - self.cluster.now))?;
-        }
-        Ok(done(self))
-    }
-
-    fn run_for(&mut self, time: Duration) -> Result<(), String> {
-        self.run_until(time, |_| None::<()>).map(drop)
-    }
-
     /// Runs until the calls in flight have completed, and all members have their entries.
     fn settle(&mut self) -> Result<(), String> {
         self.run_for(Duration::from_secs(1) + self.call_time())
@@ -138,10 +117,6 @@ impl World {
         client.ok_or_else(|| format!("machine {at} is down"))
     }
 
-    fn status(&self, at: usize) -> Option<Status> {
-        self.cluster.machines[at].node().map(|node| node.status())
-    }
-
     fn leader(&self) -> Option<usize> {
         let leads =
             |machine: &Machine| machine.node().is_some_and(|node| node.basic_status().leads);
@@ -176,31 +151,30 @@ impl World {
                 && self.is_ready(at)
         })
     }
+}
 
-    /// Describes every machine, for the report of a failure.
-    fn describe(&self) -> String {
-        let line = |(at, machine): (usize, &Machine)| {
-            let status = self.status(at).map(|status| {
-                let members: Vec<_> =
-                    status.members.iter().map(|(id, member)| (id.as_u64(), member.voter)).collect();
-                (
-                    status.role,
-                    status.term,
-                    status.applied,
-                    status.check_ready(),
-                    status.lineage,
-                    members,
-                )
-            });
-            format!(
-                "{at} at {}: {:?} {:?} {status:?}\n",
-                machine.settings().ip,
-                machine.accepted_id(),
-                self.waiting(at)
-            )
-        };
-        let machines: String = self.cluster.machines.iter().enumerate().map(line).collect();
-        format!("{}\n{machines}", self.conditions)
+impl Runner for World {
+    /// Longer than a DNS cache and a remembered founder address together.
+    const TIMEOUT: Duration = Duration::from_secs(150);
+
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    fn step(&mut self, remaining: Duration) -> Result<(), String> {
+        self.check()?;
+        self.check_recipes()?;
+        self.check_progress()?;
+        self.cluster.run_script_for(POLL_INTERVAL.min(remaining))
+    }
+
+    fn describe_setup(&self) -> String {
+        let mut text = format!("{}\n", self.conditions);
+        for (at, machine) in self.cluster.machines.iter().enumerate() {
+            let ip = machine.settings().ip;
+            text += &format!("{at} at {ip}: {:?} {:?}\n", machine.accepted_id(), self.waiting(at));
+        }
+        text
     }
 }
 

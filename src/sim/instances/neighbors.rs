@@ -10,7 +10,10 @@ use super::{
     deployments::{LISTENED, SECOND, run},
     run::Run,
 };
-use crate::sim::deployments::{Family, Outcome};
+use crate::sim::{
+    deployments::{Family, Outcome},
+    runner::Runner as _,
+};
 
 /// An empty founder of staging gets an IP address that production still calls.
 #[derive(Debug)]

@@ -7,7 +7,11 @@ use crossbeam_channel::Receiver;
 
 use super::run::Run;
 use crate::{
-    client::LockGuard, member::RescueError, path::Path, recipes::State, sim::machine::DIR,
+    client::LockGuard,
+    member::RescueError,
+    path::Path,
+    recipes::State,
+    sim::{machine::DIR, runner::Runner as _},
     wal::Fs as _,
 };
 

@@ -16,6 +16,7 @@ use crate::{
     node::Consistency,
     op::Stat,
     path::Path,
+    sim::runner::Runner as _,
 };
 
 #[derive(Default)]

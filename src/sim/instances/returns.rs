@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{World, run::Run};
+use crate::sim::runner::Runner as _;
 
 impl Run {
     /// An instance is away while a founder gets a new disk, and so a new id. That founder leads

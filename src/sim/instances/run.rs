@@ -10,6 +10,7 @@ use crate::{
     sim::{
         Rng,
         machine::{DIR, State},
+        runner::Runner as _,
     },
 };
 
@@ -99,9 +100,7 @@ impl Run {
         faults: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<InstancesReport, String> {
         let result = faults(&mut self).and_then(|()| self.check_recovery());
-        result.map_err(|why| {
-            format!("{why}, at {:?}\n{}", self.world.cluster.now, self.world.describe())
-        })?;
+        result.map_err(|why| format!("{why}\n{}", self.world.describe()))?;
         Ok(InstancesReport { timed_calls: self.world.progress.completed, ..self.report })
     }
 
@@ -246,9 +245,7 @@ impl Run {
         expectation: &str,
         done: impl FnMut(&mut World) -> Option<T>,
     ) -> Result<T, String> {
-        self.world
-            .run_until(TIMEOUT, done)?
-            .ok_or_else(|| format!("timed out waiting until {expectation}"))
+        self.world.wait(expectation, done)
     }
 
     /// Writes a znode that is too large for a lagging machine to receive.
@@ -274,6 +271,3 @@ impl Run {
         }
     }
 }
-
-/// Longer than a DNS cache and a remembered founder address together.
-const TIMEOUT: Duration = Duration::from_secs(150);

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, mem, path::Path, time::Duration};
 
 use super::run::Run;
 use crate::{
-    sim::machine::DIR,
+    sim::{machine::DIR, runner::Runner as _},
     wal::{Fs as _, MANIFEST},
 };
 

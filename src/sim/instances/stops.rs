@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::run::Run;
-use crate::{op::reserved, path::Path};
+use crate::{op::reserved, path::Path, sim::runner::Runner as _};
 
 impl Run {
     /// A rolling restart. Each founder gets permission at its first request, while no other does.

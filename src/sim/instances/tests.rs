@@ -6,6 +6,7 @@ use super::{Conditions, run::Run};
 use crate::{
     Path,
     client::{Client, Completion},
+    sim::runner::Runner as _,
 };
 
 /// The backlog lasts longer than the 5 s that a ready instance may be behind.
@@ -21,7 +22,7 @@ fn a_burst_of_writes_leaves_the_instances_ready() {
         let mut was_behind = false;
         run.wait("the burst ends", |world| {
             for at in 0..3 {
-                assert!(world.is_ready(at), "at {:?}\n{}", world.cluster.now, world.describe());
+                assert!(world.is_ready(at), "{}", world.describe());
             }
             if world.cluster.now < end {
                 let write = |client: &Client| client.set(&Path::root(), "", None);

@@ -12,7 +12,7 @@ use crate::{
     id::{ClusterId, NodeId},
     node::Role,
     service::Service,
-    sim::{network::Datagrams, packet::Payload},
+    sim::{network::Datagrams, packet::Payload, runner::Runner as _},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

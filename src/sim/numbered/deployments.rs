@@ -12,6 +12,7 @@ use crate::{
     sim::{
         deployments::{Family, Fate, Listed, Order, Outcome},
         packet::Payload,
+        runner::Runner as _,
     },
 };
 
@@ -429,7 +430,7 @@ impl World {
             let id = self.cluster.machines[at].id;
             self.complete(client.add_learner(id))?;
             if growth != Growth::Learners {
-                self.complete(client.promote_when_ready(id, super::PATIENCE))?;
+                self.complete(client.promote_when_ready(id, Self::TIMEOUT))?;
             }
         }
         if heals {

@@ -28,9 +28,9 @@ use crate::{
     sim::{
         Cluster, Rng,
         builder::{CLUSTER, MachineKind},
-        check::check_votes,
         machine::{Machine, Setup, State},
         network::Datagrams,
+        runner::Runner,
     },
     wal::Keep,
 };
@@ -171,48 +171,6 @@ impl World {
         self.cluster.network.isolated = server.into_iter().collect();
     }
 
-    fn run_for(&mut self, time: Duration) -> Result<(), String> {
-        self.run_until(time, |_| None::<()>).map(drop)
-    }
-
-    /// Runs until `done` returns a value, and fails if that takes longer than [`PATIENCE`].
-    fn wait<T>(
-        &mut self,
-        what: &str,
-        done: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Result<T, String> {
-        let found = self.run_until(PATIENCE, done)?;
-        found.ok_or_else(|| format!("it takes over {PATIENCE:?} until {what}"))
-    }
-
-    fn run_until<T>(
-        &mut self,
-        limit: Duration,
-        mut done: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Result<Option<T>, String> {
-        let end = self.now() + limit;
-        while self.now() < end {
-            if let Some(found) = done(self) {
-                return Ok(Some(found));
-            }
-            self.check_votes()?;
-            let now = self.now();
-            self.workload.poll(&self.cluster.machines[..self.size], &mut self.rng, now);
-            self.cluster.run_script_for(POLL_INTERVAL.min(end - now))?;
-        }
-        Ok(None)
-    }
-
-    /// The policy gives a server that the leader does not list its new vote before it removes the
-    /// old one.
-    fn check_votes(&self) -> Result<(), String> {
-        let Layout { listed_by_founders, listed_by_others, .. } = &self.layout;
-        check_votes(&self.cluster, |server| {
-            let number = server.as_u64();
-            listed_by_founders.contains(&number) && listed_by_others.contains(&number)
-        })
-    }
-
     /// Returns whether all servers are ready, and are exactly the members and the voters.
     fn is_healthy(&self) -> bool {
         let statuses: Vec<Status> = self.servers().iter().filter_map(Machine::status).collect();
@@ -233,19 +191,31 @@ impl World {
     fn backup(&self, at: usize) -> Option<Vec<Bytes>> {
         Some(self.cluster.machines[at].host()?.node().image().chunks().collect())
     }
+}
 
-    /// Describes the world, for the report of a failure.
-    fn describe(&self) -> String {
-        let line = |server: &Machine| {
-            let Some(status) = server.status() else {
-                return format!("{} is down\n", server.id);
-            };
-            let members = status.members.iter().map(|(id, member)| (id.as_u64(), member.voter));
-            let state = (status.role, status.term, status.applied, status.check_ready());
-            format!("{}: {state:?} {:?}\n", status.id, Vec::from_iter(members))
-        };
-        let servers: String = self.servers().iter().map(line).collect();
-        format!("at {:?} in {:?}\n{servers}", self.now(), self.conditions)
+impl Runner for World {
+    const TIMEOUT: Duration = Duration::from_secs(90);
+
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    fn step(&mut self, remaining: Duration) -> Result<(), String> {
+        let now = self.now();
+        self.workload.poll(&self.cluster.machines[..self.size], &mut self.rng, now);
+        self.cluster.run_script_for(POLL_INTERVAL.min(remaining))
+    }
+
+    /// The policy gives a server that the leader does not list its new vote before it removes the
+    /// old one.
+    fn may_share_machine(&self, voter: NodeId) -> bool {
+        let Layout { listed_by_founders, listed_by_others, .. } = &self.layout;
+        let number = self.cluster.homes[&voter].as_u64();
+        !listed_by_founders.contains(&number) || !listed_by_others.contains(&number)
+    }
+
+    fn describe_setup(&self) -> String {
+        format!("{:?}\n", self.conditions)
     }
 }
 
@@ -269,10 +239,6 @@ impl Machine {
     fn probes(&self) -> Option<Probes> {
         self.host().map(Host::probes)
     }
-
-    fn status(&self) -> Option<Status> {
-        self.node().map(|node| node.status())
-    }
 }
 
 fn worker_of(cluster: &Cluster) -> Client {
@@ -286,5 +252,4 @@ fn voters(status: &Status) -> BTreeSet<NodeId> {
 
 /// The interval of the workload, of the checks, and of the conditions of waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(90);
 const STREAM: u64 = 0x4e << 32;

@@ -9,7 +9,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{Conditions, Machine, World};
-use crate::{id::ClusterId, node::bootstrap_check::listening_period, sim::Rng};
+use crate::{
+    id::ClusterId,
+    node::bootstrap_check::listening_period,
+    sim::{Rng, runner::Runner as _},
+};
 
 /// Simulates self-healing hosts through lost disks, crashes, partitions and a restore. Returns the
 /// number of messages that were sent, which is the same in every run of a seed.
@@ -150,7 +154,7 @@ impl World {
     /// A server gets permission to stop, which no other then gets, and restarts.
     fn restart_with_permission(&mut self) -> Result<(), String> {
         let at = self.any_server();
-        let deadline = self.now() + super::PATIENCE;
+        let deadline = self.now() + Self::TIMEOUT;
         while let Err(why) = self.may_stop(at)? {
             if self.now() > deadline {
                 return Err(format!("server {} may not stop: {why}", at + 1));

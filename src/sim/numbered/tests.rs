@@ -13,7 +13,7 @@ use crate::{
     path::Path,
     recipes::State,
     service::Service,
-    sim::packet::Payload,
+    sim::{packet::Payload, runner::Runner as _},
     wire::{Body, Frame},
 };
 

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use super::{LISTENED, PRODUCTION, SECOND, World, address, run};
-use crate::sim::deployments::{Family, Fate, Outcome};
+use crate::sim::{
+    deployments::{Family, Fate, Outcome},
+    runner::Runner as _,
+};
 
 #[derive(Debug)]
 struct Disaster {
@@ -125,7 +128,7 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
         world.start(at..at + 1);
     }
     let is_second = |world: &World, at: usize| {
-        world.is_ready(at) && world.status(at).is_ok_and(|status| status.lineage != old)
+        world.is_ready(at) && world.status(at).is_some_and(|status| status.lineage != old)
     };
     let second = world.run_until(LISTENED, |world| all.clone().find(|at| is_second(world, *at)))?;
     let excuse = if never_found { None } else { Fate::excuse(fates, founders) };
@@ -209,7 +212,7 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
     world.start(0..servers);
     // A restored observer votes too.
     world.wait_for_members(0..servers, servers)?;
-    if world.status(0)?.predecessors != [old] {
+    if world.required_status(0)?.predecessors != [old] {
         return Err("the backup is lost".to_owned());
     }
     check_data(world, servers)

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    driver::numbered::Ensemble,
+    driver::numbered::{Ensemble, is_same_server},
     id::{Lineage, NodeId},
     node::Status,
     op::CreateMode,
@@ -27,12 +27,15 @@ use crate::{
         deployments::{Family, Outcome},
         machine::{Setup, State},
         process::ServerSettings,
+        runner::Runner,
     },
 };
 
 /// Servers of one or more ensembles. They are given by the positions of their machines.
 struct World {
     cluster: Cluster,
+    /// The servers that a `reconfig` has ever added as observers.
+    added_as_observers: BTreeSet<NodeId>,
 }
 
 pub(super) fn families() -> Vec<Family> {
@@ -53,7 +56,7 @@ fn run<T: Debug>(machines: usize, case: &T, procedure: fn(&mut World, &T) -> Out
         machine.member = None;
         machine.state = State::Down(Duration::MAX);
     }
-    let mut world = World { cluster };
+    let mut world = World { cluster, added_as_observers: BTreeSet::new() };
     procedure(&mut world, case).map_err(|why| format!("{why}\n{}", world.describe()))
 }
 
@@ -135,7 +138,7 @@ impl World {
         self.write(machines.start, "/data")?;
         // Every member records the stores of the others.
         self.run_for(SECOND)?;
-        Ok(self.status(machines.start)?.lineage)
+        Ok(self.required_status(machines.start)?.lineage)
     }
 
     fn backup(&self, at: usize) -> Result<Vec<Bytes>, String> {
@@ -160,12 +163,12 @@ impl World {
 
     /// Starts a server on an empty disk, and waits until it has replaced its previous member.
     fn replace_disk(&mut self, at: usize, pause: Duration) -> Result<(), String> {
-        let old = self.status(at)?;
+        let old = self.required_status(at)?;
         self.empty(at..at + 1);
         self.run_for(pause)?;
         self.start(at..at + 1);
         self.wait_until_ready(at..at + 1)?;
-        let new = self.status(at)?;
+        let new = self.required_status(at)?;
         if votes(&old) && (!votes(&new) || new.members.contains_key(&old.id)) {
             return Err("a replacement is ready before it votes in its predecessor's place".into());
         }
@@ -193,15 +196,18 @@ impl World {
 
     /// Adds a server of an environment with `reconfig`.
     fn add(&mut self, at: usize, address: &str, number: usize, votes: bool) -> Result<(), String> {
+        if !votes {
+            self.added_as_observers.insert(id(number));
+        }
         let role = if votes { "participant" } else { "observer" };
         self.reconfig(at, &format!("server.{number}={address}:3888:{role};2181"), "")
     }
 
     fn transfer_leader(&mut self, to: usize) -> Result<(), String> {
-        let id = self.status(to)?.id;
+        let id = self.required_status(to)?.id;
         let client = self.cluster.client(self.cluster.machines[to].id).ok_or("it is down")?;
         drop(client.transfer_leader(id));
-        self.wait("it leads", |world| world.status(to).ok().filter(|own| own.leader == Some(id)))?;
+        self.wait("it leads", |world| world.status(to).filter(|own| own.leader == Some(id)))?;
         self.run_for(SECOND / 2)
     }
 
@@ -216,40 +222,6 @@ impl World {
 
 /// Observations.
 impl World {
-    fn run_for(&mut self, time: Duration) -> Result<(), String> {
-        self.run_until(time, |_| None::<()>).map(drop)
-    }
-
-    fn run_until<T>(
-        &mut self,
-        limit: Duration,
-        mut done: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Result<Option<T>, String> {
-        let end = self.cluster.now + limit;
-        while self.cluster.now < end {
-            if let Some(found) = done(self) {
-                return Ok(Some(found));
-            }
-            self.cluster.run_script_for(POLL_INTERVAL.min(end - self.cluster.now))?;
-            // No scenario gives a server a reason to exit.
-            for (at, machine) in self.cluster.machines.iter().enumerate() {
-                if let State::Dead(why) = &machine.state {
-                    return Err(format!("machine {at} has exited: {why}"));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    fn wait<T>(
-        &mut self,
-        what: &str,
-        done: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Result<T, String> {
-        let found = self.run_until(PATIENCE, done)?;
-        found.ok_or_else(|| format!("it takes over {PATIENCE:?} until {what}"))
-    }
-
     fn wait_until_ready(&mut self, machines: Range<usize>) -> Result<(), String> {
         self.wait("the servers are ready", |world| {
             machines.clone().all(|at| world.is_ready(at)).then_some(())
@@ -259,9 +231,8 @@ impl World {
     /// Waits until `machines` are ready and exactly the members, of which the first `voters` vote.
     fn wait_for_members(&mut self, machines: Range<usize>, voters: usize) -> Result<(), String> {
         self.wait("the membership is complete", |world| {
-            let statuses: Result<Vec<Status>, _> =
-                machines.clone().map(|at| world.status(at)).collect();
-            let statuses = statuses.ok()?;
+            let statuses: Vec<Status> =
+                machines.clone().map(|at| world.status(at)).collect::<Option<_>>()?;
             let roles = statuses.iter().enumerate().map(|(index, own)| (own.id, index < voters));
             let expected: BTreeSet<(NodeId, bool)> = roles.collect();
             let is_complete = |status: &Status| {
@@ -272,9 +243,9 @@ impl World {
         })
     }
 
-    fn status(&self, at: usize) -> Result<Status, String> {
-        let node = self.cluster.machines[at].node();
-        node.map(|node| node.status()).ok_or_else(|| format!("machine {at} is down"))
+    /// Returns the status of a server that must be running.
+    fn required_status(&self, at: usize) -> Result<Status, String> {
+        self.status(at).ok_or_else(|| format!("machine {at} is down"))
     }
 
     fn is_ready(&self, at: usize) -> bool {
@@ -291,29 +262,40 @@ impl World {
 
     /// Checks that a server waits, and that its reason contains `cause`.
     fn check_wait(&self, at: usize, cause: &str) -> Result<(), String> {
-        let reason =
-            self.status(at)?.waiting.map(|waiting| waiting.to_string()).unwrap_or_default();
+        let reason = self
+            .required_status(at)?
+            .waiting
+            .map(|waiting| waiting.to_string())
+            .unwrap_or_default();
         if reason.contains(cause) {
             return Ok(());
         }
         Err(format!("machine {at} waits with {reason:?} instead of {cause:?}"))
     }
+}
 
-    /// Describes every machine, for the report of a failure.
-    fn describe(&self) -> String {
-        let mut text = format!("at {:?}\n", self.cluster.now);
-        for at in 0..self.cluster.machines.len() {
-            text += &match self.status(at) {
-                Err(why) => format!("{why}\n"),
-                Ok(status) => {
-                    let members =
-                        status.members.iter().map(|(id, entry)| (id.as_u64(), entry.voter));
-                    let state = (status.role, status.term, status.applied, status.check_ready());
-                    format!("{at}: {} {state:?} {:?}\n", status.id, Vec::from_iter(members))
-                }
-            };
+impl Runner for World {
+    const TIMEOUT: Duration = Duration::from_secs(40);
+
+    fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    fn step(&mut self, remaining: Duration) -> Result<(), String> {
+        self.cluster.run_script_for(POLL_INTERVAL.min(remaining))?;
+        // No scenario gives a server a reason to exit.
+        for (at, machine) in self.cluster.machines.iter().enumerate() {
+            if let State::Dead(why) = &machine.state {
+                return Err(format!("machine {at} has exited: {why}"));
+            }
         }
-        text
+        Ok(())
+    }
+
+    /// If a former observer loses its disk, only the vote of its old member shows that the new one
+    /// should vote. The policy therefore promotes the new one before it removes the old one.
+    fn may_share_machine(&self, voter: NodeId) -> bool {
+        self.added_as_observers.iter().any(|server| is_same_server(*server, voter))
     }
 }
 
@@ -326,4 +308,3 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The longest listening period, and an election.
 const LISTENED: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(40);

@@ -6,7 +6,10 @@
 use std::{ops::Range, time::Duration};
 
 use super::{LISTENED, PRODUCTION, SECOND, World, address, id, run};
-use crate::sim::deployments::{Family, Outcome};
+use crate::sim::{
+    deployments::{Family, Outcome},
+    runner::Runner as _,
+};
 
 /// Server 3 of staging gets the address that server 3 of production has had.
 #[derive(Debug)]
@@ -121,7 +124,7 @@ fn reuse(world: &mut World, case: &Reuse) -> Outcome {
     world.start(staging.clone());
     world.watch(0..2, LISTENED)?;
     if let Some(at) =
-        staging.clone().find(|at| world.status(*at).is_ok_and(|own| own.lineage == production))
+        staging.clone().find(|at| world.status(*at).is_some_and(|own| own.lineage == production))
     {
         return Err(format!("machine {at} of staging has joined production"));
     }
@@ -130,7 +133,7 @@ fn reuse(world: &mut World, case: &Reuse) -> Outcome {
         return (3..5).try_for_each(|at| world.check_wait(at, "existing cluster")).map(|()| None);
     }
     world.wait_for_members(staging.clone(), staging.len())?;
-    if world.status(5)?.id != id(3) {
+    if world.required_status(5)?.id != id(3) {
         return Err("the server of staging has given up its store".to_owned());
     }
     Ok(None)
@@ -214,9 +217,9 @@ impl World {
 
     /// Runs for `time`, and fails if `servers` lose their readiness, leader, members or data.
     fn watch(&mut self, servers: Range<usize>, time: Duration) -> Result<(), String> {
-        let before = self.status(servers.start)?;
+        let before = self.required_status(servers.start)?;
         let is_intact = |world: &World, at: usize| {
-            world.status(at).is_ok_and(|now| {
+            world.status(at).is_some_and(|now| {
                 (now.lineage, now.term, now.leader) == (before.lineage, before.term, before.leader)
                     && now.members.keys().eq(before.members.keys())
                     && now.check_ready().is_ok()

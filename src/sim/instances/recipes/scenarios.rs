@@ -6,7 +6,10 @@ use super::{CrashLoop, application::Caller};
 use crate::{
     client::Error,
     service::Lock,
-    sim::instances::{World, run::Run},
+    sim::{
+        instances::{World, run::Run},
+        runner::Runner as _,
+    },
 };
 
 type Scenario = fn(&mut Run) -> Result<(), String>;
