@@ -9,16 +9,18 @@ use futures_lite::future::or;
 
 use crate::{
     client::{Client, Error},
-    id::Zxid,
     path::Path,
     service::{Service, Term},
-    sim::sleep,
+    sim::{
+        check::{Claim, Holders},
+        sleep,
+    },
 };
 
 /// What the applications of one environment have observed, across all its clusters.
 #[derive(Default)]
 pub(super) struct Observed {
-    pub(super) highest_token: Option<Zxid>,
+    pub(super) holders: Holders,
     ids: BTreeSet<u64>,
     /// The writes that must survive.
     pub(super) acknowledged: Vec<Path>,
@@ -28,6 +30,7 @@ pub(super) struct Observed {
 /// The state that a scenario shares with the application of one pod.
 #[derive(Default)]
 pub(super) struct Application {
+    pub(super) pod: usize,
     pub(super) observed: Rc<RefCell<Observed>>,
     pub(super) ttl: Duration,
     /// Whether it keeps the lock for as long as its lease lasts.
@@ -37,6 +40,14 @@ pub(super) struct Application {
     pub(super) is_stopping: bool,
     /// Whether it has closed its service since.
     pub(super) has_stopped: bool,
+}
+
+impl Application {
+    /// Returns the claim on the lock, if the application believes that it holds it.
+    pub(super) fn claim(&self) -> Option<Claim> {
+        let term = self.term.as_ref().filter(|term| term.is_held())?;
+        Some(Claim::new(format!("pod {}", self.pod), term.token()))
+    }
 }
 
 pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
@@ -65,15 +76,15 @@ async fn work_under_lock(
     let observed = Rc::clone(&application.borrow().observed);
     let lock = service.lock("/lock").acquire().await?;
     let term = lock.term();
+    application.borrow_mut().term = Some(term.clone());
     // After a pause, the grant may be long out of date.
-    if term.is_held() {
-        let token = Some(term.token());
-        let highest = std::mem::replace(&mut observed.borrow_mut().highest_token, token);
-        if highest >= token {
-            observed.borrow_mut().failure = Some(format!("token {token:?} follows {highest:?}"));
+    if let Some(claim) = application.borrow().claim() {
+        let mut observed = observed.borrow_mut();
+        // Only the scenario knows which pods run, so it looks for rivals after each step.
+        if let Err(why) = observed.holders.acquire(&claim, &[]) {
+            observed.failure = Some(why);
         }
     }
-    application.borrow_mut().term = Some(term.clone());
     let id = service.ids("/ids", 3).next().await?;
     if !observed.borrow_mut().ids.insert(id) {
         observed.borrow_mut().failure = Some(format!("the id {id} was issued twice"));

@@ -292,9 +292,9 @@ impl Deployment {
     /// Waits until the lock has been granted twice. The first grant may have been on its way.
     pub(super) fn wait_for_grants(&mut self) -> Result<(), String> {
         for _ in 0..2 {
-            let token = self.environments[PRODUCTION].observed.borrow().highest_token;
+            let token = self.environments[PRODUCTION].observed.borrow().holders.newest_token();
             self.wait_until("the lock is granted", |world| {
-                world.environments[PRODUCTION].observed.borrow().highest_token > token
+                world.environments[PRODUCTION].observed.borrow().holders.newest_token() > token
             })?;
         }
         Ok(())

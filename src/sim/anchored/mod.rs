@@ -22,10 +22,9 @@ use self::{
 use crate::{
     id::{Lineage, NodeId},
     member::anchor::{self, LEAVE_TIMEOUT, VOTERS},
-    service::Term,
     sim::{
-        Cluster, Faults, Program, Rng, builder::MachineKind, machine::State, runner::Runner,
-        world::World as Conditions,
+        Cluster, Faults, Program, Rng, builder::MachineKind, check::Claim, machine::State,
+        runner::Runner, world::World as Conditions,
     },
 };
 
@@ -118,6 +117,7 @@ impl Deployment {
         settings.never_found = false;
         settings.anchored_on = Some(self.rng.below(self.machines));
         let application = Rc::new(RefCell::new(Application {
+            pod: at,
             observed: Rc::clone(&self.environments[environment].observed),
             ttl: Duration::from_secs([6, 10, 30][self.rng.below(3) as usize]),
             ..Application::default()
@@ -250,12 +250,11 @@ impl Deployment {
             if let Some(failure) = environment.observed.borrow_mut().failure.take() {
                 return Err(failure);
             }
-            let mut holder = None;
+            let mut rivals = Vec::new();
             for at in self.pods_of(number) {
-                if self.holds_lock(at) {
-                    if let Some(other) = holder.replace(at) {
-                        return Err(format!("pods {other} and {at} hold the lock at once"));
-                    }
+                if let Some(claim) = self.claim(at) {
+                    environment.observed.borrow().holders.check_overlap(&claim, &rivals)?;
+                    rivals.push(claim);
                 }
                 let Some(node) = self.cluster.machines[at].node() else { continue };
                 let lineage = node.namespace().lineage();
@@ -277,9 +276,10 @@ impl Deployment {
         own.map(|(at, _)| *at).collect()
     }
 
-    fn holds_lock(&self, at: usize) -> bool {
-        self.cluster.machines[at].process().is_some()
-            && self.pods[&at].application.borrow().term.as_ref().is_some_and(Term::is_held)
+    /// Returns the claim of a pod that runs and holds the lock.
+    fn claim(&self, at: usize) -> Option<Claim> {
+        self.cluster.machines[at].process()?;
+        self.pods[&at].application.borrow().claim()
     }
 
     fn leader(&self, environment: usize) -> Option<usize> {

@@ -125,7 +125,7 @@ impl Deployment {
         let holder = self.start(PRODUCTION);
         self.pods[&holder].application.borrow_mut().ttl = Duration::from_secs(600);
         self.pods[&holder].application.borrow_mut().keeps_lock = true;
-        self.wait_until("it has the lock", |world| world.holds_lock(holder))?;
+        self.wait_until("it has the lock", |world| world.claim(holder).is_some())?;
         self.wait_until("the votes have settled", |world| world.is_healthy(PRODUCTION))?;
         self.isolate(holder);
         self.anchor().unreachable_from.insert(holder);

@@ -3,16 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use super::{Claim, Holders};
 use crate::id::Zxid;
 
 /// A checker for one lock or election.
 #[derive(Debug, Default)]
 pub struct Locks {
-    /// The clients that claim to hold the lock, with their tokens.
-    holders: BTreeMap<String, Zxid>,
-    /// The highest token so far.
-    highest: Zxid,
-    highest_of: String,
+    /// The clients that claim to hold the lock.
+    claims: BTreeMap<String, Claim>,
+    holders: Holders,
     /// The token of each fenced write, by the zxid at which it took effect.
     fenced: BTreeMap<Zxid, Zxid>,
     acquired: u64,
@@ -31,35 +30,25 @@ impl Locks {
     /// Fails if another client holds the lock, or if `token` is not the highest or belonged to
     /// another client.
     pub fn holds(&mut self, who: &str, token: Zxid) -> Result<(), String> {
-        if token < self.highest {
-            return Err(format!(
-                "{who} holds stale token {token}; the highest is {}",
-                self.highest
-            ));
-        }
-        if token == self.highest && self.acquired > 0 && self.highest_of != who {
-            return Err(format!("{who} holds token {token}, which {} also held", self.highest_of));
-        }
-        if token > self.highest || self.acquired == 0 {
+        if Some(token) > self.holders.newest_token() {
             self.acquired += 1;
-            self.highest = token;
-            self.highest_of = who.to_owned();
         }
-        if let Some((other, theirs)) = self.holders.iter().find(|(other, _)| *other != who) {
-            return Err(format!("{who} (token {token}) and {other} ({theirs}) both hold the lock"));
-        }
-        self.holders.insert(who.to_owned(), token);
+        let claim = Claim::new(who, token);
+        let others = self.claims.iter().filter(|(other, _)| *other != who);
+        let rivals: Vec<Claim> = others.map(|(_, rival)| rival.clone()).collect();
+        self.holders.hold(&claim, &rivals)?;
+        self.claims.insert(who.to_owned(), claim);
         Ok(())
     }
 
     /// Records that `who` no longer claims to hold the lock.
     pub fn lost(&mut self, who: &str) {
-        self.holders.remove(who);
+        self.claims.remove(who);
     }
 
     /// Clears all claims. Call this before recording the claims of all clients at one instant.
     pub fn nobody(&mut self) {
-        self.holders.clear();
+        self.claims.clear();
     }
 
     /// Records that a write fenced by `token` took effect at `zxid`.

@@ -1,10 +1,6 @@
 //! The jobs of the bystanders. Each has a rival on another machine, and the two must never overlap.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, btree_map::Entry},
-    time::Duration,
-};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use futures_util::future::join;
 
@@ -16,7 +12,10 @@ use crate::{
         Service, Term,
         operating::{Eviction, evict},
     },
-    sim::sleep,
+    sim::{
+        check::{Claim, Holders},
+        sleep,
+    },
 };
 
 /// An election.
@@ -39,6 +38,7 @@ struct History {
     /// The newest term, and the machine that has got it.
     term: Term,
     holder: NodeId,
+    holders: Holders,
     /// The number of terms so far.
     terms: u32,
     /// The time at which the first term has ended, on the clock of its machine.
@@ -86,33 +86,28 @@ impl Job {
 
     /// Records a new term, and returns its number.
     fn begin(self, term: &Term, holder: NodeId, shared: &Shared) -> u32 {
-        let term = term.clone();
-        match shared.jobs.0.borrow_mut().entry(self) {
-            Entry::Vacant(entry) => {
-                entry.insert(History {
-                    term,
-                    holder,
-                    terms: 1,
-                    interrupted_at: None,
-                    evicted: None,
-                });
-                1
-            }
-            Entry::Occupied(mut entry) => {
-                let history = entry.get_mut();
-                // A holder that was only suspended goes on with the same claim.
-                if history.holder != holder && history.term.is_held() {
-                    shared.fail(format!(
-                        "{self:?} starts on machine {holder} while machine {} holds it",
-                        history.holder
-                    ));
-                }
-                history.term = term;
-                history.holder = holder;
-                history.terms += 1;
-                history.terms
-            }
+        let mut histories = shared.jobs.0.borrow_mut();
+        let history = histories.entry(self).or_insert_with(|| History {
+            term: term.clone(),
+            holder,
+            holders: Holders::default(),
+            terms: 0,
+            interrupted_at: None,
+            evicted: None,
+        });
+        let mut rivals = Vec::new();
+        // A holder that was only suspended goes on with the same claim.
+        if history.holder != holder && history.term.is_held() {
+            rivals.push(Claim::new(format!("machine {}", history.holder), history.term.token()));
         }
+        let claim = Claim::new(format!("machine {holder}"), term.token());
+        if let Err(why) = history.holders.hold(&claim, &rivals) {
+            shared.fail(format!("{self:?}: {why}"));
+        }
+        history.term = term.clone();
+        history.holder = holder;
+        history.terms += 1;
+        history.terms
     }
 }
 

@@ -18,7 +18,11 @@ use crate::{
     client::{Client, Error},
     id::NodeId,
     service::{FailurePolicy, Schedule, Service, Term},
-    sim::{clients::ClientKind, sleep},
+    sim::{
+        check::{Claim, Holders},
+        clients::ClientKind,
+        sleep,
+    },
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -55,6 +59,7 @@ struct State {
     reports: Vec<Report>,
     /// The term in which each job was last started.
     terms: BTreeMap<Job, (NodeId, Term)>,
+    holders: BTreeMap<Job, Holders>,
     /// The instances that must close their services.
     restarts: BTreeSet<NodeId>,
     /// The jobs whose next step fails.
@@ -177,11 +182,16 @@ impl Instance {
 impl<'a> Running<'a> {
     fn begin(shared: &'a Shared, job: Job, node: NodeId, term: &'a Term) -> Self {
         let previous = shared.0.lock().terms.insert(job, (node, term.clone()));
+        let mut rivals = Vec::new();
         if let Some((other, previous)) = previous {
             if previous.is_held() {
-                let why = format!("{job:?} runs on the machines {other} and {node} at once");
-                shared.report(Report::Violated(why));
+                rivals.push(Claim::new(name(other), previous.token()));
             }
+        }
+        let claim = Claim::new(name(node), term.token());
+        let result = shared.0.lock().holders.entry(job).or_default().hold(&claim, &rivals);
+        if let Err(why) = result {
+            shared.report(Report::Violated(format!("{job:?}: {why}")));
         }
         Self { shared, job, term }
     }

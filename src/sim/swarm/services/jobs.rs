@@ -14,9 +14,9 @@ use bytes::Bytes;
 use super::log::{CallId, Log, ProcessId, ServiceId};
 use crate::{
     client::{Client, Error, LeaseState},
-    id::Zxid,
     path::Path,
     service::{Service, Term},
+    sim::check::{Claim, Holders},
     task::Until,
 };
 
@@ -24,8 +24,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Jobs {
     running: Vec<Weak<Job>>,
-    /// The newest token of each lock.
-    tokens: BTreeMap<Path, Zxid>,
+    holders: BTreeMap<Path, Holders>,
     started: u64,
 }
 
@@ -115,19 +114,14 @@ impl Jobs {
     /// Adds a job that is starting. Returns a description of the conflict, if there is one.
     fn add(&mut self, job: &Rc<Job>) -> Option<String> {
         let path = &job.plan.path;
-        let token = job.term.token();
-        let rival = self.running().find(|other| other.plan.path == *path && other.may_work());
-        let previous = self.tokens.insert(path.clone(), token);
+        let rivals = self.running().filter(|other| other.plan.path == *path && other.may_work());
+        let rivals: Vec<Claim> = rivals.map(|rival| rival.claim()).collect();
         self.running.retain(|job| job.strong_count() > 0);
         self.running.push(Rc::downgrade(job));
         self.started += 1;
-        if let Some(rival) = rival {
-            let left = rival.deadline.get().saturating_sub(rival.plan.client.now());
-            let call = rival.plan.call.0;
-            return Some(format!("got {path} while the job of call {call} may work for {left:?}"));
-        }
-        let previous = previous.filter(|previous| *previous >= token)?;
-        Some(format!("got {path} with token {token}, after token {previous}"))
+        let holders = self.holders.entry(path.clone()).or_default();
+        let why = holders.acquire(&job.claim(), &rivals).err()?;
+        Some(format!("got {path}: {why}"))
     }
 }
 
@@ -166,6 +160,11 @@ impl Job {
         if let LeaseState::Held { until } = self.term.state() {
             self.deadline.set(until);
         }
+    }
+
+    fn claim(&self) -> Claim {
+        let left = self.deadline.get().saturating_sub(self.plan.client.now());
+        Claim::new(format!("call {} with {left:?} left", self.plan.call.0), self.term.token())
     }
 
     /// Returns whether the job is entitled to assume that it holds its lock.

@@ -8,10 +8,14 @@ use std::{
 
 use crate::{
     client::{Client, LeaseState},
-    id::{NodeId, Zxid},
+    id::NodeId,
     recipes::Layout,
     service::Term,
-    sim::{clock::WALL_MS, swarm::services::Failure},
+    sim::{
+        check::{Claim, Holders},
+        clock::WALL_MS,
+        swarm::services::Failure,
+    },
 };
 
 #[derive(Default)]
@@ -21,8 +25,8 @@ pub(in crate::sim::swarm::services) struct Model {
     /// The number of results and jobs that were checked.
     pub(in crate::sim::swarm::services) checked: u64,
     holders: Vec<Weak<Holder>>,
-    /// The newest token of each resource, among its exclusive holders.
-    tokens: Vec<(Resource, Zxid)>,
+    /// The checker of each resource, by its name.
+    resources: BTreeMap<String, Holders>,
     /// The events that may happen only once.
     taken: BTreeSet<String>,
     /// The number of additions to the counter that have begun, and the highest result.
@@ -76,26 +80,14 @@ impl Model {
     pub(super) fn acquire(&mut self, holder: Holder) -> Arc<Holder> {
         self.checked += 1;
         let resource = holder.resource;
-        let token = holder.term.token();
-        let rivals: Vec<_> =
-            self.running().filter(|rival| rival.resource == resource && rival.may_work()).collect();
-        if rivals.iter().map(|rival| rival.weight).sum::<u32>() + holder.weight
-            > resource.capacity()
-        {
-            let rivals: Vec<_> =
-                rivals.iter().map(|rival| (rival.node, rival.weight, &rival.term)).collect();
-            let message = format!(
-                "{:?} got {} of {resource:?} beside {rivals:?}",
-                holder.term, holder.weight
-            );
-            self.fail("recipe holders", message);
-        }
-        if self.tokens.iter().any(|(other, newest)| *other == resource && *newest > token) {
-            self.fail("recipe holders", format!("the token of {resource:?} fell to {token}"));
-        }
-        if holder.weight == resource.capacity() {
-            self.tokens.retain(|(other, _)| *other != resource);
-            self.tokens.push((resource, token));
+        let rivals = self.running().filter(|rival| rival.resource == resource && rival.may_work());
+        let rivals: Vec<Claim> = rivals.map(|rival| rival.claim()).collect();
+        let holders = self
+            .resources
+            .entry(format!("{resource:?}"))
+            .or_insert_with(|| Holders::with_capacity(resource.capacity()));
+        if let Err(why) = holders.hold(&holder.claim(), &rivals) {
+            self.fail("recipe holders", format!("{resource:?}: {why}"));
         }
         let holder = Arc::new(holder);
         self.holders.retain(|holder| holder.strong_count() > 0);
@@ -211,6 +203,10 @@ impl Holder {
             _ => Duration::ZERO,
         };
         Self { term, node, resource, weight, client, deadline }
+    }
+
+    fn claim(&self) -> Claim {
+        Claim::new(format!("machine {}", self.node), self.term.token()).with_weight(self.weight)
     }
 
     /// Returns whether the job is entitled to assume that it holds its resource.
