@@ -7,66 +7,23 @@
 //! - A short session, which has the claims of the recipes.
 //! - The record of that session and a drain below `/quorate`, and the recent runs of the schedule.
 //!
-//! Copy this file and those modules to `examples` in a checkout of release 0.5.0, and run
+//! Copy this file and its modules to `examples` in a checkout of release 0.5.0, and run
 //! `cargo run --example write_0_5 -- DIRECTORY` there.
 
 mod common;
 mod ranges;
+mod values;
 
 use std::time::Duration;
 
-use quorate::{Check, CreateMode, Guard, Op, Release, Txn, client::Client};
+use quorate::Release;
 
-use crate::common::{Cluster, Contents, Result, path};
+use crate::common::{Contents, Result};
 
 fn main() -> Result<()> {
     common::write(Contents {
         release: Release { major: 0, minor: 5 },
         configure: |config| config.fast_takeover(Duration::from_millis(500)),
-        use_later_operations,
+        use_later_operations: values::use_operations,
     })
 }
-
-fn use_later_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
-    ranges::use_operations(cluster, client, round)?;
-    put_values(cluster, client, round)?;
-    let drain = Op::Put { path: path(&format!("/quorate/drained/old-{round}")), data: "".into() };
-    cluster.wait(client.txn(drain.into()))?;
-    if round == 4 {
-        cluster.wait(client.create(&path("/zookeeper"), "", CreateMode::Persistent))?;
-    }
-    Ok(())
-}
-
-fn put_values(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
-    let child = |name: &str| path(&format!("/values/{round}/{name}"));
-    let put = |name| Op::Put { path: child(name), data: "put".into() };
-    let put_with_ttl = |name, ttl| Op::PutWithTtl { path: child(name), data: "ttl".into(), ttl };
-
-    let session = cluster.wait(client.open_session(DAY / 24))?;
-    let lease = Some(session.id().lease());
-    let put_leased = |name| Op::PutLeased { path: child(name), data: "leased".into(), lease };
-    let earlier_values = [put("was-persistent"), put("moved"), put_leased("was-ephemeral")];
-    cluster.wait(session.txn(Txn::all(earlier_values)))?;
-    cluster.wait(client.create(&child("was-container"), "", CreateMode::Container))?;
-
-    // No later command of the session acknowledges this reply, so snapshots keep it.
-    let operations = [
-        put_leased("moved"),
-        put_with_ttl("new", DAY),
-        put_with_ttl("was-persistent", DAY),
-        put_with_ttl("was-ephemeral", DAY),
-        put_with_ttl("was-container", DAY),
-        put_with_ttl("expires-later", Duration::from_secs(15)),
-        // Release 0.5 removes this one without a safety margin, which later releases must replay.
-        put_with_ttl("expired", Duration::from_millis(100)),
-    ];
-    let unwritten = Guard { path: child("was-container"), check: Check::Unwritten };
-    cluster.wait(session.txn(Txn::all(operations).guard(unwritten)))?;
-    cluster.run(Duration::from_millis(200));
-    // The session stays in the stores.
-    std::mem::forget(session);
-    Ok(())
-}
-
-const DAY: Duration = Duration::from_secs(86_400);

@@ -9,7 +9,7 @@ use testkit::{ports, wait};
 
 use super::{
     recipes,
-    releases::{V0_2, V0_3, V0_4, V0_5, copy, listing, path, stores},
+    releases::{V0_2, V0_3, V0_4, V0_5, V0_6, copy, listing, path, stores},
 };
 
 /// The first three members vote, and the fourth is a learner.
@@ -34,6 +34,11 @@ fn members_of_0_4_keep_their_identity_data_and_recipes() {
 #[test]
 fn members_of_0_5_keep_their_identity_data_and_recipes() {
     check_members(V0_5, check_recipes);
+}
+
+#[test]
+fn members_of_0_6_keep_their_identity_data_and_recipes() {
+    check_members(V0_6, check_recipes);
 }
 
 fn check_recipes(member: &Member) {

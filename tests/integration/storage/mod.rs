@@ -1,8 +1,10 @@
 //! Crashes and corruption during a recorded run of a member. These tests sample the cases at a
 //! stride; `tests/storage_faults.rs` runs all of them.
 
+mod anchored;
 mod compaction;
 mod member_directories;
+mod outcomes;
 mod ranges;
 mod recipes;
 mod releases;

@@ -26,13 +26,14 @@ use quorate::{
     store::{Batch, BoxError, Change, Store},
 };
 
-use super::{ranges, recipes, values_and_records};
+use super::{outcomes, ranges, recipes, values_and_records};
 
 const V0_1: Release = Release { major: 0, minor: 1 };
 pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
 pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
 pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
+pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
 const NEWEST_RULES: Release = Release { major: 0, minor: 6 };
 
 #[test]
@@ -61,6 +62,11 @@ fn stores_of_0_5_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn stores_of_0_6_open_whole_and_their_recipes_continue() {
+    check_directories(V0_6);
+}
+
+#[test]
 fn records_of_0_3_open_whole_and_their_recipes_continue() {
     check_records(V0_3);
 }
@@ -76,6 +82,11 @@ fn records_of_0_5_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn records_of_0_6_open_whole_and_their_recipes_continue() {
+    check_records(V0_6);
+}
+
+#[test]
 fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
     check_restored(V0_3);
 }
@@ -88,6 +99,11 @@ fn a_cluster_that_0_4_restored_keeps_its_ancestry() {
 #[test]
 fn a_cluster_that_0_5_restored_keeps_its_ancestry() {
     check_restored(V0_5);
+}
+
+#[test]
+fn a_cluster_that_0_6_restored_keeps_its_ancestry() {
+    check_restored(V0_6);
 }
 
 #[test]
@@ -110,6 +126,11 @@ fn a_backup_of_0_5_is_restored_whole_and_its_recipes_continue() {
     check_backup(V0_5);
 }
 
+#[test]
+fn a_backup_of_0_6_is_restored_whole_and_its_recipes_continue() {
+    check_backup(V0_6);
+}
+
 fn check_restored(release: Release) {
     let stored = stores(release).join("restored");
     let data = tempfile::tempdir().expect("a directory");
@@ -122,7 +143,7 @@ fn check_restored(release: Release) {
 
     let service = Service::new(cluster.hosts[0].client());
     assert_eq!(cluster.wait(service.get("/restored")), Ok(Some("written later".into())));
-    cluster.check_recipes();
+    cluster.check_recipes(release);
 }
 
 fn check_backup(release: Release) {
@@ -147,7 +168,7 @@ fn check_backup(release: Release) {
     assert!(denied.is_err(), "the ACL was not restored");
     cluster.wait(client.create(&path("/after"), "", CreateMode::Persistent)).expect("a write");
     if release >= V0_3 {
-        cluster.check_recipes();
+        cluster.check_recipes(release);
     }
 }
 
@@ -181,7 +202,7 @@ fn founders() -> [Config; 3] {
 fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
     cluster.check_recovered(release, stored);
     if release >= V0_5 {
-        values_and_records::check_recovered(&cluster.hosts[0].node().view());
+        values_and_records::check_recovered(&cluster.hosts[0].node().view(), release);
     }
 
     let client = cluster.hosts[1].client();
@@ -204,7 +225,7 @@ fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
         values_and_records::check_expired(&cluster.hosts[0].node().view());
     }
     if release >= V0_3 {
-        cluster.check_recipes();
+        cluster.check_recipes(release);
     }
 }
 
@@ -291,10 +312,19 @@ impl Cluster {
         assert_eq!(recovered, fs::read_to_string(stored.join("expected")).expect("the status"));
     }
 
-    fn check_recipes(&mut self) {
+    fn check_recipes(&mut self, release: Release) {
         let service = Service::new(self.hosts[0].client());
         self.wait(recipes::check_persistent_state(&service)).expect("the recipes work");
+        if release >= V0_6 {
+            // The writer's schedules have run for almost this long. A leader would not trust a
+            // clock that is behind their records.
+            self.run_for(Duration::from_secs(50).saturating_sub(service.now()));
+        }
         self.wait(recipes::check_takeover(&service)).expect("the recipes work");
+        if release >= V0_6 {
+            let is_restored = !self.hosts[0].node().status().predecessors.is_empty();
+            self.wait(outcomes::check(&service, is_restored)).expect("the schedule works");
+        }
     }
 
     fn run_for(&mut self, time: Duration) {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate::{
-    Lifetime, List, View,
+    Lifetime, List, Release, View,
     service::operating::{Run, RunOutcome, SessionRecord, drain_marker},
 };
 
@@ -12,7 +12,7 @@ use super::releases::path;
 
 /// Checks the state right after the stores were opened. The last round of the writer is only in the
 /// log, and was applied by this build.
-pub(crate) fn check_recovered(view: &View) {
+pub(crate) fn check_recovered(view: &View, release: Release) {
     for round in 1..=4 {
         check_values(view, &format!("/values/{round}"));
         let marker = drain_marker(&format!("old-{round}")).expect("a valid name");
@@ -27,7 +27,10 @@ pub(crate) fn check_recovered(view: &View) {
 
     let (record, stat) = view.read(&SessionRecord::path(lease.session)).expect("its record");
     assert_eq!(stat.owner, Some(owner));
-    assert_eq!(SessionRecord::parse(&record).expect("a valid record").version, "0.5.0");
+    assert_eq!(
+        SessionRecord::parse(&record).expect("a valid record").version,
+        format!("{release}.0")
+    );
 
     let (runs, _) = view.read(&path("/recipes/schedule/quorate-runs")).expect("the recent runs");
     let runs = Run::parse_all(&runs);

@@ -312,7 +312,7 @@ fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
 }
 
 /// Leaves the persistent znodes of the recipes below `/recipes`.
-async fn use_recipes(service: &Service) -> Result<()> {
+pub(crate) async fn use_recipes(service: &Service) -> Result<()> {
     service.counter("/recipes/counter").add(41).await?;
     service.ids("/recipes/ids", 100).next().await?;
     service.semaphore("/recipes/semaphore", 1).run(|_| async {}).await?;
@@ -412,7 +412,7 @@ fn write_members(dir: &Dir) -> Result<()> {
 }
 
 /// Replaces each log segment `NAME.log` by `NAME.log.gz`.
-fn compress_log(dir: &Dir) -> Result<()> {
+pub(crate) fn compress_log(dir: &Dir) -> Result<()> {
     for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
         let path = entry.path();
         if path.extension().is_some_and(|extension| extension == "log") {

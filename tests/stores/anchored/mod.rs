@@ -1,0 +1,184 @@
+//! Saves the stages in the life of a cluster with an anchor. Each has the anchor's `record`, and in
+//! `data` the files of one instance, without the stores that it has set aside.
+//!
+//! | stage | state of the record | the instance |
+//! |---|---|---|
+//! | `blank` | the same | has tried to found a cluster, without effect |
+//! | `founding` | the same | has the file `FOUNDING`, and has not started its node |
+//! | `running` | the same | is the only voter, and has used the recipes |
+//! | `rescuing` | the same | is one of two voters, of which the other is lost |
+//! | `survivor` | `founding` | has won that rescue, and has only `SURVIVOR` and `FOUNDING` |
+//! | `rescuing-or-empty` | the same | is empty, and all others are lost |
+//! | `closing` | `running` | has stopped as the last voter, which only its `SURVIVOR` says |
+//! | `closed` | the same | has recorded that in the anchor |
+//!
+//! This module may only use the API of release 0.6.0.
+
+use std::{
+    fs, io,
+    path::{Path as Dir, PathBuf},
+    sync::{Arc, Mutex, MutexGuard},
+    thread,
+    time::Duration,
+};
+
+use quorate::{Member, member::Anchor};
+
+use crate::common::{Result, compress_log, use_recipes};
+
+pub(crate) fn write(dir: &Dir) -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let stages = Stages { output: dir.into(), data: data.path().into(), anchor: Shared::default() };
+    stages.found()?;
+    stages.rescue_with_survivor()?;
+    let last = stages.rescue_without_survivor()?;
+    stages.close(&last)
+}
+
+struct Stages {
+    output: PathBuf,
+    /// The parent of the directories of the instances.
+    data: PathBuf,
+    anchor: Shared,
+}
+
+#[derive(Clone, Default)]
+struct Shared(Arc<Mutex<Register>>);
+
+#[derive(Default)]
+struct Register {
+    record: Option<String>,
+    /// The state in which the record stays. The write that enters it loses its response, and later
+    /// writes fail, so the instance cannot go on to the next stage.
+    held_state: Option<&'static str>,
+}
+
+impl Stages {
+    fn found(&self) -> Result<()> {
+        self.hold(Some("blank"));
+        let founder = self.start("first")?;
+        self.save("blank", "first")?;
+        self.hold(Some("founding"));
+        self.save("founding", "first")?;
+
+        self.hold(None);
+        founder.ready().wait()?;
+        block_on(use_recipes(&founder))?;
+        let id = founder.ids("/app/ids", 1).next().wait()?;
+        founder.put("/app/id", id.to_string()).wait()?;
+        founder.close().wait()?;
+        self.hold(Some("running"));
+        self.save("running", "first")?;
+
+        self.hold(None);
+        Ok(())
+    }
+
+    fn rescue_with_survivor(&self) -> Result<()> {
+        let lost = self.start("first")?;
+        let survivor = self.start("second")?;
+        survivor.ready().wait()?;
+        survivor.get("/app/id").wait()?;
+        drop(lost);
+
+        self.hold(Some("rescuing"));
+        let rescue = thread::spawn(move || survivor.rescue::<&str>([]));
+        self.save("rescuing", "second")?;
+        self.hold(Some("founding"));
+        wait_until(|| self.data.join("second/SURVIVOR").exists());
+        self.save("survivor", "second")?;
+        self.hold(None);
+        Ok(rescue.join().expect("the rescue does not panic")?)
+    }
+
+    fn rescue_without_survivor(&self) -> Result<Member> {
+        let empty = self.start("third")?;
+        self.hold(Some("rescuing-or-empty"));
+        let rescue = thread::spawn(move || empty.rescue_allowing_empty().map(|()| empty));
+        self.save("rescuing-or-empty", "third")?;
+        self.hold(None);
+        Ok(rescue.join().expect("the rescue does not panic")?)
+    }
+
+    fn close(&self, last: &Member) -> Result<()> {
+        last.put("/app/id", "ends with the cluster").wait()?;
+        self.hold(Some("running"));
+        thread::scope(|scope| -> Result<()> {
+            let leave = scope.spawn(|| last.leave(Duration::from_secs(20)));
+            wait_until(|| self.data.join("third/SURVIVOR").exists());
+            self.save("closing", "third")?;
+            self.hold(Some("closed"));
+            Ok(leave.join().expect("leaving does not panic")?)
+        })?;
+        self.save("closed", "third")
+    }
+
+    fn start(&self, instance: &str) -> Result<Member> {
+        let builder = Member::builder("anchored")
+            .data(self.data.join(instance))
+            .listen("127.0.0.1:0")
+            .found_at_once(true)
+            .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)));
+        Ok(builder.start()?)
+    }
+
+    fn hold(&self, state: Option<&'static str>) {
+        self.anchor.lock().held_state = state;
+    }
+
+    /// Waits until the record is in the held state, and copies it and the files of `instance`.
+    fn save(&self, stage: &str, instance: &str) -> Result<()> {
+        wait_until(|| self.anchor.lock().is_held());
+        // Lets the instance finish its writes.
+        thread::sleep(Duration::from_secs(3));
+        let copy = self.output.join(stage).join("data");
+        fs::create_dir_all(&copy)?;
+        for entry in fs::read_dir(self.data.join(instance))? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                fs::copy(entry.path(), copy.join(entry.file_name()))?;
+            }
+        }
+        compress_log(&copy)?;
+        let record = self.anchor.lock().record.clone().expect("it is in the held state");
+        Ok(fs::write(copy.with_file_name("record"), record)?)
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Register> {
+        self.0.lock().expect("no thread panics with it")
+    }
+}
+
+impl Anchor for Shared {
+    async fn read(&mut self) -> io::Result<Option<String>> {
+        Ok(self.lock().record.clone())
+    }
+
+    async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        let mut register = self.lock();
+        if register.is_held() || register.record.as_deref() != old {
+            return Ok(false);
+        }
+        register.record = Some(new.to_owned());
+        Ok(!register.is_held())
+    }
+}
+
+impl Register {
+    fn is_held(&self) -> bool {
+        let (Some(record), Some(state)) = (&self.record, self.held_state) else { return false };
+        record.contains(&format!("\nstate {state}\n"))
+    }
+}
+
+fn block_on<F: Future>(future: F) -> F::Output {
+    tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
+}
+
+fn wait_until(is_done: impl Fn() -> bool) {
+    while !is_done() {
+        thread::sleep(Duration::from_millis(100));
+    }
+}

@@ -1,0 +1,46 @@
+//! Writes `tests/stores/0.6`: the contents that `write_0_5.rs` describes, and those that release
+//! 0.6 adds:
+//!
+//! - Below `/parents`, locks that have created their parents in the same transaction.
+//! - The schedule that the module `outcomes` describes.
+//! - In `anchored`, the records and directories that the module of that name describes.
+//!
+//! Copy this file and its modules to `examples` in a checkout of release 0.6.0, and run
+//! `cargo run --example write_0_6 -- DIRECTORY` there. It takes about three minutes.
+
+mod anchored;
+mod common;
+mod outcomes;
+mod ranges;
+mod values;
+
+use std::{path::Path as Dir, time::Duration};
+
+use quorate::{Release, Service, client::Client};
+
+use crate::common::{Cluster, Contents, Result};
+
+fn main() -> Result<()> {
+    common::write(Contents {
+        release: Release { major: 0, minor: 6 },
+        configure: |config| config.fast_takeover(Duration::from_millis(500)),
+        use_later_operations,
+    })?;
+    let dir = std::env::args().nth(1).expect("the other stores are in it");
+    anchored::write(&Dir::new(&dir).join("anchored"))
+}
+
+fn use_later_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
+    let service = Service::new(client.clone());
+    // This comes first, because it takes longer than some values live.
+    if round == 1 {
+        cluster.wait(outcomes::write(&service))?;
+    }
+    values::use_operations(cluster, client, round)?;
+    // A TTL now has a safety margin.
+    while cluster.wait(service.get(format!("/values/{round}/expired")))?.is_some() {
+        cluster.run(Duration::from_millis(100));
+    }
+    cluster.wait(service.with_lock(format!("/parents/{round}/of/lock"), |_| async {}))?;
+    Ok(cluster.wait(service.close())?)
+}
