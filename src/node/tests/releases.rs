@@ -24,7 +24,7 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 
 #[test]
 fn an_entry_of_a_later_release_names_that_release() {
-    let later = proto::EntryRecord { version: 2, needs_release: 7, ..Default::default() };
+    let later = proto::EntryRecord { version: 2, needs_release: 99, ..Default::default() };
     // A command of an unknown kind, in an entry of the current version.
     let unknown = proto::EntryRecord {
         version: 1,
@@ -45,7 +45,7 @@ fn an_entry_of_a_later_release_names_that_release() {
     let remedy = format!("release {next} or later, on the same data");
     let cases = [
         (raised, Some(next), &remedy[..]),
-        (later, Some(Release { major: 0, minor: 7 }), "release 0.7 or later, on the same data"),
+        (later, Some(Release { major: 0, minor: 99 }), "release 0.99 or later, on the same data"),
         (unknown, Some(Release { major: 2, minor: 1 }), "release 2.1 or later, on the same data"),
         (unnamed, None, "applying it needs a later release"),
         (own, None, "applying it needs a later release"),
