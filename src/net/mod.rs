@@ -12,8 +12,6 @@ mod blocking_task;
 #[cfg(any(feature = "tcp", feature = "zookeeper"))]
 mod descriptors;
 mod event_loop;
-#[cfg(test)]
-pub(crate) mod log_capture;
 mod log_limiter;
 mod stream;
 

@@ -9,6 +9,7 @@
 pub mod certificates;
 pub mod example;
 pub mod length;
+pub mod log;
 pub mod ports;
 pub mod random;
 pub mod wait;

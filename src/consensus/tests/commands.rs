@@ -1,6 +1,6 @@
 //! The limits and errors of the node's commands, and a node that has stopped.
 
-use std::sync::{Arc, Mutex};
+use testkit::log::LogCapture;
 
 use super::*;
 use crate::config::MEMBERS_MAX;
@@ -96,26 +96,12 @@ fn a_stopped_node_does_not_acknowledge_the_write_that_was_in_flight() {
     assert_eq!(node.persisted(), []);
 }
 
-/// A drain that keeps the message of each record.
-struct Messages(Arc<Mutex<Vec<String>>>);
-
-impl slog::Drain for Messages {
-    type Ok = ();
-    type Err = slog::Never;
-
-    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        self.0.lock().unwrap().push(record.msg().to_string());
-        Ok(())
-    }
-}
-
 /// raft's debug records contain whole messages, and thus client data.
 #[test]
 fn the_records_of_raft_are_logged_except_for_its_debug_records() {
-    let messages = Arc::new(Mutex::new(Vec::new()));
-    let logger = Logger::root(Messages(Arc::clone(&messages)), slog::o!());
-    let logger = Options { logger, ..options(1) }.logger_for_raft();
+    let log = LogCapture::default();
+    let logger = Options { logger: log.logger(), ..options(1) }.logger_for_raft();
     slog::info!(logger, "a role");
     slog::debug!(logger, "a message");
-    assert_eq!(*messages.lock().unwrap(), ["a role"]);
+    assert_eq!(log.text(), "a role\n");
 }

@@ -1,10 +1,11 @@
 //! ACL checks for handles with identities, and the redaction of secrets.
 
+use testkit::log::LogCapture;
+
 use super::*;
 use crate::{
     Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Secret, View,
     client::{Changes, Completion, SessionKey, Watcher},
-    net::log_capture::LogCapture,
     node::Consistency::Linearizable,
 };
 

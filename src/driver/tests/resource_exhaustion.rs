@@ -1,11 +1,12 @@
 //! A member keeps running when it is out of disk space or file descriptors.
 
+use testkit::log::LogCapture;
+
 use super::{
     failures::{DIR, ended, make, on_disks, open},
     *,
 };
 use crate::{
-    net::log_capture::LogCapture,
     node::Waiting,
     wal::{Fault, Fs, MemoryFs},
 };

@@ -4,11 +4,12 @@
 
 use std::thread;
 
+use testkit::log::LogCapture;
+
 use super::*;
 use crate::{
     Limits,
     client::{Completion, LeaseState},
-    net::log_capture::LogCapture,
     store::MemoryStore,
 };
 

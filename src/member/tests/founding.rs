@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use testkit::log::LogCapture;
+
 use super::*;
 use crate::{
     ConfigBuilder,
     driver::Driver,
-    net::log_capture::LogCapture,
     store::MemoryStore,
     tcp::{
         ClusterSecret, TcpOptions, TcpTransport,

@@ -329,7 +329,7 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     assert_eq!(&read.0[..], b"1");
     assert_eq!(node.stop(), None);
 
-    let log = crate::net::log_capture::LogCapture::default();
+    let log = testkit::log::LogCapture::default();
     let warnings = slog::Drain::fuse(slog::LevelFilter(log.clone(), slog::Level::Warning));
     let start = |n: usize| {
         let builder = Member::builder("restored").data(world.data.path().join(n.to_string()));

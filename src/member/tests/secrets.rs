@@ -201,7 +201,7 @@ fn the_records_and_connections_of_zookeeper_hide_secrets() {
 
 #[test]
 fn a_standalone_member_does_not_warn_of_an_unauthenticated_port() {
-    let log = crate::net::log_capture::LogCapture::default();
+    let log = testkit::log::LogCapture::default();
     let member = Member::standalone().logger(log.logger()).start().unwrap();
     member.ready().wait().unwrap();
     let text = log.text();
@@ -217,7 +217,7 @@ fn a_data_directory_is_closed_to_others_and_an_exposed_file_is_reported() {
         path::Path,
     };
 
-    use crate::net::log_capture::LogCapture;
+    use testkit::log::LogCapture;
 
     let at: [String; 1] = addresses();
     // Other users must be able to reach the directory, which a private `TMPDIR` would prevent.

@@ -1,6 +1,8 @@
 //! Tests of the inputs of a node in each of its states, and of the limits on its requests.
 
-use super::{log_messages::LogMessages, *};
+use testkit::log::LogCapture;
+
+use super::*;
 use crate::{
     consensus::Replication,
     flow::{Flow, Source},
@@ -234,7 +236,7 @@ fn the_status_explains_each_change_of_leader() {
 #[test]
 fn a_write_that_hangs_is_logged_and_requests_learn_how_long_it_has_blocked_the_node() {
     let mut cluster = single(Limits::default());
-    let log = LogMessages::default();
+    let log = LogCapture::default();
     cluster.node(id(1)).config.logger = log.logger();
     cluster.submit(id(1), plain(create("/a")));
     let _hung = cluster.node(id(1)).ready().unwrap().write.unwrap();
@@ -254,7 +256,7 @@ fn a_long_time_without_a_leader_is_logged_once() {
     let mut cluster = Cluster::new(3);
     cluster.kill(id(2));
     cluster.kill(id(3));
-    let log = LogMessages::default();
+    let log = LogCapture::default();
     cluster.node(id(1)).config.logger = log.logger();
     cluster.run(210);
     assert_eq!(log.text().matches("no leader is known").count(), 1, "{}", log.text());

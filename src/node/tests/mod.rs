@@ -21,7 +21,6 @@ mod inputs;
 mod invalid_input;
 mod leases;
 mod limits;
-pub(super) mod log_messages;
 mod members;
 mod mistakes;
 mod neighbors;

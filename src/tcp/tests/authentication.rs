@@ -1,9 +1,10 @@
 //! Authentication with secrets and certificates, and the migration to them.
 
+use testkit::log::LogCapture;
+
 use super::*;
 use crate::{
     client::{call::Call, mailbox::Calls},
-    net::log_capture::LogCapture,
     op::Identities,
     remote::{ClientMessage, ClientPayload, ConnectionEvent, Password},
 };

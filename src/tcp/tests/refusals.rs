@@ -1,7 +1,9 @@
 //! Refused and closed connections: unknown peers, corrupt data, oversized frames and silence.
 
+use testkit::log::LogCapture;
+
 use super::*;
-use crate::{net::log_capture::LogCapture, tcp::hello::Hello};
+use crate::tcp::hello::Hello;
 
 /// Sends raw bytes to `member`, and returns its response up to the close of the connection.
 fn speak(member: &Member, bytes: &[u8]) -> Vec<u8> {

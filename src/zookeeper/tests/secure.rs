@@ -7,13 +7,13 @@ use std::{
 };
 
 use rustls::{ClientConnection, StreamOwned};
-use testkit::certificates::Authority;
+use testkit::{certificates::Authority, log::LogCapture};
 
 use super::listener::{
     ask, connect, dial, driver, ends_in_time, is_closed, listener, receive, resume_and_ping, send,
     settle, stalled,
 };
-use crate::{net::log_capture::LogCapture, tls::Certificates, zookeeper::*};
+use crate::{tls::Certificates, zookeeper::*};
 
 fn dial_secure(
     address: SocketAddr,

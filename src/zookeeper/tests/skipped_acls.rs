@@ -1,6 +1,6 @@
 //! The option `skips_acls`, and the log record for SASL.
 
-use testkit::wait;
+use testkit::{log::LogCapture, wait};
 
 use super::{
     listener::{ask, connect, dial, driver, listener, member, patient, receive, settle},
@@ -9,7 +9,6 @@ use super::{
 use crate::{
     Acl, ClusterId, Config, CreateMode, NodeId, Op, Txn,
     driver::MemoryNetwork,
-    net::log_capture::LogCapture,
     op::{DigestId, Grant, Identities, Principal, Rights},
     zookeeper::{record::*, *},
 };

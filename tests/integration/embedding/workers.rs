@@ -1,7 +1,7 @@
 //! Workers: their routes, their options, and the hint of a closed connection.
 
 use std::{
-    sync::{Arc, Mutex, atomic::Ordering::SeqCst},
+    sync::{Arc, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
@@ -10,7 +10,7 @@ use quorate::{
     client::{ClientKind, GatewayRequest},
     tree::{Filter, Identities, Secret},
 };
-use testkit::ports;
+use testkit::{log::LogCapture, ports};
 
 use super::world::{SECOND, World};
 
@@ -79,25 +79,12 @@ fn a_server_replies_through_the_latest_connection_of_a_worker() {
     assert!(world.now() - start <= SECOND / 4, "{:?}", world.now() - start);
 }
 
-struct Messages(Arc<Mutex<String>>);
-
-impl slog::Drain for Messages {
-    type Ok = ();
-    type Err = slog::Never;
-
-    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        *self.0.lock().unwrap() += &record.msg().to_string();
-        Ok(())
-    }
-}
-
 #[test]
 fn a_worker_has_its_own_logger_and_request_timeout() {
     for (timeout, expected) in [(2 * SECOND, 2), (30 * SECOND, 30), (Duration::ZERO, 0)] {
         let mut world = World::default();
-        let messages = Arc::<Mutex<String>>::default();
-        let logger = slog::Logger::root(Messages(Arc::clone(&messages)), slog::o!());
-        let host = world.new_worker().logger(logger).request_timeout(timeout);
+        let log = LogCapture::default();
+        let host = world.new_worker().logger(log.logger()).request_timeout(timeout);
         // The options survive a later call.
         let host = host.simulated(world.clock(), world.entropy());
         let read = host.client().get(&Path::root(), Consistency::Linearizable);
@@ -105,7 +92,7 @@ fn a_worker_has_its_own_logger_and_request_timeout() {
         world.finish(read).unwrap_err();
         assert_eq!(world.now().as_secs(), expected);
         world.run_for(20 * SECOND);
-        assert!(messages.lock().unwrap().contains("no member is reachable"));
+        assert!(log.text().contains("no member is reachable"));
     }
 }
 

@@ -1,19 +1,13 @@
 //! Remote clients: their calls time out, their connection lasts, and their exit frees their locks.
 
-use std::{
-    net::TcpListener,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::net::TcpListener;
 
 use quorate::{
     Filter,
     client::{Client, Completion, Error},
     service::Service,
 };
-use slog::{Drain, Logger, OwnedKVList, Record};
+use testkit::log::LogCapture;
 
 use super::fixture::{DEADLINE, Members, concurrently, connect, path};
 
@@ -62,26 +56,11 @@ fn calls_time_out_when_no_member_answers() {
     });
 }
 
-/// Counts the connections that a client logs.
-struct Connections(Arc<AtomicU64>);
-
-impl Drain for Connections {
-    type Ok = ();
-    type Err = slog::Never;
-
-    fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), slog::Never> {
-        if record.msg().to_string().starts_with("connected to") {
-            self.0.fetch_add(1, Ordering::SeqCst);
-        }
-        Ok(())
-    }
-}
-
 #[test]
 fn one_connection_serves_any_number_of_status_calls() {
     let (_cluster, member) = Members::single();
-    let connections = Arc::new(AtomicU64::new(0));
-    let logger = Logger::root(Connections(Arc::clone(&connections)), slog::o!());
+    let log = LogCapture::default();
+    let logger = log.logger();
     let client = Client::connect([member.transport().local_addr()]).logger(logger).start().unwrap();
     for _ in 0..300 {
         for status in [(); 5].map(|()| client.status()) {
@@ -89,7 +68,7 @@ fn one_connection_serves_any_number_of_status_calls() {
         }
     }
     Service::new(client).put("/a", "1").wait().unwrap();
-    assert_eq!(connections.load(Ordering::SeqCst), 1);
+    assert_eq!(log.levels_of("connected to").len(), 1);
 }
 
 #[test]

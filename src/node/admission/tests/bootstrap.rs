@@ -1,8 +1,7 @@
 //! The transitions of a founder, from an empty store to a cluster or to waiting for one.
 
-use std::sync::{Arc, Mutex};
-
-use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
+use slog::Level;
+use testkit::log::LogCapture;
 
 use super::*;
 
@@ -389,41 +388,13 @@ fn a_founder_is_late_only_if_a_cluster_exists_that_cannot_include_it() {
     }
 }
 
-/// A drain that collects the level and the message of each record.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<(Level, String)>>>);
-
-impl Log {
-    fn logger(&self) -> Logger {
-        Logger::root(self.clone(), slog::o!())
-    }
-
-    /// Returns the levels of the records whose messages start with `text`.
-    fn levels_of(&self, text: &str) -> Vec<Level> {
-        let records = self.0.lock().expect("no test has panicked");
-        let matching = records.iter().filter(|(_, message)| message.starts_with(text));
-        matching.map(|(level, _)| *level).collect()
-    }
-}
-
-impl Drain for Log {
-    type Ok = ();
-    type Err = Never;
-
-    fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), Never> {
-        let entry = (record.level(), record.msg().to_string());
-        self.0.lock().expect("no test has panicked").push(entry);
-        Ok(())
-    }
-}
-
 const BOOTSTRAP_MESSAGE: &str = "bootstrapping a new cluster";
 
 #[test]
 fn a_bootstrap_is_logged_once_and_as_a_warning_if_a_member_was_silent() {
     let joiner = PeerProbe { is_joining: true, ..empty_probe() };
     for (answering, level) in [(vec![4, 5], Level::Info), (vec![4], Level::Warning)] {
-        let log = Log::default();
+        let log = LogCapture::default();
         let config = || founding(&[1]).configured_members(ids(&[1, 4, 5])).logger(log.logger());
         let mut fixture = Fixture::open(config(), None);
         for member in answering {
@@ -440,7 +411,7 @@ fn a_bootstrap_is_logged_once_and_as_a_warning_if_a_member_was_silent() {
 
 #[test]
 fn an_objection_is_logged_once() {
-    let log = Log::default();
+    let log = LogCapture::default();
     let mut fixture = Fixture::open(founding(&[1]).logger(log.logger()), None);
     fixture.receive_all(&[probing(8, probe(OTHER_LINEAGE))]);
     fixture.pass_elections(1);
@@ -450,7 +421,7 @@ fn an_objection_is_logged_once() {
 #[cfg(feature = "tcp")]
 #[test]
 fn a_bootstrap_that_the_owner_has_permitted_is_left_for_the_owner_to_log() {
-    let log = Log::default();
+    let log = LogCapture::default();
     let config = founding(&[1]).checked_by_owner(true).logger(log.logger());
     let mut fixture = Fixture::open(config, None);
     fixture.tick();

@@ -1,8 +1,10 @@
+use testkit::log::LogCapture;
+
 use super::*;
 use crate::{
     flow::QueueTime,
     id::ClusterId,
-    node::tests::{Cluster, create, id, log_messages::LogMessages, plain},
+    node::tests::{Cluster, create, id, plain},
     op::Op,
 };
 
@@ -87,7 +89,7 @@ fn writes_that_have_waited_for_a_request_timeout_in_all_are_logged() {
     cluster.lose = Box::new(move |frame| frame.to == slow);
     let large = Op::Set { path: crate::Path::root(), data: vec![0; 200_000].into(), version: None };
     cluster.write(leader, large.into()).unwrap();
-    let log = LogMessages::default();
+    let log = LogCapture::default();
     let node = cluster.node(leader);
     node.config.logger = log.logger();
     node.leadership.as_mut().unwrap().paced_ticks =

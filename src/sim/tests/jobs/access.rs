@@ -1,9 +1,10 @@
 //! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's record.
 
+use testkit::log::LogCapture;
+
 use super::{operating::path, *};
 use crate::{
     id::SessionId,
-    net::log_capture::LogCapture,
     op::{Acl, CreateMode, DigestId, Grant, Identities, Identity, Op, Principal, Rights},
     path::Path,
     request::{Consistency, SubmitError},
@@ -158,7 +159,7 @@ fn a_tenant_drains_its_own_jobs_and_a_superuser_all_including_later_ones() {
     assert!(test.fleet.wait(test.service("b").delete(marker("/a"))).is_err());
     let later = test.start("a", "/a/later");
     test.fleet.run_for(3 * SECOND);
-    assert!(of_b.was_never_disturbed() && later.terms.iter().all(|terms| terms.len() == 0));
+    assert!(of_b.was_never_disturbed() && later.terms.iter().all(|terms| terms.is_empty()));
 
     test.put("admin", &marker("/")).unwrap();
     test.fleet.wait(test.service("a").delete(marker("/a"))).unwrap();

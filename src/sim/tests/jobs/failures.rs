@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeSet, future::ready, panic::resume_unwind, time::SystemTime};
 
+use testkit::log::LogCapture;
+
 use super::*;
-use crate::{
-    net::log_capture::LogCapture,
-    service::{FailureCause, Schedule},
-};
+use crate::service::{FailureCause, Schedule};
 
 /// The index of the machine and the due time of each attempt.
 type Runs = Log<(usize, SystemTime)>;
@@ -130,7 +129,7 @@ fn a_run_that_has_timed_out_keeps_its_lease_even_if_its_call_ends() {
         } else {
             drop(hung);
         }
-        fleet.until(|| runs.len() > 0);
+        fleet.until(|| !runs.is_empty());
         assert!(service.now() >= until, "{:?} before the deadline", until - service.now());
     }
 }
@@ -316,7 +315,7 @@ fn a_run_that_blocks_its_call_beyond_the_timeout_moves_to_another_instance() {
     fleet.until(|| poll_once(&mut blocked).is_pending() && terms.len() == 1);
     let runs = Runs::new();
     let _next = schedule(&mut fleet, 1, (Schedule::every(SECOND), policy), &runs, |_, _| ready(()));
-    fleet.expect(Service::TTL / 2..=Service::TTL + 2 * SECOND, || runs.len() > 0);
+    fleet.expect(Service::TTL / 2..=Service::TTL + 2 * SECOND, || !runs.is_empty());
 }
 
 #[test]
@@ -351,7 +350,7 @@ fn a_run_that_fails_and_then_blocks_still_times_out() {
     let runs = Runs::new();
     let options = (Schedule::every(SECOND), failures.policy());
     let _next = schedule(&mut fleet, 1, options, &runs, |_, _| ready(()));
-    fleet.until(|| runs.len() > 0);
+    fleet.until(|| !runs.is_empty());
     assert_eq!(failures.entries()[0].cause.to_string(), "failed: no database");
 }
 

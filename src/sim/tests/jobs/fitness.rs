@@ -1,9 +1,10 @@
 //! An instance that is drained or cannot write, while its own requests fail as well
 //! (docs/design/service.md, "Instances that cannot write").
 
+use testkit::log::LogCapture;
+
 use super::{fixtures::*, operating::path, *};
 use crate::{
-    net::log_capture::LogCapture,
     op::{Op, Rights, Txn},
     request::SubmitError,
     service::operating::DrainScope,

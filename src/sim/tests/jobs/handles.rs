@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
     client::LeaseState,
-    net::log_capture::LogCapture,
     op::{Acl, Grant, List, Principal, Rights},
     path::Path,
     request::Consistency,

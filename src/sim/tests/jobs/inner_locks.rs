@@ -75,7 +75,7 @@ impl Pair {
                     logged.push("started");
                     job(service, term, logged)
                 });
-                fleet.until(|| steps.len() > 0);
+                fleet.until(|| !steps.is_empty());
                 fleet.run_for(SECOND / 2);
                 let successors = Log::new();
                 test(
@@ -96,7 +96,7 @@ impl Pair {
             successors.push(term);
             pending()
         }));
-        let took = self.fleet.until(|| self.successors.len() > 0);
+        let took = self.fleet.until(|| !self.successors.is_empty());
         assert!(!self.call.is_finished(), "the call has ended with {:?}", self.call.take());
         took
     }

@@ -45,6 +45,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use testkit::log::Log;
 
 use crate::{
     client::{Client, Error},
@@ -74,10 +75,6 @@ struct Task<T> {
     output: Rc<RefCell<Option<T>>>,
     _future: Rc<RefCell<Spawned>>,
 }
-
-/// A list that jobs append to. Clones refer to the same list.
-#[derive(Clone)]
-struct Log<T>(Arc<Mutex<Vec<T>>>);
 
 impl Fleet {
     fn new() -> Self {
@@ -225,31 +222,13 @@ impl<T> Task<T> {
     }
 }
 
-impl<T: Clone> Log<T> {
-    fn new() -> Self {
-        Self(Arc::default())
-    }
-
-    fn push(&self, entry: T) {
-        self.0.lock().push(entry);
-    }
-
-    fn len(&self) -> usize {
-        self.0.lock().len()
-    }
-
-    fn entries(&self) -> Vec<T> {
-        self.0.lock().clone()
-    }
-
-    #[track_caller]
-    fn last(&self) -> T {
-        self.0.lock().last().cloned().expect("it has an entry")
-    }
+/// A log of the failures of jobs.
+trait FailureLog {
+    /// Returns a policy that reports to this log.
+    fn policy(&self) -> FailurePolicy;
 }
 
-impl Log<JobFailure> {
-    /// Returns a policy that reports to this log.
+impl FailureLog for Log<JobFailure> {
     fn policy(&self) -> FailurePolicy {
         let log = self.clone();
         FailurePolicy::restart(move |failure| log.push(failure.clone()))

@@ -2,12 +2,11 @@
 
 use std::time::SystemTime;
 
-use testkit::length;
+use testkit::{length, log::LogCapture};
 
 use super::*;
 use crate::{
     client::LeaseState,
-    net::log_capture::LogCapture,
     op::{Acl, Grant, List, Op, Principal, Rights},
     path::Path,
     request::Consistency,

@@ -2,9 +2,10 @@
 
 use std::{future::ready, time::SystemTime};
 
+use testkit::log::LogCapture;
+
 use super::{operating::TTL, *};
 use crate::{
-    net::log_capture::LogCapture,
     op::{Acl, Grant, Principal, Quota, Rights},
     service::{
         FailureCause, Schedule, ScheduleControl, ScheduleEntry,
@@ -321,7 +322,7 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
         let until_first_start =
             Schedule::from_fn(
                 move |after| {
-                    if after < at(5) && starts.len() == 0 { Some(at(5)) } else { None }
+                    if after < at(5) && starts.is_empty() { Some(at(5)) } else { None }
                 },
             );
         let timer = service.clone();

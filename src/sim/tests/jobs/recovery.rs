@@ -2,10 +2,11 @@
 
 use std::{future::ready, sync::atomic::Ordering};
 
+use testkit::log::LogCapture;
+
 use super::*;
 use crate::{
     config::Limits,
-    net::log_capture::LogCapture,
     op::{Acl, Filter, Grant, List, Principal, Quota, Rights},
     path::Path,
     service::{FailureCause, Partitioning, Schedule},
@@ -67,7 +68,7 @@ fn a_blocked_run_that_times_out_without_a_quorum_gives_up_its_claim() {
         fleet.run_for(4 * SECOND);
         assert_eq!(failures.last().cause, FailureCause::TimedOut);
         fleet.cluster.heal();
-        fleet.expect(Duration::ZERO..=10 * SECOND, || runs.len() > 0);
+        fleet.expect(Duration::ZERO..=10 * SECOND, || !runs.is_empty());
     }
 }
 
@@ -109,7 +110,7 @@ fn only_calls_with_a_policy_outlast_a_full_quota() {
             assert_eq!(count_lines(&log, &[path, "quota exceeded"]), 1, "{}", log.text());
         }
         set_quota(&mut fleet, None);
-        fleet.expect(Duration::ZERO..=5 * SECOND, || runs.len() > 0 && terms.len() == 2);
+        fleet.expect(Duration::ZERO..=5 * SECOND, || !runs.is_empty() && terms.len() == 2);
         assert!(calls.iter().all(|call| !call.is_finished()));
     }
 }

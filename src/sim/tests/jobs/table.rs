@@ -487,7 +487,7 @@ fn a_job_panics_or_fails_under_a_policy() {
 fn a_job_hangs() {
     Row::each(Order::Hang, true, |row| {
         row.run_for(RUN_TIMEOUT - 2 * SECOND);
-        row.assert("it holds", |cell| cell.holder.is_working() && cell.failures.len() == 0);
+        row.assert("it holds", |cell| cell.holder.is_working() && cell.failures.is_empty());
         let start = row.fleet.cluster.now();
         row.until("a run times out", |cell| cell.kind != Kind::Run || cell.failures.len() == 1);
         assert!(row.fleet.cluster.now() - start <= SECOND + PROMPT);

@@ -1,9 +1,9 @@
 //! The times of a fast takeover, with syncs of 5 ms (docs/jobs.md, "Fast takeover").
 
-use testkit::length;
+use testkit::{length, log::LogCapture};
 
 use super::*;
-use crate::{client::LeaseState, net::log_capture::LogCapture, release::Release};
+use crate::{client::LeaseState, release::Release};
 
 const TTLS: [Duration; 2] = [Duration::from_millis(500), SECOND];
 

@@ -235,7 +235,7 @@ fn a_schedule_that_is_always_behind_moves_after_a_minute() {
         fleet.run_for(PROMPT);
         call
     });
-    fleet.expect(59 * SECOND..=62 * SECOND, || machines.len() > 0 && machines.last() == 1);
+    fleet.expect(59 * SECOND..=62 * SECOND, || !machines.is_empty() && machines.last() == 1);
 }
 
 #[test]

@@ -10,43 +10,12 @@ mod schedules;
 mod semaphore;
 mod values;
 
-use std::{
-    future::pending,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{future::pending, time::Duration};
 
 use quorate::{Error, service::Lock};
+use testkit::log::Log;
 
 use super::fixture::{SECOND, Sim, Task};
-
-/// A list that jobs append to. Clones refer to the same list.
-#[derive(Debug)]
-struct Log<T>(Arc<Mutex<Vec<T>>>);
-
-impl<T: Clone> Log<T> {
-    fn new() -> Self {
-        Self(Arc::default())
-    }
-
-    fn push(&self, entry: T) {
-        self.0.lock().unwrap().push(entry);
-    }
-
-    fn entries(&self) -> Vec<T> {
-        self.0.lock().unwrap().clone()
-    }
-
-    fn take(&self) -> Vec<T> {
-        std::mem::take(&mut self.0.lock().unwrap())
-    }
-}
-
-impl<T> Clone for Log<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
 
 /// Joins the queue of `lock`. Once it is acquired, logs `name` and holds it until the task is
 /// dropped.

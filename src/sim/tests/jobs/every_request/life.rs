@@ -1,5 +1,7 @@
 //! The life of a job on two instances, and the checks that hold at each of its steps.
 
+use testkit::log::LogCapture;
+
 use super::{
     fault::{Injector, admin, subtree},
     instance::{Instance, Order},
@@ -8,7 +10,6 @@ use super::{
 use crate::{
     client::{Completion, state::test_hooks::RequestCounts},
     config::Limits,
-    net::log_capture::LogCapture,
     service::operating::{drain_marker, evict},
     sim::{clients::Outside, machine::Machine},
 };
