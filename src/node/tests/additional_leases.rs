@@ -1,19 +1,20 @@
 //! Tests of additional leases (docs/design/sessions.md, "Leases"), and of the number of entries
 //! needed to renew and expire many of them.
 
-use testkit::{length, random::XorShift};
+use testkit::length;
 
-use super::*;
+use super::{
+    leases::{LeaseKind, Subject, TTL, check_random_faults},
+    *,
+};
 use crate::{
     LeaseId, LeaseStat,
     command::{Batch, Entry, KeepAlive},
-    wire::Body,
 };
 
-const TTL: Duration = Duration::from_secs(2);
-const LONG: Duration = Duration::from_secs(3_600);
+pub(super) const LONG: Duration = Duration::from_secs(3_600);
 
-fn grant(cluster: &mut Cluster, at: NodeId, session: SessionId, seq: u64) -> LeaseId {
+pub(super) fn grant(cluster: &mut Cluster, at: NodeId, session: SessionId, seq: u64) -> LeaseId {
     let txn = Op::Grant { ttl: TTL }.into();
     let ticket = cluster.submit_seq(at, session, seq, txn).expect("taken");
     cluster.settle();
@@ -27,7 +28,7 @@ fn keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId, epoch: u64,
     cluster.submit(at, Request::KeepLeaseAlive { session, epoch, lease });
 }
 
-fn renewals(cluster: &Cluster, at: NodeId) -> Vec<Duration> {
+pub(super) fn renewals(cluster: &Cluster, at: NodeId) -> Vec<Duration> {
     let outputs = cluster.outputs[&at].iter();
     outputs
         .filter_map(|output| match output {
@@ -59,27 +60,9 @@ fn lives(cluster: &Cluster, at: NodeId, lease: LeaseId) -> bool {
 #[test]
 fn a_lease_deadline_counts_from_the_committed_keep_alive() {
     let mut cluster = Cluster::elected(3);
-    let at = follower(&cluster);
-    let session = cluster.open_session(at, 1, LONG).session;
-    let lease = grant(&mut cluster, at, session, 1);
-    keep_alive(&mut cluster, at, session, 1, lease);
-    let sent = cluster.now;
-    cluster.settle();
-    // The leader holds this keep-alive for its next renewal, and the newer one is lost.
-    cluster.run(4);
-    keep_alive(&mut cluster, at, session, 1, lease);
-    cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
-    cluster.run(10);
-    let safe = TTL.mul_f64(0.99);
-    assert_eq!(renewals(&cluster, at), [sent + safe]);
-    let mut ended = None;
-    for _ in 0..60 {
-        cluster.run(1);
-        if ended.is_none() && !lives(&cluster, at, lease) {
-            ended = Some(cluster.now);
-        }
-    }
-    assert!(ended.expect("expires") >= sent + safe);
+    let subject = Subject::open(&mut cluster, LeaseKind::Granted);
+    subject.check_deadline_after_a_lost_keep_alive(&mut cluster);
+    let Subject { at, session, lease, .. } = subject;
     let told = Output::LeaseEnded { session, epoch: 1, lease };
     assert!(cluster.outputs[&at].contains(&told));
     assert_eq!(cluster.nodes[&at].status().sessions, 1, "its session lives on");
@@ -92,55 +75,10 @@ fn a_lease_deadline_counts_from_the_committed_keep_alive() {
     assert_eq!(own, Err(SubmitError::NoLease { session, lease }));
 }
 
-/// Under random keep-alives, message loss, crashes and leadership transfers, no lease expires
-/// before its TTL has passed since its last acknowledged keep-alive was sent. Each expires once the
-/// keep-alives stop.
 #[test]
 fn no_granted_lease_ends_early_and_each_ends() {
-    let seeds: u64 = length::pick(6, 24);
-    for seed in 1..=seeds {
-        let mut random = XorShift(seed);
-        let mut draw = move |n: u64| random.below(n);
-        let mut cluster = Cluster::elected(3);
-        let at = follower(&cluster);
-        let session = cluster.open_session(at, 1, LONG).session;
-        let lease = grant(&mut cluster, at, session, 1);
-        let mut until = Duration::ZERO;
-        let mut lost = draw(4);
-        cluster.lose = Box::new(move |_| {
-            lost = lost.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            lost >> 61 == 0
-        });
-        let quiet_from = 60 + draw(100);
-        let mut lived = true;
-        for tick in 0..400 {
-            let here = lived && lives(&cluster, at, lease);
-            if here && tick < quiet_from && draw(6) == 0 {
-                keep_alive(&mut cluster, at, session, 1, lease);
-            }
-            if tick < quiet_from && draw(25) == 0 {
-                let leader = cluster.nodes.values().find(|node| node.is_leader());
-                match leader.map(|node| node.config.id) {
-                    Some(leader) if leader != at && draw(2) == 0 => cluster.restart(leader),
-                    Some(leader) => {
-                        let to = id(1 + draw(3));
-                        let _ = cluster.node(leader).transfer_leader(to);
-                    }
-                    None => {}
-                }
-            }
-            cluster.run(1);
-            until = renewals(&cluster, at).into_iter().fold(until, Duration::max);
-            if lived && !lives(&cluster, at, lease) {
-                lived = false;
-                assert!(cluster.now >= until, "seed {seed}: {:?} before {until:?}", cluster.now);
-            }
-        }
-        assert!(!lived, "seed {seed}: it ends once nobody keeps it alive");
-        assert!(cluster.nodes[&at].namespace.session(session).is_some());
-        cluster.lose = Box::new(|_| false);
-        cluster.run(20);
-        cluster.assert_agreement();
+    for seed in 1..=length::pick(6, 24) {
+        check_random_faults(LeaseKind::Granted, seed);
     }
 }
 

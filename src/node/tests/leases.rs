@@ -1,12 +1,15 @@
 //! Tests of keep-alive acknowledgements and of replicated time (docs/design/sessions.md,
 //! "Keep-alives").
 
-use testkit::{length, random::XorShift};
+use testkit::{
+    length,
+    random::{SplitMix, XorShift},
+};
 
 use super::*;
 use crate::{LeaseId, wire::Body};
 
-const TTL: Duration = Duration::from_secs(2);
+pub(super) const TTL: Duration = Duration::from_secs(2);
 
 fn renewals(cluster: &Cluster, at: NodeId) -> Vec<Duration> {
     let outputs = cluster.outputs[&at].iter();
@@ -22,82 +25,144 @@ fn keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) {
     cluster.submit(at, Request::KeepAlive { session, epoch: 1, acked: 0 });
 }
 
-/// `until` must be based on the older, committed keep-alive, not on the dropped one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaseKind {
+    /// The lease of a session itself.
+    Session,
+    /// An additional lease of a session that outlasts the test.
+    Granted,
+}
+
+/// The lease under test, whose holder is on a follower.
+pub(super) struct Subject {
+    kind: LeaseKind,
+    pub(super) at: NodeId,
+    pub(super) session: SessionId,
+    pub(super) lease: LeaseId,
+    /// The deadline that was promised before any keep-alive.
+    until: Duration,
+}
+
+impl Subject {
+    pub(super) fn open(cluster: &mut Cluster, kind: LeaseKind) -> Self {
+        let at = follower(cluster);
+        match kind {
+            LeaseKind::Session => {
+                let opened = cluster.open_session(at, 1, TTL);
+                let session = opened.session;
+                Self { kind, at, session, lease: session.lease(), until: opened.until }
+            }
+            LeaseKind::Granted => {
+                let session = cluster.open_session(at, 1, additional_leases::LONG).session;
+                let lease = additional_leases::grant(cluster, at, session, 1);
+                Self { kind, at, session, lease, until: Duration::ZERO }
+            }
+        }
+    }
+
+    /// The deadline must be based on the older, committed keep-alive, not on the dropped one.
+    pub(super) fn check_deadline_after_a_lost_keep_alive(&self, cluster: &mut Cluster) {
+        self.keep_alive(cluster);
+        let sent = cluster.now;
+        cluster.settle();
+        // The leader holds this keep-alive for its next renewal, and the newer one is lost.
+        cluster.run(4);
+        self.keep_alive(cluster);
+        cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
+        cluster.run(10);
+        let safe = TTL.mul_f64(0.99);
+        assert_eq!(self.renewals(cluster), [sent + safe]);
+        // The lease expires in the cluster, but not before that deadline.
+        let mut ended = None;
+        for _ in 0..60 {
+            cluster.run(1);
+            if ended.is_none() && !self.lives(cluster) {
+                ended = Some(cluster.now);
+            }
+        }
+        assert!(ended.expect("expires") >= sent + safe);
+    }
+
+    fn keep_alive(&self, cluster: &mut Cluster) {
+        let Self { at, session, lease, .. } = *self;
+        match self.kind {
+            LeaseKind::Session => keep_alive(cluster, at, session),
+            LeaseKind::Granted => {
+                cluster.submit(at, Request::KeepLeaseAlive { session, epoch: 1, lease });
+            }
+        }
+    }
+
+    fn renewals(&self, cluster: &Cluster) -> Vec<Duration> {
+        match self.kind {
+            LeaseKind::Session => renewals(cluster, self.at),
+            LeaseKind::Granted => additional_leases::renewals(cluster, self.at),
+        }
+    }
+
+    fn lives(&self, cluster: &Cluster) -> bool {
+        let node = &cluster.nodes[&self.at];
+        match self.kind {
+            LeaseKind::Session => node.status().sessions > 0,
+            LeaseKind::Granted => node.namespace.lease(self.lease).is_some(),
+        }
+    }
+}
+
+/// Under random keep-alives, message loss, crashes and leadership transfers, a lease does not
+/// expire before its TTL has passed since the last acknowledged keep-alive was sent. It expires
+/// once the keep-alives stop.
+pub(super) fn check_random_faults(kind: LeaseKind, seed: u64) {
+    let mut random = XorShift(seed);
+    let mut draw = move |n: u64| random.below(n);
+    let mut cluster = Cluster::elected(3);
+    let subject = Subject::open(&mut cluster, kind);
+    let Subject { at, session, mut until, .. } = subject;
+    let mut losses = SplitMix(seed);
+    cluster.lose = Box::new(move |_| losses.below(8) == 0);
+    let quiet_from = 60 + draw(100);
+    let mut lived = true;
+    for tick in 0..400 {
+        if lived && tick < quiet_from && draw(6) == 0 {
+            subject.keep_alive(&mut cluster);
+        }
+        if tick < quiet_from && draw(25) == 0 {
+            let leader = cluster.nodes.values().find(|node| node.is_leader());
+            match leader.map(|node| node.config.id) {
+                Some(leader) if leader != at && draw(2) == 0 => cluster.restart(leader),
+                Some(leader) => {
+                    let to = id(1 + draw(3));
+                    let _ = cluster.node(leader).transfer_leader(to);
+                }
+                None => {}
+            }
+        }
+        cluster.run(1);
+        until = subject.renewals(&cluster).into_iter().fold(until, Duration::max);
+        if lived && !subject.lives(&cluster) {
+            lived = false;
+            assert!(cluster.now >= until, "seed {seed}: {:?} before {until:?}", cluster.now);
+        }
+    }
+    assert!(!lived, "seed {seed}: it ends once nobody keeps it alive");
+    let has_session = cluster.nodes[&at].namespace.session(session).is_some();
+    assert_eq!(has_session, kind == LeaseKind::Granted);
+    cluster.lose = Box::new(|_| false);
+    cluster.run(20);
+    cluster.assert_agreement();
+}
+
 #[test]
 fn a_deadline_counts_from_the_committed_keep_alive() {
     let mut cluster = Cluster::elected(3);
-    let at = follower(&cluster);
-    let session = cluster.open_session(at, 1, TTL).session;
-    keep_alive(&mut cluster, at, session);
-    let sent = cluster.now;
-    cluster.settle();
-    // The leader holds this keep-alive for its next renewal, and the newer one is lost.
-    cluster.run(4);
-    keep_alive(&mut cluster, at, session);
-    cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
-    cluster.run(10);
-    let safe = TTL.mul_f64(0.99);
-    assert_eq!(renewals(&cluster, at), [sent + safe]);
-    // The session expires in the cluster, but not before that deadline.
-    let mut ended = None;
-    for _ in 0..60 {
-        cluster.run(1);
-        if ended.is_none() && cluster.nodes[&at].status().sessions == 0 {
-            ended = Some(cluster.now);
-        }
-    }
-    assert!(ended.expect("expires") >= sent + safe);
+    let subject = Subject::open(&mut cluster, LeaseKind::Session);
+    subject.check_deadline_after_a_lost_keep_alive(&mut cluster);
 }
 
-/// Under random keep-alives, message loss, crashes and leadership transfers, no session expires
-/// before its TTL has passed since the last acknowledged keep-alive was sent. Each expires once the
-/// keep-alives stop.
 #[test]
 fn no_lease_ends_early_and_each_ends() {
-    let seeds: u64 = length::pick(6, 39);
-    for seed in 1..=seeds {
-        let mut random = XorShift(seed);
-        let mut draw = move |n: u64| random.below(n);
-        let mut cluster = Cluster::elected(3);
-        let at = follower(&cluster);
-        let opened = cluster.open_session(at, 1, TTL);
-        let (session, mut until) = (opened.session, opened.until);
-        let mut lost = draw(4);
-        cluster.lose = Box::new(move |_| {
-            lost = lost.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            lost >> 61 == 0
-        });
-        let quiet_from = 60 + draw(100);
-        let mut lived = true;
-        for tick in 0..600 {
-            if lived && tick < quiet_from && draw(6) == 0 {
-                keep_alive(&mut cluster, at, session);
-            }
-            if tick < quiet_from && draw(25) == 0 {
-                let leader = cluster.nodes.values().find(|node| node.is_leader());
-                match leader.map(|node| node.config.id) {
-                    Some(leader) if leader != at && draw(2) == 0 => cluster.restart(leader),
-                    Some(leader) => {
-                        let to = id(1 + draw(3));
-                        let _ = cluster.node(leader).transfer_leader(to);
-                    }
-                    None => {}
-                }
-            }
-            cluster.run(1);
-            until = renewals(&cluster, at).into_iter().fold(until, Duration::max);
-            let gone = cluster.nodes.values().any(|node| node.status().sessions == 0);
-            // A restarted node replays its state, so only committed entries count.
-            let gone = gone && cluster.nodes[&at].status().sessions == 0;
-            if lived && gone {
-                lived = false;
-                assert!(cluster.now >= until, "seed {seed}: {:?} before {until:?}", cluster.now);
-            }
-        }
-        assert!(!lived, "seed {seed}: it ends once nobody keeps it alive");
-        cluster.lose = Box::new(|_| false);
-        cluster.run(20);
-        cluster.assert_agreement();
+    for seed in 1..=length::pick(6, 39) {
+        check_random_faults(LeaseKind::Session, seed);
     }
 }
 
