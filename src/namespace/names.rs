@@ -171,6 +171,8 @@ const RUN_BYTES_MAX: usize = 960;
 mod tests {
     use std::collections::BTreeSet;
 
+    use testkit::random::SplitMix;
+
     use super::*;
 
     fn same(names: &Names, model: &BTreeSet<String>) {
@@ -190,15 +192,11 @@ mod tests {
     /// Inserts and removes names of all lengths in random order, and iterates from any position.
     #[test]
     fn it_is_an_ordered_set() {
-        let mut draw = 1u64;
-        let mut next = |below: u64| {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (draw >> 33) % below
-        };
+        let mut random = SplitMix(1);
         for round in 0..20 {
             let (mut names, mut model) = (Names::default(), BTreeSet::new());
             for step in 0..2_000 {
-                let number = next(1_500);
+                let number = random.below(1_500);
                 let name = match round % 4 {
                     0 => format!("n{number:010}"),
                     1 => format!("{number}"),
@@ -206,7 +204,7 @@ mod tests {
                     _ => format!("{number}{}", "x".repeat(number as usize % 9 * 200)),
                 };
                 // First it grows, then it shrinks.
-                if next(2_000) >= step {
+                if random.below(2_000) >= step {
                     names.insert(&name);
                     model.insert(name);
                 } else {
@@ -215,13 +213,13 @@ mod tests {
                 }
                 if step % 50 == 0 {
                     same(&names, &model);
-                    let from = format!("{}", next(1_500));
+                    let from = format!("{}", random.below(1_500));
                     for start in [Bound::Included(&*from), Bound::Excluded(&*from)] {
                         let found: Vec<&str> = names.from(start).collect();
                         let range = model.range::<str, _>((start, Bound::Unbounded));
                         assert_eq!(found, range.map(String::as_str).collect::<Vec<_>>());
                     }
-                    let end = format!("{}", next(1_500));
+                    let end = format!("{}", random.below(1_500));
                     let bounds =
                         NameBounds { start: Some(&from), end: Some(&end), ..NameBounds::default() };
                     let within = model.iter().filter(|name| (&from..&end).contains(name));

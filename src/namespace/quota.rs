@@ -230,6 +230,8 @@ pub(super) fn data(bytes: usize) -> Usage {
 pub(super) mod tests {
     use std::cell::Cell;
 
+    use testkit::random::SplitMix;
+
     use super::*;
     use crate::namespace::tests::model::commands::tight;
 
@@ -256,12 +258,11 @@ pub(super) mod tests {
             paths.extend(next);
         }
         assert_eq!(paths.len(), 1 + 6 + 36 + 216);
-        let mut draw = 1u64;
+        let mut random = SplitMix(1);
         for round in 0..200 {
             let mut tree = Tree::new(&tight());
             for path in &paths {
-                draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                if draw >> 33 < (1 << 31) / (2 + round % 40) {
+                if random.below(2 + round % 40) == 0 {
                     let metered = Metered { quota: Quota::default(), usage: Usage::default() };
                     tree.meter(&Arc::from(path.as_str()), Some(metered));
                 }

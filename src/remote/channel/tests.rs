@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use testkit::random::SplitMix;
+
 use super::*;
 use crate::invariant::assert_detected;
 
@@ -18,7 +20,7 @@ struct Pair {
     /// The packets by arrival, each with its receiver.
     flying: BTreeMap<(Duration, u64), (usize, Bytes)>,
     packets: u64,
-    random: u64,
+    random: SplitMix,
     loss_percent: u64,
     duplicate_percent: u64,
     jitter_us: u64,
@@ -36,17 +38,12 @@ impl Pair {
             is_reading: true,
             flying: BTreeMap::new(),
             packets: 0,
-            random: 1,
+            random: SplitMix(1),
             loss_percent: 0,
             duplicate_percent: 0,
             jitter_us: 1_000,
             burst_max: usize::MAX,
         }
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.random >> 33) % end
     }
 
     /// Runs until nothing is outstanding, or until `end`.
@@ -82,11 +79,11 @@ impl Pair {
     fn send(&mut self, to: usize, packets: Vec<Bytes>) {
         for (position, packet) in packets.into_iter().enumerate() {
             assert!(packet.len() <= LIMIT);
-            let copies = 1 + u64::from(self.below(100) < self.duplicate_percent);
+            let copies = 1 + u64::from(self.random.below(100) < self.duplicate_percent);
             for _ in 0..copies {
                 self.packets += 1;
-                let jitter = Duration::from_micros(self.below(self.jitter_us));
-                if position < self.burst_max && self.below(100) >= self.loss_percent {
+                let jitter = Duration::from_micros(self.random.below(self.jitter_us));
+                if position < self.burst_max && self.random.below(100) >= self.loss_percent {
                     let arrival = (self.now + 40 * MILLISECOND + jitter, self.packets);
                     self.flying.insert(arrival, (to, packet.clone()));
                 }
@@ -103,7 +100,7 @@ fn frames(count: usize, bytes: impl Fn(usize) -> usize) -> Vec<Bytes> {
 fn frames_arrive_once_and_in_order_despite_loss_duplicates_and_reordering() {
     let sent = frames(60, |number| number * 97 % 4_000);
     for seed in 0..20 {
-        let mut pair = Pair { random: seed, ..Pair::new(&sent) };
+        let mut pair = Pair { random: SplitMix(seed), ..Pair::new(&sent) };
         pair.loss_percent = 25;
         pair.duplicate_percent = 25;
         pair.jitter_us = 100_000;

@@ -15,6 +15,7 @@ use quorate::{
     driver::Host,
     store::{Batch, BoxError, MemoryStore, Store},
 };
+use testkit::random::SplitMix;
 
 /// A store that fails after some commits.
 struct Crashing {
@@ -41,7 +42,7 @@ struct Cluster {
     hosts: Vec<Host>,
     stores: [MemoryStore; 3],
     micros: Arc<AtomicU64>,
-    random: u64,
+    random: SplitMix,
     crashes: usize,
 }
 
@@ -51,7 +52,7 @@ impl Cluster {
             hosts: Vec::new(),
             stores: Default::default(),
             micros: Arc::default(),
-            random: seed,
+            random: SplitMix(seed),
             crashes: 0,
         };
         cluster.hosts = (0..3).map(|at| cluster.open(at)).collect();
@@ -67,8 +68,7 @@ impl Cluster {
         limits.history_count_max = 4;
         let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not 0"));
         let config = Config::founding(ClusterId::named("compaction"), ids[at], ids).limits(limits);
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let commits_left = 10 + (self.random >> 33) % 150;
+        let commits_left = 10 + self.random.below(150);
         let store = Crashing { records: self.stores[at].clone(), commits_left };
         let micros = Arc::clone(&self.micros);
         let clock = Clock::new(move || Duration::from_micros(micros.load(Relaxed)));
