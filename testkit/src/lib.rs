@@ -8,6 +8,7 @@
 #[cfg(feature = "certificates")]
 pub mod certificates;
 pub mod example;
+pub mod executor;
 pub mod length;
 pub mod log;
 pub mod ports;

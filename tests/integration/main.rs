@@ -8,6 +8,7 @@
 mod benchmarks;
 mod cost;
 mod embedding;
+mod executor;
 mod hidden_paths;
 mod known_bugs;
 // Its cases have Unix paths.

@@ -24,6 +24,8 @@ use std::{
     time::Duration,
 };
 
+use testkit::executor::Polled;
+
 use super::*;
 use crate::{
     Boot, Check, ClusterId, Config, CreateMode, Filter, Guard, LimitName, List, NodeId, Now, Op,
@@ -120,9 +122,9 @@ impl Trio {
     }
 
     /// Turns the hosts until `future` is ready.
-    fn finish<T>(&mut self, future: impl Future<Output = T>) -> T {
-        let mut future = std::pin::pin!(future);
-        self.until("a result", |_| futures_util::FutureExt::now_or_never(future.as_mut()))
+    pub(crate) fn finish<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = Polled::new(future);
+        self.until("a result", |_| future.try_finish())
     }
 
     pub(crate) fn run(&mut self, time: Duration) {

@@ -89,7 +89,8 @@ fn service(trio: &Trio, n: u64) -> Service {
     Service::with_ttl(trio.client(n), TTL)
 }
 
-/// Polls a future once, with a waker that does nothing.
+/// Polls a future once, with a waker that does nothing, for a test of what each poll does.
+/// To wait for the output, use [`Trio::finish`], which notices a lost wakeup.
 fn poll<F: Future>(future: &mut Pin<&mut F>) -> Option<F::Output> {
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
@@ -322,7 +323,7 @@ fn a_job_that_returns_resigns_first() {
     let token = token.expect("it returned");
     assert_eq!(left, 0, "nobody stands for election any more");
     let mut second = pin!(two.lead("/leader", |term| async move { term.token() }));
-    let next = trio.until("the next", |_| poll(&mut second)).expect("it is free");
+    let next = trio.finish(&mut second).expect("it is free");
     assert!(next > token);
 }
 
@@ -339,7 +340,7 @@ fn work_under_a_lock_is_exclusive_and_reports_a_lost_lock() {
         (first.polls() > 500).then(|| trio.board.isolate(id(1)))
     });
     assert!(!second.lives());
-    let lost = trio.until("it loses it", |_| poll(&mut holder));
+    let lost = trio.finish(&mut holder);
     assert_eq!(lost, Err(Error::LockLost));
     assert!(!first.lives());
     trio.until("the next", |_| (poll(&mut waiting).is_none() && second.lives()).then_some(()));
@@ -535,7 +536,7 @@ fn changes_reach_each_reader_and_end_with_the_member() {
     let mut changed = pin!(second.changed());
     assert_eq!(poll(&mut changed), None);
     trio.wait(writer.delete("/a/b")).expect("removed");
-    assert_eq!(trio.until("told", |_| poll(&mut changed)), Ok(None));
+    assert_eq!(trio.finish(&mut changed), Ok(None));
     trio.hosts[0] = None;
     assert!(matches!(config.next(), Some(Ok(None))));
     assert!(matches!(config.next(), Some(Err(Error::Closed { .. }))));
@@ -576,7 +577,7 @@ fn a_permanent_failure_is_an_error() {
     let refused = trio.wait(service.register("/mine", "")).expect_err("no right");
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
     let mut lead = pin!(service.lead("/mine/leader", |_| async {}));
-    let refused = trio.until("refused", |_| poll(&mut lead)).expect_err("no right");
+    let refused = trio.finish(&mut lead).expect_err("no right");
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
 }
 

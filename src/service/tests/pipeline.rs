@@ -27,7 +27,7 @@ impl Queue {
         let mut trio = sole_member();
         let service = service(&trio, 1);
         let mut acquire = pin!(service.lock("/lock").acquire());
-        let lock = trio.until("the lock", |_| poll(&mut acquire)).unwrap();
+        let lock = trio.finish(&mut acquire).unwrap();
         Self { trio, service, lock }
     }
 

@@ -36,7 +36,7 @@ fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_no
         supervisor(&service, at).report(subject, FailureCause::Returned, 1, SECOND);
     }
     let mut call = pin!(service.lead("/unsupervised/job", async |term: Term| term.fail("broken")));
-    trio.until("the failure", |_| poll(&mut call)).unwrap_err();
+    trio.finish(&mut call).unwrap_err();
     trio.run(SECOND / 10);
 
     for (parent, expected) in [("/supervised", 1), ("/unsupervised", 1), ("/run", 0)] {

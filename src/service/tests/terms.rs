@@ -24,7 +24,7 @@ impl Holder {
         let mut trio = sole_member();
         let service = Service::with_ttl(trio.client(1), 60 * SECOND);
         let mut acquire = pin!(service.lock("/lock").acquire());
-        let lock = trio.until("the lock", |_| poll(&mut acquire)).unwrap();
+        let lock = trio.finish(&mut acquire).unwrap();
         Self { trio, service, lock }
     }
 

@@ -13,7 +13,6 @@ mod jobs;
 mod manual_faults;
 mod model;
 mod remote;
-mod schedules;
 mod service;
 mod ways;
 mod world;

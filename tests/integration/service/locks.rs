@@ -3,8 +3,6 @@
 use std::{
     cell::{Cell, RefCell},
     future::ready,
-    pin::pin,
-    task::{Context, Poll, Waker},
 };
 
 use quorate::{
@@ -13,6 +11,7 @@ use quorate::{
     node::Consistency,
     service::{Service, Term},
 };
+use testkit::executor::Polled;
 
 use super::fixture::{
     Access, JobKind, LONG_TTL, Members, SECOND, Sim, acl_without, concurrently, connect,
@@ -91,9 +90,9 @@ fn a_lock_that_cannot_be_created_reports_the_permission() {
 
 /// Runs `future` while leaving `sim` unborrowed during its polls.
 pub(super) fn wait_unborrowed<T>(sim: &RefCell<Sim>, future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
+    let mut future = Polled::new(future);
     for _ in 0..6_000 {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if let Some(output) = future.try_finish() {
             return output;
         }
         sim.borrow_mut().run_for(SECOND / 100);

@@ -7,7 +7,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
-    task::{Context, Waker},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -19,6 +18,7 @@ use quorate::{
     node::Consistency,
     service::{Service, Term},
 };
+use testkit::executor::Polled;
 
 use super::fixture::{
     DEADLINE, JobKind, LONG_TTL, Members, SECOND, concurrently, connect, drivers,
@@ -249,13 +249,13 @@ fn the_lock_of_a_job_that_outlasts_the_shutdown_expires_with_its_lease() {
     on_member_and_remote(|mut sim| {
         let service = sim.service_with_ttl(sim.local, 20 * SECOND);
         let (started, terms) = mpsc::channel();
-        let mut job = Box::pin(service.with_lock("/lock", |term| {
+        let mut job = Polled::new(service.with_lock("/lock", |term| {
             started.send(term).unwrap();
             pending::<()>()
         }));
         let mut term = None;
         sim.run_until(|| {
-            assert!(job.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            assert!(job.poll().is_pending());
             term = terms.try_recv().ok();
             term.is_some()
         });

@@ -50,7 +50,7 @@ fn a_round_that_ends_before_a_first_arrival_does_not_release_it() {
     let mut fleet = sole_member();
     for steps in 0.. {
         let gate = format!("/gate-{steps}");
-        let mut call = fleet.service(0).barrier(&gate, 2);
+        let mut call = Polled::new(fleet.service(0).barrier(&gate, 2));
         for _ in 0..steps {
             step(&mut fleet, &mut call);
         }
@@ -58,7 +58,7 @@ fn a_round_that_ends_before_a_first_arrival_does_not_release_it() {
             break;
         }
         assert_eq!(pass_round(&mut fleet, &gate), 0);
-        let call = fleet.spawn(call);
+        let call = fleet.spawn(call.into_inner());
         expect_round(&mut fleet, &call, &gate, 1);
     }
 }
@@ -69,7 +69,7 @@ fn a_first_arrival_is_repeated_if_the_znodes_of_the_barrier_are_deleted_before_i
     for steps in 0.. {
         let gate = format!("/gate-{steps}");
         let waiting = format!("{gate}/waiting");
-        let mut call = fleet.service(0).barrier(&gate, 2);
+        let mut call = Polled::new(fleet.service(0).barrier(&gate, 2));
         for _ in 0..steps {
             step(&mut fleet, &mut call);
         }
@@ -79,7 +79,7 @@ fn a_first_arrival_is_repeated_if_the_znodes_of_the_barrier_are_deleted_before_i
         fleet.wait(fleet.service(0).delete(&waiting)).unwrap();
         step(&mut fleet, &mut call);
         assert_eq!(pass_round(&mut fleet, &gate), 0);
-        let call = fleet.spawn(call);
+        let call = fleet.spawn(call.into_inner());
         expect_round(&mut fleet, &call, &gate, 1);
     }
 }
@@ -90,7 +90,7 @@ fn a_participant_that_has_lost_its_znode_returns_with_a_round_that_ends_meanwhil
     for steps in 0.. {
         let gate = format!("/gate-{steps}");
         let waiting = format!("{gate}/waiting");
-        let mut call = fleet.service(0).barrier(&gate, 2);
+        let mut call = Polled::new(fleet.service(0).barrier(&gate, 2));
         while children(&fleet, &waiting) == 0 {
             step(&mut fleet, &mut call);
         }
@@ -101,7 +101,7 @@ fn a_participant_that_has_lost_its_znode_returns_with_a_round_that_ends_meanwhil
         }
         let has_arrived_again = children(&fleet, &waiting) == 1;
         assert_eq!(pass_round(&mut fleet, &gate), 0);
-        assert_eq!(fleet.wait(call), Ok(0), "after {steps} steps");
+        assert_eq!(fleet.wait(call.into_inner()), Ok(0), "after {steps} steps");
         if has_arrived_again {
             break;
         }
@@ -111,14 +111,14 @@ fn a_participant_that_has_lost_its_znode_returns_with_a_round_that_ends_meanwhil
 #[test]
 fn the_rounds_of_a_barrier_that_was_created_again_release_no_earlier_participant() {
     let mut fleet = sole_member();
-    let mut call = fleet.service(0).barrier("/gate", 2);
+    let mut call = Polled::new(fleet.service(0).barrier("/gate", 2));
     for _ in 0..10 {
         step(&mut fleet, &mut call);
     }
     await_arrival(&mut fleet, "/gate");
     fleet.wait(fleet.service(0).delete_tree("/gate")).unwrap();
     assert_eq!(pass_round(&mut fleet, "/gate"), 0);
-    let call = fleet.spawn(call);
+    let call = fleet.spawn(call.into_inner());
     expect_round(&mut fleet, &call, "/gate", 1);
 }
 
@@ -169,13 +169,13 @@ fn an_arrival_that_was_refused_does_not_return_with_the_round_that_it_has_missed
     fleet.wait(service.put("/opens-the-session", "")).unwrap();
     pretend_full_disk(&fleet, 0, true);
     fleet.run_for(PROMPT);
-    let mut call = service.barrier("/gate", 2);
+    let mut call = Polled::new(service.barrier("/gate", 2));
     for _ in 0..10 {
         step(&mut fleet, &mut call);
     }
     pretend_full_disk(&fleet, 0, false);
     assert_eq!(pass_round(&mut fleet, "/gate"), 1);
-    let call = fleet.spawn(call);
+    let call = fleet.spawn(call.into_inner());
     expect_round(&mut fleet, &call, "/gate", 2);
 }
 

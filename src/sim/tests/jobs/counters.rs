@@ -108,7 +108,7 @@ fn a_schedule_that_began_on_a_slow_clock_counts_its_skip() {
         let schedule = Schedule::every(60 * SECOND).at_most_once();
         let _call = scene.fleet.spawn(scene.service(0).schedule("/job", schedule, async |_, _| {}));
         scene.run_to(4);
-        scene.set_skew(0, 1_000);
+        scene.fleet.set_skew(0, 1_000);
         scene.run_to(10);
     });
     assert_eq!(counters.show("quorate_schedule_clock_skips_total"), "=1");

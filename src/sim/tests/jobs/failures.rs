@@ -168,16 +168,17 @@ fn an_error_after_an_interruption_is_no_failure() {
     let mut fleet = Fleet::new();
     let terms = Log::new();
     let started = terms.clone();
-    let mut call = fleet.service(0).lead("/job", move |term| {
+    let call = fleet.service(0).lead("/job", move |term| {
         started.push(term);
         pending::<()>()
     });
-    fleet.until(|| poll_once(&mut call).is_pending() && terms.len() == 1);
+    let mut call = Polled::new(call);
+    fleet.until(|| call.poll().is_pending() && terms.len() == 1);
     let delete = crate::op::Op::Delete { path: terms.last().fence().path, version: None };
     fleet.wait(fleet.service(1).txn(delete.into())).unwrap();
     let error = fleet.wait(terms.last().put("/value", "")).unwrap_err();
     terms.last().fail(error);
-    let call = fleet.spawn(call);
+    let call = fleet.spawn(call.into_inner());
     fleet.until(|| terms.len() == 2);
     assert!(!call.is_finished());
 }
@@ -308,11 +309,12 @@ fn a_run_that_blocks_its_call_beyond_the_timeout_moves_to_another_instance() {
     let terms = Log::new();
     let started = terms.clone();
     let service = fleet.service(0).with_failure_policy(policy.clone());
-    let mut blocked = service.schedule("/job", Schedule::every(SECOND), move |_, term| {
+    let blocked = service.schedule("/job", Schedule::every(SECOND), move |_, term| {
         started.push(term);
         pending()
     });
-    fleet.until(|| poll_once(&mut blocked).is_pending() && terms.len() == 1);
+    let mut blocked = Polled::new(blocked);
+    fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
     let runs = Runs::new();
     let _next = schedule(&mut fleet, 1, (Schedule::every(SECOND), policy), &runs, |_, _| ready(()));
     fleet.expect(Service::TTL / 2..=Service::TTL + 2 * SECOND, || !runs.is_empty());
@@ -341,11 +343,12 @@ fn a_run_that_fails_and_then_blocks_still_times_out() {
     let terms = Log::new();
     let started = terms.clone();
     let service = fleet.service(0).with_failure_policy(failures.policy().run_timeout(SECOND));
-    let mut blocked = service.schedule("/job", Schedule::every(SECOND), move |_, term| {
+    let blocked = service.schedule("/job", Schedule::every(SECOND), move |_, term| {
         started.push(term);
         pending()
     });
-    fleet.until(|| poll_once(&mut blocked).is_pending() && terms.len() == 1);
+    let mut blocked = Polled::new(blocked);
+    fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
     terms.last().fail("no database");
     let runs = Runs::new();
     let options = (Schedule::every(SECOND), failures.policy());

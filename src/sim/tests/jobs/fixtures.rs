@@ -26,8 +26,8 @@ pub(super) fn add_remote_client(fleet: &mut Fleet) -> usize {
 
 /// Polls a call that must not complete yet, and lets the cluster answer the requests that it makes.
 #[track_caller]
-pub(super) fn step<F: Future + Unpin>(fleet: &mut Fleet, call: &mut F) {
-    assert!(poll_once(call).is_pending(), "the call has ended");
+pub(super) fn step<T>(fleet: &mut Fleet, call: &mut Polled<'_, T>) {
+    assert!(call.poll().is_pending(), "the call has ended");
     fleet.run_for(PROMPT / 2);
 }
 

@@ -39,13 +39,13 @@ fn the_slowest_shutdown_ends_within_the_documented_bound() {
             pending::<()>()
         };
         // These calls are not polled again, like jobs that block their threads.
-        let mut early = service.with_lock("/early", hang);
-        fleet.until(|| poll_once(&mut early).is_pending() && terms.len() == 1);
+        let mut early = Polled::new(service.with_lock("/early", hang));
+        fleet.until(|| early.poll().is_pending() && terms.len() == 1);
         let start = fleet.cluster.now();
         let closed = fleet.spawn(service.close());
         fleet.run_for(4_800 * MS);
-        let mut late = service.with_lock("/late", hang);
-        fleet.until(|| poll_once(&mut late).is_pending() && terms.len() == 2);
+        let mut late = Polled::new(service.with_lock("/late", hang));
+        fleet.until(|| late.poll().is_pending() && terms.len() == 2);
         (0..3).for_each(|index| fleet.isolate(index));
         fleet.run_for(5 * SECOND - PROMPT);
         // The write of a term has no timeout of its own.

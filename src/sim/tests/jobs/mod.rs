@@ -23,6 +23,7 @@ mod outcomes;
 mod partition_groups;
 mod recovery;
 mod released_locks;
+mod schedule_clocks;
 mod schedule_commands;
 mod schedule_control;
 mod schedule_leaders;
@@ -33,19 +34,15 @@ mod thresholds;
 mod timeouts;
 
 use std::{
-    cell::RefCell,
-    collections::BTreeMap,
-    future::pending,
-    ops::RangeInclusive,
-    pin::Pin,
-    rc::{Rc, Weak},
-    sync::Arc,
-    task::{Context, Poll, Waker},
+    cell::RefCell, collections::BTreeMap, future::pending, ops::RangeInclusive, rc::Rc, sync::Arc,
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use testkit::log::Log;
+use testkit::{
+    executor::{Executor, Polled, Task},
+    log::Log,
+};
 
 use crate::{
     client::{Client, Error},
@@ -65,15 +62,7 @@ struct Fleet {
     /// Two followers, and then the first Raft leader.
     nodes: Vec<NodeId>,
     clients: Rc<RefCell<BTreeMap<NodeId, Client>>>,
-    tasks: Vec<Weak<RefCell<Spawned>>>,
-}
-
-type Spawned = Option<Pin<Box<dyn Future<Output = ()>>>>;
-
-/// A future that is polled after each step of the cluster, until this is dropped.
-struct Task<T> {
-    output: Rc<RefCell<Option<T>>>,
-    _future: Rc<RefCell<Spawned>>,
+    executor: Executor,
 }
 
 impl Fleet {
@@ -97,7 +86,7 @@ impl Fleet {
         cluster.run_for(2 * SECOND).unwrap();
         let mut nodes = cluster.nodes();
         nodes.sort_by_key(|node| *node == leader);
-        Self { cluster, nodes, clients, tasks: Vec::new() }
+        Self { cluster, nodes, clients, executor: Executor::default() }
     }
 
     fn client(&self, index: usize) -> Client {
@@ -109,12 +98,7 @@ impl Fleet {
     }
 
     fn spawn<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> Task<T> {
-        let output = Rc::new(RefCell::new(None));
-        let slot = Rc::clone(&output);
-        let future = async move { drop(slot.replace(Some(future.await))) };
-        let future: Rc<RefCell<Spawned>> = Rc::new(RefCell::new(Some(Box::pin(future))));
-        self.tasks.push(Rc::downgrade(&future));
-        Task { output, _future: future }
+        self.executor.spawn(future)
     }
 
     /// Leads at `path` with a job that only logs its term.
@@ -161,12 +145,8 @@ impl Fleet {
 
     #[track_caller]
     fn run(&mut self, limit: Duration, mut condition: impl FnMut(&Cluster) -> bool) {
-        self.tasks.retain(|task| task.strong_count() > 0);
         let result = self.cluster.run_until(limit, |cluster| {
-            for task in self.tasks.iter().filter_map(Weak::upgrade) {
-                let mut context = Context::from_waker(Waker::noop());
-                task.borrow_mut().take_if(|future| future.as_mut().poll(&mut context).is_ready());
-            }
+            self.executor.poll_woken();
             condition(cluster).then_some(())
         });
         if let Err(violation) = result {
@@ -180,6 +160,14 @@ impl Fleet {
 
     fn set_full(&self, index: usize, is_full: bool) {
         self.cluster.machine(self.nodes[index]).unwrap().disk.set_full(is_full);
+    }
+
+    /// Sets the error of a machine's wall clock.
+    fn set_skew(&mut self, index: usize, seconds: i64) {
+        let now = self.cluster.now();
+        let clock = &mut self.cluster.machine_mut(self.nodes[index]).unwrap().clock;
+        clock.set_wall_skew(seconds * 1_000);
+        clock.advance(now);
     }
 
     /// Restarts a process, and waits for its application.
@@ -208,17 +196,6 @@ impl Fleet {
         self.cluster.machines[0].restore(backup, now).unwrap();
         let clients = Rc::clone(&self.clients);
         self.until(|| clients.borrow().len() == 3);
-    }
-}
-
-impl<T> Task<T> {
-    fn is_finished(&self) -> bool {
-        self.output.borrow().is_some()
-    }
-
-    #[track_caller]
-    fn take(&self) -> T {
-        self.output.take().expect("it has finished")
     }
 }
 
@@ -261,9 +238,4 @@ async fn run_as_candidate<J: Future>(
 /// Returns the times that count as exactly `time`.
 fn about(time: Duration) -> RangeInclusive<Duration> {
     time.saturating_sub(PROMPT / 2)..=time + PROMPT
-}
-
-/// Polls a future once.
-fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
-    Pin::new(future).poll(&mut Context::from_waker(Waker::noop()))
 }

@@ -156,7 +156,7 @@ impl Pair {
     pub(super) fn evict(&mut self) -> Task<Result<usize, Error>> {
         let evictions = self.jobs[0].evictions(&mut self.fleet);
         // The calls of a holder that hangs are not polled, so they do not contend again.
-        self.fleet.tasks.drain(..KINDS.len());
+        self.fleet.executor.stall_oldest(KINDS.len());
         self.run(true, |_| true);
         self.fleet.spawn(evict(&self.fleet.client(1), evictions, TTL))
     }
@@ -236,7 +236,7 @@ fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than
         pair.fleet.wait(writer.put(&busy, vec![number; 100_000])).unwrap();
     }
     let start = pair.fleet.cluster.now();
-    pair.fleet.tasks.drain(..KINDS.len());
+    pair.fleet.executor.stall_oldest(KINDS.len());
     pair.run(true, |_| true);
     let _eviction = pair.fleet.spawn(evict(&pair.fleet.client(1), evictions, TTL));
     pair.run(true, |_| followers.iter().all(|tree| tree.latest()[&*busy].first() == Some(&8)));

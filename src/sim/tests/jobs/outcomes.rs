@@ -86,17 +86,9 @@ impl Scene {
 
     /// Takes `steps` without polling the calls that have been made so far.
     pub(super) fn while_stalled(&mut self, steps: impl FnOnce(&mut Self)) {
-        let stalled = std::mem::take(&mut self.fleet.tasks);
+        let stalled = self.fleet.executor.stall_all();
         steps(self);
-        self.fleet.tasks.extend(stalled);
-    }
-
-    /// Sets the error of a machine's wall clock.
-    pub(super) fn set_skew(&mut self, index: usize, seconds: i64) {
-        let now = self.fleet.cluster.now();
-        let clock = &mut self.fleet.cluster.machine_mut(self.fleet.nodes[index]).unwrap().clock;
-        clock.set_wall_skew(seconds * 1_000);
-        clock.advance(now);
+        self.fleet.executor.resume(stalled);
     }
 
     /// Runs until half a second after this many seconds from [`START`].
@@ -276,13 +268,13 @@ fn a_successor_reports_a_loss_whose_leader_has_failed_after_storing_it() {
     scene.run_to(7);
     let losses = scene.losses.clone();
     let reporting = schedule.clone().on_loss(move |entry| losses.push(entry.clone()));
-    let mut call = scene.service(0).schedule("/job", reporting, |_, _| ready(()));
+    let mut call = Polled::new(scene.service(0).schedule("/job", reporting, |_, _| ready(())));
     let path = "/job/quorate-outcomes".parse().unwrap();
     let nodes = scene.fleet.nodes.clone();
     scene.fleet.run(SECOND, |cluster| {
         let (data, _) = cluster.view(nodes[0]).unwrap().read(&path).unwrap();
         let is_stored = !crate::service::operating::schedule_entries(&data, &[]).is_empty();
-        is_stored || poll_once(&mut call).is_ready()
+        is_stored || call.poll().is_ready()
     });
     drop(call);
     assert_eq!(scene.reported(), []);

@@ -55,11 +55,12 @@ fn a_blocked_run_that_times_out_without_a_quorum_gives_up_its_claim() {
             .with_failure_policy(failures.policy().run_timeout(SECOND));
         let terms = Log::new();
         let started = terms.clone();
-        let mut blocked = service.schedule("/app/job", Schedule::every(SECOND), move |_, term| {
+        let blocked = service.schedule("/app/job", Schedule::every(SECOND), move |_, term| {
             started.push(term);
             pending()
         });
-        fleet.until(|| poll_once(&mut blocked).is_pending() && terms.len() == 1);
+        let mut blocked = Polled::new(blocked);
+        fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
         let runs = Log::new();
         let other = fleet.service(1);
         let _next = schedule(&mut fleet, &other, &runs);
@@ -271,7 +272,7 @@ fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
     };
     let holders = join(&mut fleet, 0);
     let _forgotten = join(&mut fleet, 1);
-    fleet.tasks.clear();
+    fleet.executor.stall_all();
     let _polled = join(&mut fleet, 2);
     drop(holders);
     fleet.run_for(9 * SECOND);

@@ -79,9 +79,9 @@ fn a_waiter_that_was_cancelled_does_not_refuse_the_next_call() {
             pending::<()>()
         }));
         fleet.until(|| terms.len() == 1);
-        let mut waiter = first.run(async |_| ());
+        let mut waiter = Polled::new(first.run(async |_| ()));
         let end = fleet.cluster.now() + PROMPT;
-        fleet.run(SECOND, |cluster| poll_once(&mut waiter).is_pending() && cluster.now() >= end);
+        fleet.run(SECOND, |cluster| waiter.poll().is_pending() && cluster.now() >= end);
         let refused = fleet.wait(first.clone().timeout(Duration::ZERO).run(async |_| ()));
         assert!(matches!(refused, Err(Error::NotAcquired { .. })), "{refused:?}");
         // The waiter is not polled any more, so it does not learn that the lock is its own.

@@ -243,7 +243,7 @@ fn a_hidden_release_is_found_within_30_s_although_events_keep_arriving() {
 #[test]
 fn a_waiter_that_is_polled_late_is_not_taken_for_as_distant_as_a_later_one() {
     let mut test = Taken::new(Layout::Curator);
-    let mut early = test.permit.acquire();
+    let mut early = Polled::new(test.permit.acquire());
     while children(&test.fleet, "/slots/locks") == 0 {
         step(&mut test.fleet, &mut early);
     }
@@ -252,7 +252,7 @@ fn a_waiter_that_is_polled_late_is_not_taken_for_as_distant_as_a_later_one() {
     test.fleet.run_for(PROMPT);
     let _distant = test.add_waiter();
 
-    let early = test.fleet.spawn(early);
+    let early = test.fleet.spawn(early.into_inner());
     test.fleet.run_for(PROMPT);
     drop(test.holder.take());
     test.fleet.expect(Duration::ZERO..=PROMPT, || early.is_finished());
@@ -264,14 +264,14 @@ fn a_waiter_whose_turn_has_come_gets_its_permit_although_that_outlasts_its_timeo
     let mut test = Taken::new(Layout::Curator);
     let remote = add_remote_client(&mut test.fleet);
     let permit = test.fleet.service(remote).semaphore("/slots", 1).timeout(SECOND);
-    let mut waiter = permit.acquire();
+    let mut waiter = Polled::new(permit.acquire());
     for _ in 0..12 {
         step(&mut test.fleet, &mut waiter);
     }
     drop(test.holder.take());
     test.fleet.run_for(PROMPT);
     test.fleet.cluster.pause(test.fleet.nodes[0], SECOND);
-    assert!(test.fleet.wait(waiter).is_ok());
+    assert!(test.fleet.wait(waiter.into_inner()).is_ok());
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn distant_waiters_rest_time_out_and_pass_a_dead_waiter() {
     let mut ahead = Vec::from_iter((0..4).map(|_| fleet.spawn(permit.run(async |_| ()))));
     fleet.run_for(PROMPT);
     // This is the one place that the distant waiter watches. Its call is never polled again.
-    let mut dead = permit.acquire();
+    let mut dead = Polled::new(permit.acquire());
     while children(&fleet, "/slots/locks") == 4 {
         step(&mut fleet, &mut dead);
     }

@@ -8,11 +8,12 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::mpsc,
+    task::Poll,
     thread,
 };
 
 use futures_util::{FutureExt, future::LocalBoxFuture};
+use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
@@ -264,18 +265,16 @@ impl Call {
             return;
         }
         service.client().signal().allow_blocking();
-        let (sender, ended) = mpsc::channel();
+        let (sender, ended) = oneshot::channel();
         thread::spawn(move || {
             let result = catch_unwind(AssertUnwindSafe(|| kind.block(&service, &path, &probe)));
             let _ = sender.send(result);
         });
-        let ended =
-            std::future::poll_fn(move |_| ended.try_recv().map_or(Poll::Pending, Poll::Ready));
-        self.task = Some(fleet.spawn(ended.map(outcome)));
+        self.task = Some(fleet.spawn(async { outcome(ended.await.unwrap()) }));
     }
 
     fn outcome(&self) -> Outcome {
-        self.task.as_ref().and_then(|task| *task.output.borrow()).unwrap_or(Outcome::Running)
+        self.task.as_ref().and_then(Task::output).unwrap_or(Outcome::Running)
     }
 
     fn starts(&self) -> usize {

@@ -74,11 +74,12 @@ fn a_shutdown_waits_5_s_more_for_a_job_whose_term_has_ended() {
     let mut fleet = Fleet::new();
     let service = fleet.service(0);
     let has_started = Rc::new(std::cell::Cell::new(false));
-    let mut blocked = service.with_lock("/lock", |_| {
+    let blocked = service.with_lock("/lock", |_| {
         has_started.set(true);
         pending::<()>()
     });
-    fleet.until(|| poll_once(&mut blocked).is_pending() && has_started.get());
+    let mut blocked = Polled::new(blocked);
+    fleet.until(|| blocked.poll().is_pending() && has_started.get());
     let closed = fleet.spawn(service.close());
     fleet.expect(about(10 * SECOND), || closed.is_finished());
 }
@@ -139,8 +140,8 @@ fn a_failure_is_remembered_for_ten_minutes() {
 fn the_second_member_plans_after_2_s() {
     let mut fleet = Fleet::new();
     let [stalled, second] = [0, 1].map(|index| fleet.service(index));
-    let mut call = stalled.partitions("/group", 1, |_, term| term.stopping());
-    fleet.until(|| poll_once(&mut call).is_pending() && share(&stalled) == 1);
+    let mut call = Polled::new(stalled.partitions("/group", 1, |_, term| term.stopping()));
+    fleet.until(|| call.poll().is_pending() && share(&stalled) == 1);
     fleet.wait(second.grow_partitions("/group", 2)).unwrap();
     let _second = join(&mut fleet, &second, Partitioning::new(2), true);
     fleet.expect(about(2 * SECOND), || share(&second) == 1);
@@ -316,10 +317,10 @@ fn a_waiter_for_a_permit_follows_a_raised_limit_and_the_queue_from_any_distance(
         let holder = hold(&mut fleet, &stalled.semaphore("/slots", 1), &terms);
         fleet.until(|| terms.len() == 1);
         let queue = |_| stalled.semaphore("/slots", 1).run(|_| pending::<()>());
-        let mut others: Vec<_> = (0..ahead).map(queue).collect();
+        let mut others: Vec<_> = (0..ahead).map(queue).map(Polled::new).collect();
         let end = fleet.cluster.now() + PROMPT;
         fleet.run(SECOND, |cluster| {
-            others.iter_mut().all(|other| poll_once(other).is_pending()) && cluster.now() >= end
+            others.iter_mut().all(|other| other.poll().is_pending()) && cluster.now() >= end
         });
         let _waiter = hold(&mut fleet, &own.semaphore("/slots", 1), &terms);
         fleet.run_for(2 * PROMPT);
@@ -343,10 +344,10 @@ fn a_distant_waiter_looks_for_a_raised_limit_once_a_second() {
     let _holder = hold(&mut fleet, &stalled.semaphore("/slots", 1), &terms);
     fleet.until(|| terms.len() == 1);
     let queue = |_| stalled.semaphore("/slots", 1).run(|_| pending::<()>());
-    let mut others: Vec<_> = (0..20).map(queue).collect();
+    let mut others: Vec<_> = (0..20).map(queue).map(Polled::new).collect();
     let end = fleet.cluster.now() + PROMPT;
     fleet.run(SECOND, |cluster| {
-        others.iter_mut().all(|other| poll_once(other).is_pending()) && cluster.now() >= end
+        others.iter_mut().all(|other| other.poll().is_pending()) && cluster.now() >= end
     });
     let _waiter = hold(&mut fleet, &own.semaphore("/slots", 1), &terms);
     fleet.run_for(200 * MS);

@@ -49,12 +49,12 @@ fn a_timeout_that_is_shorter_than_two_writes_is_still_awaited() {
 #[test]
 fn a_free_lock_is_acquired_after_the_request_timeout_while_slow_writes_succeed() {
     let (mut fleet, service, _guard) = held_on_a_slow_disk();
-    let mut call = service.try_lock("/free").acquire();
+    let mut call = Polled::new(service.try_lock("/free").acquire());
     step(&mut fleet, &mut call);
     // The call is not polled meanwhile, so it joins the queue only after its request timeout.
     fleet.run_for(service.client().call_timeout());
     fleet.wait(service.put("/value", "")).unwrap();
-    assert!(fleet.wait(call).is_ok());
+    assert!(fleet.wait(call.into_inner()).is_ok());
 }
 
 #[test]

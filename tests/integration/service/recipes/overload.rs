@@ -1,14 +1,14 @@
 //! Recipes with many callers, and beside callers that are slow or have stopped.
 
-use std::{collections::BTreeSet, pin::pin, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{FutureExt, future::join_all};
+use futures_util::future::join_all;
 use quorate::{
     Acl, Consistency, Error, Grant, NodeId, Path, Principal, Rights, Service,
     sim::{Cluster, Program},
 };
-use testkit::length;
+use testkit::{executor::Polled, length};
 
 use super::{Log, SETTLE};
 use crate::service::fixture::{
@@ -34,9 +34,9 @@ fn keep_adding(sim: &mut Sim, service: &Service, log: &Log<()>) -> Task<()> {
 
 /// Runs `future`, but polls it only every 20 ms, like a task on a busy runtime.
 fn wait_slowly<T>(sim: &mut Sim, future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
+    let mut future = Polled::new(future);
     for _ in 0..1_000 {
-        if let Some(output) = future.as_mut().now_or_never() {
+        if let Some(output) = future.try_finish() {
             return output;
         }
         sim.run_for(Duration::from_millis(20));
@@ -165,9 +165,9 @@ fn an_update_that_stalls_with_the_turn_is_passed() {
         let _fast = keep_adding(&mut sim, &other, &additions);
         sim.run_for(PAUSE);
         // It loses twice, and is never polled again once it has stopped the other service.
-        let mut update = stalled.update("/count", increment);
+        let mut update = Polled::new(stalled.update("/count", increment));
         loop {
-            assert!((&mut update).now_or_never().is_none());
+            assert!(update.poll().is_pending());
             additions.take();
             sim.run_for(PAUSE);
             if additions.entries().len() <= 1 {
@@ -208,15 +208,15 @@ fn a_burst_of_callers_reserves_its_ids_in_few_writes() {
 #[test]
 fn a_barrier_that_has_opened_needs_no_quorum_to_return() {
     on_member_and_remote(|mut sim| {
-        let mut slow = sim.service(sim.local).barrier("/done", 2);
+        let mut slow = Polled::new(sim.service(sim.local).barrier("/done", 2));
         for _ in 0..20 {
-            assert!((&mut slow).now_or_never().is_none());
+            assert!(slow.poll().is_pending());
             sim.run_for(Duration::from_millis(100));
         }
         assert_eq!(sim.wait(sim.service(sim.peer).barrier("/done", 2)), Ok(0));
         sim.run_for(PAUSE);
         sim.lose_quorum();
-        assert_eq!(wait_slowly(&mut sim, slow), Ok(0));
+        assert_eq!(wait_slowly(&mut sim, slow.into_inner()), Ok(0));
     });
 }
 

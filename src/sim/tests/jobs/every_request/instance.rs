@@ -1,10 +1,5 @@
 //! An instance with one call, whose job runs until the test ends it.
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    task::Wake,
-};
-
 use super::*;
 use crate::task::{Notify, Until};
 
@@ -16,10 +11,8 @@ pub(super) struct Instance {
     /// Whether the job blocks its thread, so that the call is not polled.
     pub(super) is_blocked: bool,
     make_call: Call,
-    call: Option<LocalBoxFuture<'static, Result<(), Error>>>,
+    call: Option<Polled<'static, Result<(), Error>>>,
     next_call_at: Duration,
-    /// The call is polled only when it is woken, so that a lost wake-up stops its job.
-    woken: Arc<Woken>,
 }
 
 /// The job of an instance. Clones refer to the same state.
@@ -45,8 +38,6 @@ pub(super) enum Order {
 
 struct Running(Job);
 
-struct Woken(AtomicBool);
-
 impl Instance {
     pub(super) fn new(client: Client, name: &str, make_call: Call) -> Self {
         let policy = FailurePolicy::restart(|_| {}).run_timeout(RUN_TIMEOUT);
@@ -60,24 +51,18 @@ impl Instance {
             make_call,
             call: None,
             next_call_at: Duration::ZERO,
-            woken: Arc::new(Woken(AtomicBool::new(false))),
         }
     }
 
     /// Makes or polls the call. Returns its error if it has ended with one.
     pub(super) fn poll(&mut self, now: Duration) -> Option<Error> {
         if self.call.is_none() && self.is_wanted && now >= self.next_call_at {
-            self.call = Some((self.make_call)(&self.service, self.job.clone()));
-            self.woken.wake_by_ref();
+            self.call = Some(Polled::new((self.make_call)(&self.service, self.job.clone())));
         }
-        let call = self.call.as_mut()?;
-        if self.is_blocked || !self.woken.0.swap(false, Ordering::Relaxed) {
+        if self.is_blocked {
             return None;
         }
-        let waker = Waker::from(Arc::clone(&self.woken));
-        let Poll::Ready(result) = call.poll_unpin(&mut Context::from_waker(&waker)) else {
-            return None;
-        };
+        let result = self.call.as_mut()?.try_finish()?;
         self.call = None;
         self.next_call_at = now + SECOND;
         result.err()
@@ -131,11 +116,5 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.0.state.lock().running = None;
-    }
-}
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }

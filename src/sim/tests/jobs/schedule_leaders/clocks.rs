@@ -7,11 +7,11 @@ fn a_clock_that_the_raft_leader_overrules_is_compared_again_every_10_s() {
     let mut scene = Scene::new();
     let _call = scene.call_on(0, from_5_every(30));
     scene.run_to(5);
-    scene.set_skew(0, 30);
+    scene.fleet.set_skew(0, 30);
     assert_eq!(scene.count_candidate_writes(3), 1);
     assert_eq!(scene.starts.entries(), [5]);
     // It was the Raft leader whose clock was wrong.
-    scene.set_skew(2, 30);
+    scene.fleet.set_skew(2, 30);
     scene.fleet.expect(7 * SECOND..=9 * SECOND, || scene.starts.len() == 2);
 }
 
@@ -19,14 +19,14 @@ fn a_clock_that_the_raft_leader_overrules_is_compared_again_every_10_s() {
 fn a_clock_that_is_in_use_is_not_compared_again_and_its_adjustments_apply_at_once() {
     let mut scene = Scene::new();
     // The other candidate does not confirm the time.
-    scene.set_skew(1, 100);
+    scene.fleet.set_skew(1, 100);
     let _first = scene.call_on(0, from_5_every(30));
     scene.run_to(4);
     let _second = scene.call_on(1, from_5_every(30));
     scene.run_to(5);
     assert_eq!(scene.count_candidate_writes(11), 0);
     for skew in [8, 16] {
-        scene.set_skew(0, skew);
+        scene.fleet.set_skew(0, skew);
         assert_eq!(scene.count_candidate_writes(1), 0);
     }
     scene.run_to(19);
@@ -41,7 +41,7 @@ fn a_clock_that_one_of_three_witnesses_confirms_waits_for_the_other_two() {
         [0, 1, 2, 3].map(|index| scene.call_named(index, 'a', from_5_every(1), MS, &names));
     scene.run_to(5);
     for (wrong, slow) in [(0, 2), (1, 3)] {
-        scene.set_skew(wrong, 30);
+        scene.fleet.set_skew(wrong, 30);
         scene.fleet.cluster.pause(scene.fleet.nodes[slow], 800 * MS);
     }
     scene.run_to(7);
@@ -54,7 +54,7 @@ fn a_clock_that_steps_again_during_a_glitch_must_be_steady_anew() {
     let _call = scene.call_on(0, from_5_every(1).max_delay(10 * SECOND));
     for (from, skew) in [(5, 1_000), (8, 2_000), (11, 0)] {
         scene.run_to(from);
-        scene.set_skew(0, skew);
+        scene.fleet.set_skew(0, skew);
     }
     scene.run_to(13);
     assert_eq!(scene.entries(), [(5, 13, Done)]);
@@ -74,7 +74,7 @@ fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_con
 #[test]
 fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
     let mut scene = Scene::new();
-    scene.set_skew(2, -2_000_000_000);
+    scene.fleet.set_skew(2, -2_000_000_000);
     let _call = scene.call_on(0, from_5_every(1));
     scene.run_to(5);
     scene.fleet.wait(scene.control.pause()).unwrap();

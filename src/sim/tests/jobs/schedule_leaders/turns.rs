@@ -14,7 +14,7 @@ fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
     ] {
         let mut scene = Scene::new();
         let names = Log::new();
-        scene.set_skew(1, skew);
+        scene.fleet.set_skew(1, skew);
         let _first = scene.call_named(0, 'a', own.clone(), 5 * SECOND, &names);
         let _second = scene.call_named(1, 'b', other.clone(), 5 * SECOND, &names);
         scene.await_starts(2);

@@ -1,0 +1,348 @@
+//! Schedules under wrong clocks, and on a cluster whose disks are all full.
+
+use std::time::SystemTime;
+
+use super::*;
+use crate::service::Schedule;
+
+/// The calls and runs of one schedule, which is due each second.
+struct Scene {
+    /// The machine with index 0 is the Raft leader.
+    fleet: Fleet,
+    schedule: Schedule,
+    /// The calls by the index of their machine.
+    calls: BTreeMap<usize, Task<Result<(), Error>>>,
+    /// Further calls on members that already make one.
+    twins: Vec<Task<Result<(), Error>>>,
+    /// The due times of the runs, in seconds of true time.
+    runs: Log<i64>,
+    terms: Log<Term>,
+}
+
+impl Scene {
+    fn new(nodes: u64, schedule: &Schedule) -> Self {
+        let mut fleet = Fleet::of(Cluster::builder().nodes(nodes));
+        fleet.nodes.rotate_right(1);
+        Self {
+            fleet,
+            schedule: schedule.clone(),
+            calls: BTreeMap::new(),
+            twins: Vec::new(),
+            runs: Log::new(),
+            terms: Log::new(),
+        }
+    }
+
+    fn call(&mut self, index: usize) {
+        let runs = self.runs.clone();
+        let terms = self.terms.clone();
+        let job = move |due: SystemTime, term| async move {
+            let unix = due.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+            runs.push(i64::try_from(unix).unwrap() - START);
+            terms.push(term);
+        };
+        let call = self.fleet.service(index).schedule("/job", self.schedule.clone(), job);
+        self.calls.insert(index, self.fleet.spawn(call));
+    }
+
+    /// Returns the runs of the next `seconds`, in which no call may end.
+    #[track_caller]
+    fn run(&mut self, seconds: u32) -> Vec<i64> {
+        self.fleet.run_for(seconds * SECOND);
+        for call in self.calls.values().chain(&self.twins) {
+            assert_eq!(call.output(), None);
+        }
+        self.runs.take()
+    }
+
+    /// Asserts that `runs` are consecutive, and have reached the true time.
+    #[track_caller]
+    fn assert_on_time(&self, runs: &[i64]) {
+        let now = i64::try_from(self.fleet.cluster.now().as_secs()).unwrap();
+        assert!(runs.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{runs:?}");
+        assert!(runs.last().is_some_and(|last| (now - 1..=now).contains(last)), "{runs:?}, {now}");
+    }
+}
+
+#[test]
+fn the_other_instances_outvote_a_wrong_clock() {
+    for (wrong, skew) in [(0, DAY), (0, -DAY), (1, DAY)] {
+        let mut scene = Scene::new(3, &Schedule::every(SECOND).at_most_once());
+        scene.call(wrong);
+        let mut runs = scene.run(2);
+        (1..3).for_each(|offset| scene.call((wrong + offset) % 3));
+        runs.extend(scene.run(1));
+        scene.fleet.set_skew(wrong, skew);
+        runs.extend(scene.run(7));
+        scene.assert_on_time(&runs);
+        // The successor may find the same wrong clock on the Raft leader.
+        scene.calls.remove(&wrong);
+        runs.extend(scene.run(2));
+        scene.assert_on_time(&runs);
+    }
+}
+
+#[test]
+fn a_glitch_of_the_only_clock_neither_runs_nor_skips_a_time() {
+    for skew in [DAY, -DAY] {
+        let mut scene = Scene::new(1, &Schedule::every(SECOND));
+        scene.call(0);
+        let mut runs = scene.run(2);
+        for restarts in [false, true] {
+            scene.fleet.set_skew(0, skew);
+            if restarts {
+                scene.call(0);
+            }
+            runs.extend(scene.run(2));
+            scene.fleet.set_skew(0, 0);
+            runs.extend(scene.run(3));
+            scene.assert_on_time(&runs);
+        }
+    }
+}
+
+#[test]
+fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
+    for skew in [-DAY, DAY] {
+        for nodes in [1, 3] {
+            let mut scene = Scene::new(nodes, &Schedule::every(SECOND).at_most_once());
+            scene.fleet.set_skew(0, skew);
+            scene.call(0);
+            assert!(scene.run(2).len() <= 2);
+            // Either the clock is corrected, or others outvote it.
+            if nodes == 1 {
+                scene.fleet.set_skew(0, 0);
+            }
+            (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
+            let mut runs = scene.run(8);
+            assert!(runs.len() <= 11, "{runs:?}");
+            runs.retain(|due| (due - skew).abs() > 60);
+            assert!(!runs.is_empty(), "{nodes} members, {skew} s");
+            scene.assert_on_time(&runs);
+        }
+    }
+}
+
+#[test]
+fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
+    let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
+    for skews in [&[80][..], &[80, 80], &[100, 70, 90]] {
+        let mut scene = Scene::new(1, &schedule);
+        scene.call(0);
+        let mut all = scene.run(2);
+        for skew in skews.iter().flat_map(|skew| [*skew, 0]) {
+            scene.fleet.set_skew(0, skew);
+            all.extend(scene.run(7));
+        }
+        let resumed = scene.run(2);
+        scene.assert_on_time(&resumed);
+        all.extend(resumed.into_iter().chain(scene.run(100)));
+        all.sort_unstable();
+        assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "{all:?}");
+        scene.assert_on_time(&all[all.len() - 10..]);
+    }
+}
+
+#[test]
+fn the_times_between_two_periods_of_early_runs_are_run() {
+    let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
+    for skews in [[DAY, 0, 75, 0], [100, 0, DAY, 0]] {
+        let mut scene = Scene::new(1, &schedule);
+        scene.call(0);
+        scene.run(2);
+        for skew in skews {
+            scene.fleet.set_skew(0, skew);
+            scene.run(7);
+        }
+        scene.run(90);
+        let runs = scene.run(3);
+        scene.assert_on_time(&runs);
+    }
+}
+
+#[test]
+fn an_outage_after_a_corrected_clock_loses_no_run() {
+    let mut scene = Scene::new(1, &Schedule::every(SECOND));
+    scene.fleet.set_skew(0, 90);
+    scene.call(0);
+    scene.run(2);
+    scene.fleet.set_skew(0, 0);
+    scene.run(7);
+    let mut runs = scene.run(2);
+    scene.calls.clear();
+    scene.run(90);
+    scene.call(0);
+    runs.extend(scene.run(15));
+    runs.dedup();
+    scene.assert_on_time(&runs);
+}
+
+#[test]
+fn an_outvoted_clock_after_an_outage_loses_no_run() {
+    let mut scene = Scene::new(3, &Schedule::every(SECOND));
+    scene.call(0);
+    let mut runs = scene.run(5);
+    scene.calls.clear();
+    scene.run(75);
+    scene.fleet.set_skew(0, -75);
+    scene.call(0);
+    runs.extend(scene.run(1));
+    (1..3).for_each(|index| scene.call(index));
+    runs.extend(scene.run(15));
+    runs.dedup();
+    scene.assert_on_time(&runs);
+}
+
+#[test]
+fn a_suspension_loses_no_run_that_is_due_at_least_once() {
+    for nodes in [1, 3] {
+        let mut scene = Scene::new(nodes, &Schedule::every(SECOND));
+        let indices = 0..scene.fleet.nodes.len();
+        indices.clone().for_each(|index| scene.call(index));
+        let mut runs = scene.run(3);
+        indices.for_each(|index| scene.fleet.set_skew(index, 100));
+        runs.extend(scene.run(15));
+        scene.assert_on_time(&runs.iter().map(|due| due - 100).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs() {
+    for (nodes, skew) in [(3, -DAY), (1, -1_000 * DAY)] {
+        let mut scene = Scene::new(nodes, &Schedule::every(SECOND));
+        scene.fleet.set_skew(0, skew);
+        scene.call(0);
+        scene.run(2);
+        if nodes == 1 {
+            scene.fleet.set_skew(0, 0);
+        }
+        (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
+        let mut runs = scene.run(8);
+        runs.retain(|due| (due - skew).abs() > 60);
+        scene.assert_on_time(&runs);
+    }
+}
+
+#[test]
+fn a_raft_leader_whose_clock_is_ahead_does_not_confirm_itself() {
+    let mut scene = Scene::new(3, &Schedule::every(SECOND));
+    // That clock dates the record.
+    scene.fleet.set_skew(0, 200);
+    scene.call(1);
+    let mut runs = scene.run(3);
+    scene.calls.clear();
+    scene.call(0);
+    runs.extend(scene.run(25));
+    runs.dedup();
+    scene.assert_on_time(&runs.iter().map(|due| due - 200).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
+    for (skew, counts) in [(9, true), (11, false)] {
+        let mut scene = Scene::new(3, &Schedule::every(SECOND));
+        scene.call(0);
+        scene.run(1);
+        (1..3).for_each(|index| scene.call(index));
+        scene.run(1);
+        scene.fleet.set_skew(0, skew);
+        assert_eq!(scene.run(2).len() > 5, counts, "{skew} s");
+    }
+}
+
+#[test]
+fn a_leader_waits_4_s_if_the_record_is_over_a_minute_old() {
+    for (outage, wait) in [(57, 0), (63, 4)] {
+        let mut scene = Scene::new(1, &Schedule::every(SECOND));
+        scene.call(0);
+        scene.run(2);
+        scene.calls.clear();
+        scene.run(outage);
+        scene.call(0);
+        assert_eq!(scene.run(wait), [0; 0]);
+        assert!(!scene.run(1).is_empty(), "{outage} s");
+    }
+}
+
+#[test]
+fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
+    for (ahead, fails) in [(3_590, false), (3_620, true)] {
+        let mut scene = Scene::new(1, &Schedule::every(SECOND).at_most_once());
+        scene.call(0);
+        scene.run(2);
+        scene.calls.clear();
+        let now = i64::try_from(scene.fleet.cluster.now().as_secs()).unwrap();
+        let last = ((START + now + ahead) * 1_000).to_be_bytes().to_vec();
+        let client = scene.fleet.client(0);
+        drop(client.set(&"/job/last".parse().unwrap(), last, None));
+        scene.run(1);
+        scene.call(0);
+        scene.fleet.run_for(8 * SECOND);
+        assert_eq!(scene.calls[&0].is_finished(), fails, "{ahead} s");
+    }
+}
+
+#[test]
+fn sixteen_overdue_times_of_an_old_schedule_are_run() {
+    for (overdue, expected) in [(15, 15), (20, 16)] {
+        let mut scene = Scene::new(1, &Schedule::every(SECOND));
+        scene.call(0);
+        scene.run(2);
+        scene.calls.clear();
+        scene.run(overdue);
+        scene.schedule = Schedule::every(86_400 * SECOND);
+        scene.call(0);
+        assert_eq!(scene.run(1).len(), expected);
+    }
+}
+
+#[test]
+fn several_callers_on_one_member_have_one_vote() {
+    for skew in [-1_800, 1_800] {
+        let mut scene = Scene::new(3, &Schedule::every(SECOND));
+        let mut runs = Vec::new();
+        for index in [0, 0, 0, 1, 2] {
+            scene.twins.extend(scene.calls.remove(&index));
+            scene.call(index);
+            runs.extend(scene.run(1));
+        }
+        scene.fleet.set_skew(0, skew);
+        runs.extend(scene.run(8));
+        scene.assert_on_time(&runs);
+    }
+}
+
+#[test]
+fn a_record_that_an_old_release_has_left_in_the_future_is_set_back() {
+    let mut scene = Scene::new(3, &Schedule::every(SECOND));
+    (0..3).for_each(|index| scene.call(index));
+    scene.run(2);
+    let tomorrow = ((START + DAY) * 1_000).to_be_bytes().to_vec();
+    let client = scene.fleet.client(0);
+    drop(client.set(&"/job/last".parse().unwrap(), tomorrow, None));
+    scene.run(7);
+    let runs = scene.run(2);
+    scene.assert_on_time(&runs);
+}
+
+#[test]
+fn no_instance_resigns_while_all_disks_are_full() {
+    let mut scene = Scene::new(3, &Schedule::every(SECOND));
+    (0..3).for_each(|index| scene.call(index));
+    let mut runs = scene.run(2);
+    let before = scene.terms.last().fence().path;
+    for is_full in [true, false] {
+        for node in &scene.fleet.nodes {
+            scene.fleet.cluster.machine(*node).unwrap().disk.set_full(is_full);
+        }
+        runs.extend(scene.run(10));
+        assert_eq!(scene.fleet.cluster.status(scene.fleet.nodes[0]).unwrap().disk.is_full, is_full);
+        let tree = scene.fleet.cluster.view(scene.fleet.nodes[0]).unwrap();
+        assert!(!is_full || tree.stat(&before).unwrap().is_some(), "the leader has resigned");
+    }
+    scene.assert_on_time(&runs);
+}
+
+const DAY: i64 = 86_400;
+/// The true time at the start of a simulation, in seconds since the Unix epoch.
+const START: i64 = 1_700_000_000;
