@@ -33,7 +33,7 @@ impl Schedule {
     ///
     /// The rules of the zone are read once, from the system's time zone database. On Windows they
     /// are built in. For an image without that database, enable the feature `tzdb-bundle-always`
-    /// of the crate `jiff`.
+    /// of the crate `jiff`. `"UTC"` needs no database.
     ///
     /// # Errors
     ///
@@ -99,6 +99,10 @@ fn check_fields(words: &[&str]) -> Result<(), Error> {
 }
 
 fn find_zone(name: &str) -> Result<TimeZone, Error> {
+    // Without a database, jiff finds no name at all.
+    if name.eq_ignore_ascii_case("UTC") {
+        return Ok(TimeZone::UTC);
+    }
     match TimeZone::get(name) {
         // The database has a placeholder for an unknown zone, which behaves as UTC.
         Ok(zone) if !zone.is_unknown() => Ok(zone),
