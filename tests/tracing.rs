@@ -8,9 +8,10 @@ use std::{
     time::Duration,
 };
 
+use fixtures::world::{World, numbers};
 use quorate::{
-    Boot, ClusterId, Config, CreateMode, NodeId, Now, StoreId,
-    client::{Clock, Completion},
+    Boot, ClusterId, Config, CreateMode, NodeId, StoreId,
+    client::Completion,
     driver::{Host, Inbox, Log, MemoryNetwork},
     node::Restored,
     tcp::TcpTransport,
@@ -70,67 +71,51 @@ impl Lines {
     }
 }
 
-/// Three members on virtual time.
-struct Trio {
-    hosts: Vec<Host>,
-    now: Arc<Mutex<Duration>>,
+/// Returns three members that have no logger.
+fn three_members() -> World {
+    let mut world = World::default();
+    world.step_time = Duration::from_millis(20);
+    world.turns_per_step = 4;
+    let network = MemoryNetwork::new();
+    for id in numbers() {
+        let inbox = Inbox::new();
+        let boot = Boot { counter: 1, nonce: id.as_u64() };
+        let restored = Restored::new(StoreId::from_bytes([id.as_u64() as u8; 16]), boot);
+        let config = Config::founding(ClusterId::named("quiet"), id, numbers()).build().unwrap();
+        let transport = network.connect(id, inbox.clone());
+        world.add(Host::new(config, Log::Memory, restored, transport, inbox).unwrap());
+    }
+    world
 }
 
-impl Trio {
-    fn new() -> Self {
-        let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
-        let ids = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
-        let open = |id: NodeId| {
-            let (inbox, n) = (Inbox::new(), id.as_u64());
-            let boot = Boot { counter: 1, nonce: n };
-            let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
-            let config = Config::founding(ClusterId::named("quiet"), id, ids).build().unwrap();
-            let line = board.connect(id, inbox.clone());
-            let host = Host::new(config, Log::Memory, restored, line, inbox).unwrap();
-            let now = Arc::clone(&now);
-            host.simulated(Clock::new(move || *now.lock().unwrap()), move || [n as u8; 16])
-        };
-        Self { hosts: ids.map(open).into(), now }
-    }
-
-    fn run(&mut self, seconds: u64) {
-        for _ in 0..seconds * 50 {
-            *self.now.lock().unwrap() += Duration::from_millis(20);
-            let now = Now { mono: *self.now.lock().unwrap(), wall_ms: 7 };
-            for _ in 0..4 {
-                self.hosts.iter_mut().for_each(|host| drop(host.turn(now)));
-            }
-        }
-    }
-
-    fn wait<T>(&mut self, mut answer: Completion<T>) -> T {
-        self.run(1);
-        answer.try_take().expect("a second is enough").unwrap()
-    }
+fn after_a_second<T>(world: &mut World, mut answer: Completion<T>) -> T {
+    world.run_for(Duration::from_secs(1));
+    answer.try_take().expect("a second is enough").unwrap()
 }
 
 #[test]
 fn a_healthy_cluster_is_quiet_and_one_without_a_quorum_logs_why() {
     let lines = Lines::default();
     tracing::subscriber::with_default(lines.clone(), || {
-        let mut trio = Trio::new();
-        trio.run(5);
+        let mut world = three_members();
+        let [first, ..] = numbers();
+        world.run_for(Duration::from_secs(5));
         let started = lines.take(Level::DEBUG);
         let said = |text: &str| started.iter().any(|line| line.starts_with(text));
         assert!(said("INFO following member=1 leader="), "{started:#?}");
         assert!(said("DEBUG became leader at term"), "raft's own: {started:#?}");
 
-        let client = trio.hosts[0].client();
-        let session = trio.wait(client.open_session(Duration::from_secs(3)));
+        let client = world.client(first);
+        let session = after_a_second(&mut world, client.open_session(Duration::from_secs(3)));
         for n in 0..5 {
             let path = format!("/n{n}").parse().unwrap();
-            trio.wait(session.create(&path, "", CreateMode::Ephemeral));
+            after_a_second(&mut world, session.create(&path, "", CreateMode::Ephemeral));
         }
-        trio.run(10);
+        world.run_for(Duration::from_secs(10));
         assert_eq!(lines.take(Level::INFO), [""; 0], "while all is well");
 
-        trio.hosts.truncate(1);
-        trio.run(20);
+        world.servers.retain(|id, _| *id == first);
+        world.run_for(Duration::from_secs(20));
         let warned = lines.take(Level::WARN);
         let [line] = &warned[..] else { panic!("once: {warned:#?}") };
         assert!(line.starts_with("WARN no leader is known"), "{line}");

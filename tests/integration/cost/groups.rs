@@ -13,7 +13,7 @@ fn the_bytes_of_a_join_are_linear_in_the_workers() {
 
 fn bytes_of_a_join(workers: u32) -> u64 {
     let mut world = World::new();
-    world.step_ms = 50;
+    world.set_step_ms(50);
     let join = |world: &mut World, number: u32| {
         let starts = Count::default();
         let counted = starts.clone();

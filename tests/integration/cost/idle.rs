@@ -11,7 +11,7 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
     let disk = MemoryFs::new();
     let dir = Path::new("/data");
     let mut world = World::on_disk(&disk, dir);
-    world.step_ms = 200;
+    world.set_step_ms(200);
     let services = [(world.local(), "/local"), (world.worker(), "/remote")];
     for (service, path) in &services {
         world.wait(service.put(*path, "")).unwrap();
@@ -37,7 +37,7 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
 #[test]
 fn the_session_of_a_cancelled_call_is_closed() {
     let mut world = World::new();
-    world.step_ms = 200;
+    world.set_step_ms(200);
     let service = world.worker();
     let ready = service.ready();
     world.step();

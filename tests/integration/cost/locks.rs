@@ -27,7 +27,7 @@ fn every_kind_of_lock_takes_two_writes_with_a_new_name_of_any_depth_and_with_a_u
 fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
     let mut world = World::new();
     let [service, _] = world.warm_services();
-    world.step_ms = 250;
+    world.set_step_ms(250);
     let locks = all_kinds(&service, |kind| format!("/orders/{kind}"));
     for lock in &locks {
         writes_of(&mut world, lock);
@@ -55,10 +55,10 @@ fn a_worker_that_has_waited_for_ten_minutes_still_hears_of_the_release() {
     let turns = Count::default();
     let counted = turns.clone();
     world.spawn(waiter.with_lock("/lock", |_| async move { counted.add(1) }));
-    world.step_ms = 50;
+    world.set_step_ms(50);
     world.run(600);
     // The periodic check would find the release too, but later.
-    world.step_ms = 1;
+    world.set_step_ms(1);
     world.wait(held.release()).unwrap();
     for _ in 0..20 {
         world.step();

@@ -7,7 +7,7 @@ use super::world::World;
 #[test]
 fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
     let mut world = World::new();
-    world.step_ms = 200;
+    world.set_step_ms(200);
     let service = world.local();
     let sleeper = service.clone();
     world.spawn(service.lead("/leader", move |term| {

@@ -22,7 +22,7 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
     let schedules = length::pick(10, 100);
     for gap_seconds in length::pick(vec![1], vec![1, 2 * PERIOD_SECONDS]) {
         let mut world = World::new();
-        world.step_ms = 100;
+        world.set_step_ms(100);
         let runs = [(); 5].map(|()| {
             let service = world.worker();
             let runs = Count::default();
@@ -45,7 +45,7 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
 
 pub(super) fn writes_of_runs(instances: usize, count: u64) -> u64 {
     let mut world = World::new();
-    world.step_ms = 100;
+    world.set_step_ms(100);
     let runs = Count::default();
     for _ in 0..instances {
         let service = world.worker();

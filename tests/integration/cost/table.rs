@@ -36,12 +36,12 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let mut world = World::new();
-        world.step_ms = 100;
+        world.set_step_ms(100);
         let [_, service] = world.warm_services();
         let [_, other] = world.warm_services();
         // Each measurement ends before the services look up their records again.
         world.run(6);
-        world.step_ms = 1;
+        world.set_step_ms(1);
         Self { world, service, other }
     }
 
@@ -157,7 +157,7 @@ impl Scene {
 
     /// Returns the writes with which a second instance joins a group and takes `moves` partitions.
     fn join_group(&mut self, moves: u32) -> u64 {
-        self.world.step_ms = 10;
+        self.world.set_step_ms(10);
         let starts = Count::default();
         let [_, second] = [&self.service, &self.other].map(|service| {
             let starts = starts.clone();

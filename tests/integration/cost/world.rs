@@ -2,41 +2,25 @@
 
 use std::{
     path::Path,
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
-        mpsc,
     },
-    task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
+use fixtures::world::{self, Server};
 use quorate::{
-    Bytes, ClusterId, Config, Host, Identities, NodeId, Service,
-    client::Clock,
+    ClusterId, Config, Host, NodeId, Service,
     driver::{ClientHost, Storage},
     store::MemoryStore,
     wal::{MemoryFs, Wal, WalOptions},
 };
+use testkit::executor::Task;
 
 pub(super) struct World {
-    member: Host,
-    workers: Vec<Worker>,
-    millis: Count,
-    draws: Count,
-    tasks: FuturesUnordered<LocalBoxFuture<'static, ()>>,
-    /// The time between two turns, and so that of a round trip.
-    pub(super) step_ms: u64,
-    /// The size of all messages to and from workers.
-    pub(super) bytes: u64,
-}
-
-struct Worker {
-    host: ClientHost,
-    sender: mpsc::Sender<Bytes>,
-    inbox: mpsc::Receiver<Bytes>,
+    hosts: world::World,
+    tasks: Vec<Task<()>>,
 }
 
 /// A number that its clones share.
@@ -64,33 +48,35 @@ impl World {
     }
 
     fn with_storage(storage: Storage) -> Self {
-        let millis = Count::default();
-        let draws = Count::default();
+        let mut hosts = world::World::default();
         let config = Config::founding(cluster(), member_id(), [member_id()]).build().unwrap();
-        let builder = Host::builder(config).simulated(clock(&millis), entropy(&draws));
-        let mut world = Self {
-            member: builder.open(storage).unwrap(),
-            workers: Vec::new(),
-            millis,
-            draws,
-            tasks: FuturesUnordered::new(),
-            step_ms: 20,
-            bytes: 0,
-        };
+        let builder = Host::builder(config).simulated(hosts.clock(), hosts.entropy());
+        hosts.servers.insert(member_id(), Server::new(builder.open(storage).unwrap()));
+        let mut world = Self { hosts, tasks: Vec::new() };
+        world.set_step_ms(20);
         world.run(5);
         world
     }
 
+    /// Sets the time between two turns, and so that of a round trip.
+    pub(super) fn set_step_ms(&mut self, step_ms: u64) {
+        self.hosts.step_time = Duration::from_millis(step_ms);
+    }
+
+    /// Returns the size of all messages to and from workers.
+    pub(super) fn bytes(&self) -> u64 {
+        self.hosts.worker_bytes()
+    }
+
     pub(super) fn local(&self) -> Service {
-        Service::new(self.member.client())
+        Service::new(self.hosts.client(member_id()))
     }
 
     pub(super) fn worker(&mut self) -> Service {
         let host = ClientHost::new(cluster(), [member_id()], usize::MAX).unwrap();
-        let host = host.simulated(clock(&self.millis), entropy(&self.draws));
+        let host = host.simulated(self.hosts.clock(), self.hosts.entropy());
         let service = Service::new(host.client());
-        let (sender, inbox) = mpsc::channel();
-        self.workers.push(Worker { host, sender, inbox });
+        self.hosts.workers.insert(self.hosts.workers.len().to_string(), host);
         service
     }
 
@@ -105,28 +91,19 @@ impl World {
     }
 
     pub(super) fn spawn(&mut self, task: impl Future + 'static) {
-        self.tasks.push(task.map(drop).boxed_local());
+        self.tasks.push(self.hosts.executor.spawn(async { drop(task.await) }));
     }
 
     #[track_caller]
     pub(super) fn wait<T>(&mut self, future: impl Future<Output = T>) -> T {
-        let mut future = pin!(future);
-        for _ in 0..10_000 {
-            if let Some(output) = future.as_mut().now_or_never() {
-                return output;
-            }
-            self.step();
-        }
-        panic!("the future has not completed");
+        self.hosts.finish(future)
     }
 
     /// Returns the bytes of the next `seconds`.
     pub(super) fn run(&mut self, seconds: u64) -> u64 {
-        let before = self.bytes;
-        for _ in 0..seconds * 1_000 / self.step_ms {
-            self.step();
-        }
-        self.bytes - before
+        let before = self.bytes();
+        self.hosts.run_for(Duration::from_secs(seconds));
+        self.bytes() - before
     }
 
     /// Returns the requests of all clients during `action`.
@@ -142,7 +119,7 @@ impl World {
         for _ in 0..3 {
             self.step();
         }
-        let clients = self.wait(self.workers[0].host.client().client_loads()).unwrap().clients;
+        let clients = self.wait(self.hosts.workers["0"].client().client_loads()).unwrap().clients;
         Cost {
             writes: clients.iter().map(|client| client.load.writes).sum(),
             reads: clients.iter().map(|client| client.load.reads).sum(),
@@ -151,29 +128,7 @@ impl World {
 
     /// Gives each task and each host one turn.
     pub(super) fn step(&mut self) {
-        self.millis.add(self.step_ms);
-        let mut context = Context::from_waker(Waker::noop());
-        while self.tasks.poll_next_unpin(&mut context) == Poll::Ready(Some(())) {}
-        drop(self.member.turn(self.member.now()));
-        for (index, Worker { host, sender, inbox }) in self.workers.iter_mut().enumerate() {
-            for bytes in inbox.try_iter() {
-                self.bytes += bytes.len() as u64;
-                host.step(member_id(), bytes);
-            }
-            for message in host.turn(host.now()).messages {
-                self.bytes += message.bytes.len() as u64;
-                let sender = sender.clone();
-                let reply = move |bytes| drop(sender.send(bytes));
-                let name = index.to_string();
-                // The worker repeats a message that a full inbox has dropped.
-                let _ = self.member.inbox().deliver_from_worker(
-                    &name,
-                    Identities::none(),
-                    message.bytes,
-                    reply,
-                );
-            }
-        }
+        self.hosts.step();
     }
 }
 
@@ -193,19 +148,4 @@ fn cluster() -> ClusterId {
 
 fn member_id() -> NodeId {
     NodeId::new(1).unwrap()
-}
-
-fn clock(millis: &Count) -> Clock {
-    let millis = millis.clone();
-    Clock::new(move || Duration::from_millis(millis.get()))
-}
-
-fn entropy(draws: &Count) -> impl FnMut() -> [u8; 16] + Send + use<> {
-    let draws = draws.clone();
-    move || {
-        draws.add(1);
-        u128::from(draws.get())
-            .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
-            .to_le_bytes()
-    }
 }

@@ -1,12 +1,13 @@
 //! Readiness, the permission to stop, and the numbers of servers.
 
+use fixtures::world::{World, numbers};
 use quorate::{
     Consistency, CreateMode, Path,
     client::LeaseState,
     node::{Detach, NotReady},
 };
 
-use super::world::{SECOND, World, numbers};
+use super::SECOND;
 
 #[test]
 fn a_rolling_restart_needs_no_readiness_probe() {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use fixtures::world::{Job, World, numbers};
 use quorate::{
     Bytes, ClusterId, Config, CreateMode, Host, Path, Service,
     client::LeaseState,
@@ -16,7 +17,7 @@ use quorate::{
 };
 use testkit::length;
 
-use super::world::{Job, SECOND, STEP, World, numbers};
+use super::SECOND;
 
 const WORK: Duration = Duration::from_millis(400);
 
@@ -141,7 +142,7 @@ fn a_pause_of_all_processes_expires_no_session() {
             let host = world.workers.remove("worker").unwrap();
             world.micros.fetch_add(pause.as_micros() as u64, SeqCst);
             world.run_for(Duration::from_millis(800));
-            world.workers.insert("worker", host);
+            world.workers.insert("worker".to_owned(), host);
             world.run_for(5 * SECOND);
             assert!(matches!(session.state(), LeaseState::Held { .. }), "{pause:?}, {phase}");
         }
@@ -192,7 +193,7 @@ fn lifetime_after_a_commit_of(commit_us: u64) -> Duration {
     let mut run_until = |is_done: &dyn Fn(&Host) -> bool| {
         while !is_done(&host) {
             assert!(world.now() < 60 * SECOND);
-            world.micros.fetch_add(STEP.as_micros() as u64, SeqCst);
+            world.micros.fetch_add(world.step_time.as_micros() as u64, SeqCst);
             host.turn(host.now());
         }
     };

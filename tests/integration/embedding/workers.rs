@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use fixtures::world::World;
 use quorate::{
     Client, Consistency, Path, Zxid,
     client::{ClientKind, GatewayRequest},
@@ -12,7 +13,7 @@ use quorate::{
 };
 use testkit::{log::LogCapture, ports};
 
-use super::world::{SECOND, World};
+use super::SECOND;
 
 #[test]
 fn a_worker_leaves_a_server_whose_connection_has_closed() {
@@ -88,7 +89,7 @@ fn a_worker_has_its_own_logger_and_request_timeout() {
         // The options survive a later call.
         let host = host.simulated(world.clock(), world.entropy());
         let read = host.client().get(&Path::root(), Consistency::Linearizable);
-        world.workers.insert("worker", host);
+        world.workers.insert("worker".to_owned(), host);
         world.finish(read).unwrap_err();
         assert_eq!(world.now().as_secs(), expected);
         world.run_for(20 * SECOND);

@@ -1,17 +1,11 @@
 //! A cluster on stores that crash between the steps of compactions and of split writes.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use fixtures::world::{World, numbers};
 use quorate::{
-    Bytes, ClusterId, Config, Consistency, CreateMode, Limits, NodeId, Now, Path,
-    client::{Clock, Completion},
+    Bytes, ClusterId, Config, Consistency, CreateMode, Limits, NodeId, Path,
+    client::Completion,
     driver::Host,
     store::{Batch, BoxError, MemoryStore, Store},
 };
@@ -39,57 +33,45 @@ impl Store for Crashing {
 }
 
 struct Cluster {
-    hosts: Vec<Host>,
-    stores: [MemoryStore; 3],
-    micros: Arc<AtomicU64>,
+    world: World,
     random: SplitMix,
     crashes: usize,
 }
 
 impl Cluster {
     fn new(seed: u64) -> Self {
-        let mut cluster = Self {
-            hosts: Vec::new(),
-            stores: Default::default(),
-            micros: Arc::default(),
-            random: SplitMix(seed),
-            crashes: 0,
-        };
-        cluster.hosts = (0..3).map(|at| cluster.open(at)).collect();
+        let mut world = World::default();
+        world.step_time = Duration::from_millis(10);
+        world.turns_per_step = 3;
+        let mut cluster = Self { world, random: SplitMix(seed), crashes: 0 };
+        for id in numbers() {
+            cluster.start(id);
+        }
         cluster
     }
 
-    fn open(&mut self, at: usize) -> Host {
+    fn start(&mut self, id: NodeId) {
         let mut limits = Limits::default();
         limits.payload_bytes_max = 30_000;
         limits.pending_bytes_max = 96_000;
         limits.snapshot_log_bytes = 100_000;
         limits.log_tail_bytes_max = 200_000;
         limits.history_count_max = 4;
-        let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not 0"));
-        let config = Config::founding(ClusterId::named("compaction"), ids[at], ids).limits(limits);
+        let config = Config::founding(ClusterId::named("compaction"), id, numbers()).limits(limits);
         let commits_left = 10 + self.random.below(150);
-        let store = Crashing { records: self.stores[at].clone(), commits_left };
-        let micros = Arc::clone(&self.micros);
-        let clock = Clock::new(move || Duration::from_micros(micros.load(Relaxed)));
-        let host = Host::manual(config.build().expect("valid"), store).expect("the store opens");
-        host.simulated(clock, || [1; 16])
+        let records = self.world.stores.entry(id).or_default().clone();
+        let host = Host::manual(config.build().expect("valid"), Crashing { records, commits_left });
+        self.world.add(host.expect("the store opens"));
     }
 
     /// Runs all members for 10 ms, and restarts those that crash.
     fn step(&mut self) {
-        let micros = self.micros.fetch_add(10_000, Relaxed) + 10_000;
-        let now = Now { mono: Duration::from_micros(micros), wall_ms: micros / 1_000 };
-        for at in (0..3).cycle().take(9) {
-            let from = self.hosts[at].id();
-            let turn = self.hosts[at].turn(now);
-            for message in turn.messages {
-                self.hosts[message.to.as_u64() as usize - 1].step(from, message.bytes);
-            }
-            if let Some(ended) = turn.ended {
+        self.world.step();
+        for id in numbers() {
+            if let Some(ended) = &self.world.servers[&id].ended {
                 assert!(ended.to_string().contains("crashed"), "{ended}");
                 self.crashes += 1;
-                self.hosts[at] = self.open(at);
+                self.start(id);
             }
         }
     }
@@ -109,7 +91,7 @@ fn acknowledged_writes_survive_crashes_between_the_commits_of_a_store() {
         let mut written = Vec::new();
         for number in 0..400 {
             let path: Path = format!("/n{number}").parse().unwrap();
-            let client = cluster.hosts[number % 3].client();
+            let client = cluster.world.client(numbers()[number % 3]);
             let create = client.create(&path, "value", CreateMode::Persistent);
             if number % 20 == 0 {
                 // These fill the log, and make writes that need several commits.
@@ -118,9 +100,9 @@ fn acknowledged_writes_survive_crashes_between_the_commits_of_a_store() {
             written.extend(cluster.finish(create).map(|_| path));
         }
         assert!(written.len() > 300 && cluster.crashes > 8, "seed {seed}");
-        for at in 0..3 {
+        for id in numbers() {
             let view = loop {
-                let client = cluster.hosts[at].client();
+                let client = cluster.world.client(id);
                 let read = client.exists(&Path::root(), Consistency::Linearizable);
                 let view = cluster.finish(read).and_then(|_| cluster.finish(client.view()));
                 if let Some(view) = view {
@@ -128,7 +110,7 @@ fn acknowledged_writes_survive_crashes_between_the_commits_of_a_store() {
                 }
             };
             assert!(written.iter().all(|path| view.stat(path).unwrap().is_some()), "seed {seed}");
-            let records = cluster.stores[at].load().unwrap().len();
+            let records = cluster.world.stores[&id].clone().load().unwrap().len();
             assert!(records < 200, "seed {seed}: {records} records");
         }
     }
