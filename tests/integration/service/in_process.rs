@@ -30,6 +30,7 @@ async fn hold_lock(service: &Service) -> JoinHandle<Result<(), Error>> {
 #[tokio::test]
 async fn shutdown_lets_jobs_on_the_same_thread_end_and_hands_over() {
     let cluster = TestCluster::start_with(3, patient).await.unwrap();
+    assert_eq!(cluster.members().len(), 3);
     let member = cluster.member(0);
     let job = hold_lock(member.service()).await;
     let shutdown = member.shutdown();

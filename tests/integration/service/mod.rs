@@ -10,6 +10,7 @@
     reason = "some of these tests use real time, threads and sockets"
 )]
 
+mod client;
 mod distance;
 mod embedding;
 mod fenced;
@@ -19,6 +20,7 @@ mod in_process;
 mod jobs;
 mod lifetimes;
 mod locks;
+mod members;
 mod memory;
 mod recipes;
 mod remote;

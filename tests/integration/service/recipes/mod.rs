@@ -1,11 +1,14 @@
 //! Tests of the recipes. The model test and the swarm check their safety under random schedules.
 
 mod conflicts;
+mod failures;
 mod fleet;
+mod handles;
 mod locks;
 mod overload;
 mod partitions;
 mod placement;
+mod schedule_control;
 mod schedules;
 mod semaphore;
 mod values;

@@ -54,6 +54,8 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
         assert_eq!(routes.latest().count(), 0);
         let of_a = join(&mut sim, &a, "a", &starts);
         expect(&mut sim, [12, 0, 0], 12);
+        assert_eq!(routes.latest().owner(11).unwrap(), "a");
+        assert_eq!(routes.latest().owner(12), None);
         let _of_b = join(&mut sim, &b, "b", &starts);
         expect(&mut sim, [6, 6, 0], 6);
         assert_eq!(by_a(), 6);

@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use quorate::{
     Error, Member, NodeId, Service,
-    service::{Partitioning, Term},
+    service::{Group, Partitioning, Term, partition_of},
 };
 use tokio::sync::mpsc;
 
@@ -227,4 +227,25 @@ async fn a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_dow
     for _ in 0..COUNT {
         assert_eq!(events.try_recv(), Ok(value("saved")));
     }
+}
+
+#[test]
+fn a_key_moves_only_to_a_new_partition() {
+    let mut moved = 0;
+    for key in (0..1_000).map(|number| format!("key-{number}")) {
+        let before = partition_of(&key, 4);
+        let after = partition_of(&key, 5);
+        assert!(before < 4);
+        if after != before {
+            assert_eq!(after, 4);
+            moved += 1;
+        }
+    }
+    assert!((150..250).contains(&moved), "{moved} keys have moved");
+}
+
+#[test]
+fn a_balanced_plan_moves_no_partition_that_can_stay() {
+    let group = Group::new(vec!["a".into(), "b".into()], vec![Some(1), None, Some(1), Some(0)]);
+    assert_eq!(group.balance(), [1, 0, 1, 0]);
 }

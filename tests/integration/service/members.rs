@@ -1,0 +1,152 @@
+//! How real members find, found and rescue a cluster, and their blocking calls.
+
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use fixtures::cluster::{Founders, patient};
+use quorate::{
+    Error, Member,
+    member::{Anchor, Builder, RescueError},
+    tcp::ClusterSecret,
+};
+use tempfile::TempDir;
+use testkit::wait;
+
+use super::fixture::{Members, SECOND, value, wait_until};
+
+#[derive(Clone, Default)]
+struct MemoryAnchor(Arc<Mutex<Option<String>>>);
+
+impl Anchor for MemoryAnchor {
+    async fn read(&mut self) -> io::Result<Option<String>> {
+        Ok(self.0.lock().unwrap().clone())
+    }
+
+    async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        let mut record = self.0.lock().unwrap();
+        if record.as_deref() != old {
+            return Ok(false);
+        }
+        *record = Some(new.to_owned());
+        Ok(true)
+    }
+}
+
+fn anchored(anchor: &MemoryAnchor, data: &TempDir, name: &str) -> Builder {
+    Member::builder("anchored")
+        .data(data.path().join(name))
+        .listen("127.0.0.1:0")
+        .found_at_once(true)
+        .configure(patient)
+        .anchor(anchor.clone(), |calls| thread::spawn(|| block_on(calls)))
+}
+
+fn block_on<F: Future>(future: F) -> F::Output {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+}
+
+#[track_caller]
+fn await_ready(member: &Member) {
+    wait_until(|| block_on(member.health_async()).ready.is_ok());
+}
+
+#[test]
+fn instances_find_each_other_through_an_anchor() {
+    let data = tempfile::tempdir().unwrap();
+    let anchor = MemoryAnchor::default();
+    let first = anchored(&anchor, &data, "first").start().unwrap();
+    await_ready(&first);
+    first.put("/value", "shared").wait().unwrap();
+    let second = anchored(&anchor, &data, "second").start().unwrap();
+    await_ready(&second);
+    assert_eq!(second.get("/value").wait(), Ok(value("shared")));
+    assert_eq!(second.waiting(), None);
+}
+
+#[test]
+fn an_instance_that_must_not_found_waits_until_an_empty_tree_is_allowed() {
+    let data = tempfile::tempdir().unwrap();
+    let builder = anchored(&MemoryAnchor::default(), &data, "only");
+    let member = builder.never_found(true).start().unwrap();
+    wait_until(|| member.waiting().is_some_and(|why| why.contains("allow-empty")));
+    assert!(member.health().ready.is_err());
+    member.rescue_allowing_empty().unwrap();
+    await_ready(&member);
+}
+
+#[test]
+fn a_survivor_rescues_the_data_of_a_cluster_that_has_lost_its_quorum() {
+    let data = tempfile::tempdir().unwrap();
+    let founders = Founders::new("rescued", 2, data.path());
+    // A rescue waits for the TTL.
+    let mut members = founders.start(|builder| builder.session_ttl(5 * SECOND));
+    let survivor = members.remove(0);
+    await_ready(&survivor);
+    wait::until_ok("a write", || survivor.put("/value", "kept").wait());
+    let lost = &founders.addresses()[1..];
+    assert!(matches!(survivor.rescue(lost), Err(RescueError::HasLeader { .. })));
+
+    drop(members);
+    wait::until_ok("the rescue", || survivor.rescue(lost));
+    assert_eq!(survivor.get("/value").wait(), Ok(value("kept")));
+}
+
+#[test]
+fn only_one_of_three_voters_may_stop() {
+    let (_cluster, members) = Members::found(3);
+    wait::until_ok("the permission to stop", || members[0].may_stop());
+    members[0].stop().unwrap();
+    assert!(block_on(members[1].may_stop_async()).is_err());
+}
+
+#[test]
+fn fast_takeover_sets_the_ttl_of_the_jobs_of_a_member() {
+    let member = Member::standalone().fast_takeover(SECOND).start().unwrap();
+    // A busy machine may lose so short a lease.
+    wait_until(|| member.with_lock_blocking("/lock", |term| term.ttl()) == Ok(SECOND));
+}
+
+#[test]
+fn blocking_jobs_return_their_output_or_their_failure() {
+    let (_cluster, member) = Members::single();
+    let leader = |_| member.follow_leader("/leader").wait().unwrap().latest();
+    assert_eq!(member.lead_with_blocking("/leader", "here", leader), Ok(value("here")));
+    let lock = member.lock("/lock");
+    assert_eq!(lock.run_blocking(|term| term.is_held()), Ok(true));
+    let failed = lock.run_blocking(|term| term.fail_on_error_blocking(|_| Err("full".into())));
+    assert!(matches!(failed, Err(Error::JobFailed { message, .. }) if message == "full"));
+}
+
+#[test]
+fn a_cluster_that_migrates_to_a_secret_admits_a_member_without_one() {
+    let data = tempfile::tempdir().unwrap();
+    let founders = Founders::new("migrating", 1, data.path());
+    let secret = ClusterSecret::new([7; 32]).unwrap();
+    let _founder = founders.founder(0).secret(secret).accept_unproven(true).start().unwrap();
+    await_ready(&founders.learner("learner").start().unwrap());
+}
+
+#[test]
+#[cfg(feature = "tls")]
+fn members_with_certificates_share_a_tree() {
+    use quorate::tls::{Certificates, MemberCertificates};
+
+    let authority = testkit::certificates::Authority::new();
+    let [certificate, key, authorities] = authority.write(&["member.tests"], "member", 2090);
+    let start = |builder: Builder| {
+        let certificates = Certificates::from_files(&certificate, &key, &authorities).unwrap();
+        let certificates = MemberCertificates::new(certificates, "tests").unwrap();
+        let member = builder.certificates(certificates).start().unwrap();
+        await_ready(&member);
+        member
+    };
+    let data = tempfile::tempdir().unwrap();
+    let founders = Founders::new("secure", 1, data.path());
+    let founder = start(founders.founder(0));
+    let learner = start(founders.learner("learner"));
+    learner.put("/value", "shared").wait().unwrap();
+    assert_eq!(founder.get("/value").wait(), Ok(value("shared")));
+}
