@@ -14,9 +14,9 @@ output=${CARGO_TARGET_DIR:-target}
 # would compile them again.
 everything=(--workspace --all-features)
 
-# The tests of whole programs, which do not fit into the time of .ci/run: members that are killed,
-# the example applications, and a third-party ZooKeeper client. The step `processes` runs them.
-program_tests=(--test={processes,examples,simulation,many_hosts,instances,zookeeper})
+# The tests of the example applications and of a third-party ZooKeeper client. .ci/run does not
+# compile them, and the step `processes` runs them.
+program_tests=(--test={examples,simulation,many_hosts,instances,zookeeper})
 
 # Selects the toolchain in .ci/rust-version, and installs it if necessary. The checks deny warnings,
 # and each release of Rust adds some. To try another toolchain, set RUSTUP_TOOLCHAIN.

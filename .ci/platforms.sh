@@ -20,8 +20,10 @@ packages=(--target "$target" --package quorate --package quorate-cli --package q
 emulated=(platform:: net:: tcp:: wal::fs:: command:: remote::protocol:: storage::releases::)
 
 # run_tests CARGO_OPTION...
+simulations=(consensus:: fuzz:: namespace:: node:: service:: sim::)
+
 run_tests() {
-    filtered_tests "${packages[@]}" "$@" -- "${filters[@]}"
+    filtered_tests "${packages[@]}" "$@" -- --include-ignored "${filters[@]}"
 }
 
 quickstart() {
@@ -78,12 +80,14 @@ x86_64-*-linux-* | i686-*-linux-*)
     BUILT_EXAMPLES=$(realpath "$output/$target/debug/examples")
     export BUILT_EXAMPLES
     if [ ${#filters[@]} -eq 0 ]; then
-        # The long scenarios need an optimized build. The exchange checks that a simulation takes
+        # The slow simulations need an optimized build. The exchange checks that a simulation takes
         # the same course on this target.
-        mapfile -t long_scenarios <.ci/long-scenarios.txt
-        filters=("${long_scenarios[@]/#/--skip=}")
+        filtered_tests "${packages[@]}" --lib -- "${simulations[@]}"
+        filtered_tests "${packages[@]}" --lib -- --include-ignored "${simulations[@]/#/--skip=}"
+        run_tests --test integration
+    else
+        run_tests --lib --test integration
     fi
-    run_tests --lib --test integration
     exchange
     ;;
 *-linux-*)

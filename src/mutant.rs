@@ -6,7 +6,10 @@
 //! add one.
 
 #[cfg(quorate_mutants)]
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{
+    LazyLock,
+    atomic::{AtomicUsize, Ordering},
+};
 
 macro_rules! mutants {
     ($($mutant:ident, $name:literal, $source:literal, $breaks:literal;)*) => {
@@ -238,9 +241,14 @@ impl Mutant {
     }
 }
 
-/// The index of the selected mutant plus 1, or 0 if none is selected.
+/// The index of the selected mutant plus 1, or 0 if none is selected. The variable
+/// `QUORATE_MUTANT` makes the first selection, so that any test can run with a mutant.
 #[cfg(quorate_mutants)]
-static CHOSEN: AtomicUsize = AtomicUsize::new(0);
+static CHOSEN: LazyLock<AtomicUsize> = LazyLock::new(|| {
+    let Ok(name) = std::env::var("QUORATE_MUTANT") else { return AtomicUsize::new(0) };
+    let index = Mutant::ALL.iter().position(|mutant| mutant.name() == name);
+    AtomicUsize::new(index.expect("QUORATE_MUTANT names a mutant") + 1)
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,21 +1,18 @@
 # The long runs in virtual time: optimized, at full length, and with the library's assertions.
 
-# The simulations that .ci/run leaves out.
+# The unit tests that .ci/run leaves out as slow.
 scenarios() {
-    local long_scenarios
-    mapfile -t long_scenarios <.ci/long-scenarios.txt
-    export QUORATE_TEST_LENGTH=full
-    filtered_tests "${everything[@]}" --profile checked --lib -- "${long_scenarios[@]}"
+    QUORATE_TEST_LENGTH=full cargo test "${everything[@]}" --profile checked --lib -- --ignored
 }
 
 # The other unit tests, and the integration tests. The step `processes` has those of whole programs.
 long_tests() {
-    local long_scenarios
-    mapfile -t long_scenarios <.ci/long-scenarios.txt
+    local options=("${everything[@]}" --profile checked --no-fail-fast)
     export QUORATE_TEST_LENGTH=full
-    cargo test "${everything[@]}" --profile checked --no-fail-fast --lib --test allocation \
-        -- "${long_scenarios[@]/#/--skip=}"
-    cargo test "${everything[@]}" --profile checked --test integration
+    cargo test "${options[@]}" --lib
+    cargo test "${options[@]}" --test allocation --test integration -- --include-ignored
+    # .ci/run has the other tests of these targets.
+    cargo test "${options[@]}" --bins --test={commands,metrics,tracing} -- --ignored
 }
 
 swarm() {
@@ -69,12 +66,11 @@ fuzz_smoke() {
 mutation_sample() {
     python3 -c "import tree_sitter, tree_sitter_rust" 2>/dev/null ||
         missing "tree-sitter for Python" "pip install tree-sitter tree-sitter-rust"
-    local mutate=(python3 -B tools/mutate/mutate.py --work "$output/mutate") long_scenarios
+    local mutate=(python3 -B tools/mutate/mutate.py --work "$output/mutate")
     local test_doubles='wal/memory|store/(memory|conformance)|driver/memory_network|member/test_cluster'
-    mapfile -t long_scenarios <.ci/long-scenarios.txt
     "${mutate[@]}" build
     "${mutate[@]}" run --sample "${MUTATION_SAMPLE:-1000}" --seed "${MUTATION_SEED:-1}" \
-        --cpu-max 6 --path "^(?!src/($test_doubles))" --skip "${long_scenarios[@]}"
+        --cpu-max 6 --path "^(?!src/($test_doubles))"
 }
 
 library_and_nightly() {

@@ -2,7 +2,7 @@
 
 processes() {
     QUORATE_TEST_LENGTH=full cargo test "${everything[@]}" --profile checked --no-fail-fast \
-        "${program_tests[@]}"
+        --test processes "${program_tests[@]}" -- --include-ignored
 }
 
 # Runs tests/chaos/run.py with these arguments.

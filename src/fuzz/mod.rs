@@ -109,8 +109,9 @@ mod tests {
     use super::*;
 
     macro_rules! takes_mutated_inputs {
-        ($($name:ident)*) => {$(
+        ($($(#[$attribute:meta])* $name:ident)*) => {$(
             #[test]
+            $(#[$attribute])*
             fn $name() {
                 let target = TARGETS.iter().find(|it| it.name == stringify!($name));
                 mutated_inputs(target.expect("a target of this name"));
@@ -118,7 +119,8 @@ mod tests {
         )*};
     }
 
-    takes_mutated_inputs! { frame entry snapshot path log manifest open peer_message model }
+    takes_mutated_inputs! { frame entry snapshot path log manifest model }
+    takes_mutated_inputs! { #[ignore = "slow"] open #[ignore = "slow"] peer_message }
 
     #[cfg(feature = "driver")]
     takes_mutated_inputs! { remote schedule }
@@ -127,7 +129,7 @@ mod tests {
     takes_mutated_inputs! { anchor }
 
     #[cfg(feature = "sim")]
-    takes_mutated_inputs! { cluster }
+    takes_mutated_inputs! { #[ignore = "slow"] cluster }
 
     #[cfg(feature = "tls")]
     takes_mutated_inputs! { greeting }

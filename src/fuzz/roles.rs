@@ -109,6 +109,7 @@ mod tests {
     use crate::node::Role;
 
     #[test]
+    #[ignore = "slow"]
     fn each_role_is_reached_and_repeated() {
         let roles = [
             Role::Follower,

@@ -191,6 +191,7 @@ mod tests {
 
     /// Inserts and removes names of all lengths in random order, and iterates from any position.
     #[test]
+    #[ignore = "slow"]
     fn it_is_an_ordered_set() {
         let mut random = SplitMix(1);
         for round in 0..20 {

@@ -157,6 +157,7 @@ mod tests {
     macro_rules! families {
         ($($name:ident: $cases:literal, $second_histories:expr;)*) => {
             $(#[test]
+            #[ignore = "slow"]
             fn $name() {
                 check(stringify!($name), $cases, &$second_histories);
             })*

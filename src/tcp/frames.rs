@@ -273,6 +273,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn round_trips_in_steps_of_any_size() {
         for step in [1, 7, 4_096, 100_000, 10 << 20] {
             let mut stream = stream(if step == 1 { 100 } else { step });

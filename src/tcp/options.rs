@@ -342,6 +342,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_largest_frame_of_any_member_passes() {
         const LONGEST: usize = Release::FIRST_PATH_BYTES_MAX;
         let path = Path::new(&format!("/{}", "x".repeat(LONGEST - 1)));

@@ -41,11 +41,13 @@ fn build(example: &str) -> PathBuf {
             build.env_remove(name);
         }
     }
-    // The packages and features of `cargo test --workspace --all-features`. Any other selection
-    // gives the dependencies other features, and compiles them and the library again.
+    build.args(["build", "--example", example, "--profile", profile]);
+    // Any other selection than that of the running test gives the dependencies other features, and
+    // compiles them and the library again.
+    if cfg!(feature = "all-examples") {
+        build.args(["--workspace", "--all-features"]);
+    }
     let built = build
-        .args(["build", "--workspace", "--example", example])
-        .args(["--all-features", "--profile", profile])
         .args(["--message-format", "json-render-diagnostics", "--target-dir"])
         .arg(target)
         .current_dir(env!("CARGO_MANIFEST_DIR"))

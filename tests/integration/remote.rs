@@ -124,6 +124,7 @@ fn client_count() -> usize {
 
 /// The tests of the dialer and the benchmark `remote` check that a short TTL is enough too.
 #[test]
+#[ignore = "slow"]
 fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {
     let data = tempfile::tempdir().unwrap();
     let founders = Founders::new("restarts", 3, data.path());

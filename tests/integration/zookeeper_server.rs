@@ -19,6 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use testkit::{example, wait};
 
 #[test]
+#[ignore = "slow"]
 fn a_sigterm_lets_it_answer_what_it_has_taken() {
     let executable = example::executable("zookeeper_server");
     let data = tempfile::tempdir().expect("a folder");

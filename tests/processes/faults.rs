@@ -24,12 +24,14 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn histories_are_correct_while_processes_are_stopped_killed_and_partitioned() {
     histories_are_right(Vec::new());
 }
 
 #[cfg(feature = "tls")]
 #[test]
+#[ignore = "slow"]
 fn histories_are_correct_while_tls_members_are_stopped_killed_and_partitioned() {
     let authority = testkit::certificates::Authority::new();
     let files = authority.write(&["member.member"], "member", 2040);

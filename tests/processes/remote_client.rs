@@ -73,6 +73,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitioned() {
     let mut random = XorShift(seed());
     let listen = ports::addresses::<3>().to_vec();
@@ -137,6 +138,7 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
 /// One client watches large znodes, and then stops reading from its socket. The benchmark `remote`
 /// checks that this does not slow down the writes.
 #[test]
+#[ignore = "slow"]
 #[cfg(target_os = "linux")]
 fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     let listen = ports::addresses::<3>().to_vec();

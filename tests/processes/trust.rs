@@ -102,6 +102,7 @@ impl Drop for Servers {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_member() {
     let authority = Authority::new();
     let member = |n: usize, year| authority.write(&["member.zookeeper"], &format!("m{n}"), year);
@@ -136,6 +137,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_alone_warns_of_the_end_of_the_certificate_that_its_clients_see() {
     let authority = Authority::new();
     let [certificate, key, authorities] = authority.write(&["localhost"], "server", 2021);

@@ -3,6 +3,7 @@
 //! Each finding gives the file, the line and the remedy. Every check is also tested on small
 //! samples that violate its rule, to show that it can fail.
 
+mod guarantees;
 mod habits;
 mod imports;
 mod invariants;
@@ -113,6 +114,12 @@ fn modules_import_only_from_rows_above() {
 fn the_table_of_modules_is_true() {
     let page = documents().into_iter().find(|it| it.path == "ARCHITECTURE.md");
     report(imports::table(&page.expect("it is at the root")));
+}
+
+#[test]
+fn every_guarantee_has_a_test_that_is_not_ignored() {
+    let page = documents().into_iter().find(|page| page.path == "docs/design/testing.md");
+    report(guarantees::unguarded(&page.expect("it is in the manual"), all_code()));
 }
 
 #[test]

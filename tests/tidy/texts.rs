@@ -15,7 +15,11 @@ pub(super) fn leftovers(file: &Source) -> Vec<Finding> {
             finding(file.line(at), format!("`{word}!`: do it, or open an issue"));
         }
         if word == "[" && file.word(at.wrapping_sub(1)) == "#" && file.word(at + 1) == "ignore" {
-            finding(file.line(at), "a test that does not run: repair or delete it".to_owned());
+            let line = file.text.lines().nth(file.line(at) - 1).unwrap_or_default();
+            if line.matches("#[ignore").count() > line.matches("#[ignore = \"slow\"]").count() {
+                let what = "a test may be ignored only as \"slow\": repair or delete it";
+                finding(file.line(at), what.to_owned());
+            }
         }
     }
     // The sources of the checks contain the markers that they search for.
@@ -164,6 +168,8 @@ mod tests {
             "f();\ntodo!();\n// FIXME later\n#[ignore]\nunimplemented!(\"x\");\nlet todo = 1;";
         assert_eq!(lines(leftovers(&Source::new("src/a.rs", text))), [2, 4, 5, 3]);
         assert!(leftovers(&Source::new("src/a.rs", "// \"todo!\" is banned")).is_empty());
+        let reasons = "#[ignore = \"slow\"]\n#[ignore = \"flaky\"]";
+        assert_eq!(lines(leftovers(&Source::new("src/a.rs", reasons))), [2]);
     }
 
     #[test]

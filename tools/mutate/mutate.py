@@ -32,7 +32,7 @@ def main() -> None:
 
     trials = Trials(work)
     mutants = select(work, options)
-    tests = [test for test in trials.tests() if re.search(options.tests, test)]
+    tests = [test for test in trials.tests(options.slow) if re.search(options.tests, test)]
     tests = [test for test in tests if not any(word in test for word in options.skip)]
     if options.command == "run":
         trials.measure(tests, options.jobs, options.cpu_max)
@@ -58,6 +58,7 @@ def parse_options() -> argparse.Namespace:
     add("--seed", type=int, default=1)
     add("--only", type=int, nargs="+", metavar="MUTANT")
     add("--tests", default="", help="a regular expression for BINARY/NAME")
+    add("--slow", action="store_true", help="includes the tests that are ignored as slow")
     add("--skip", nargs="+", default=[], metavar="TEXT", help="leaves out tests with this in NAME")
     add("--cpu-max", type=int, default=300, help="leaves out tests that compute for more seconds")
     add("--jobs", type=int, default=6, help="tests at a time")

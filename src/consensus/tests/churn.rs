@@ -34,11 +34,13 @@ struct Seen {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_change_under_faults_and_all_agree() {
     assert_eq!(run_all(false).behind, 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_with_slow_disks_change_under_faults_and_all_agree() {
     let all = run_all(true);
     assert!(all.behind > of_all(1_000), "{all:?}");

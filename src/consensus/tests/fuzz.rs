@@ -65,6 +65,7 @@ fn messages_as_candidate_never_panic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_as_leader_never_panic() {
     hammer(4, leader, |node| node.role() == Role::Leader);
 }

@@ -290,6 +290,7 @@ fn founders_start_from_one_snapshot_and_joiners_from_nothing() {
 
 /// Hazard H20.
 #[test]
+#[ignore = "slow"]
 fn one_schedule_twice_sends_the_same_bytes() {
     let first = fuzz::lossy_run(7);
     assert!(first.len() > 10_000, "{}", first.len());

@@ -86,6 +86,7 @@ fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
     let lives = [1, 7, 17, u32::MAX].map(|woken_each_ms| {
         let mut trio = Trio::new();
@@ -109,6 +110,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
 
 /// The thread may have been suspended between reading the clock and proposing the entry.
 #[test]
+#[ignore = "slow"]
 fn the_first_tick_after_an_entry_has_the_true_time() {
     for ms in 100..120 {
         let mut all = IdleHosts::new(Trio::new());

@@ -29,6 +29,7 @@ fn run_renewed(trio: &mut Trio, lease: &Lease, time: Duration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
     let now = Arc::new(Mutex::new(Duration::ZERO));
     let config = Config::founding(ClusterId::named("stall"), id(1), [id(1)])

@@ -51,6 +51,7 @@ fn a_lease_lives_while_its_handle_does_and_is_revoked_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_without_a_handle_ends_by_itself_and_its_session_does_not() {
     let mut trio = Trio::new();
     let session = trio.session(1);

@@ -28,6 +28,7 @@ fn no_room(error: &Error) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_with_a_full_disk_hands_over_refuses_writes_and_serves_reads() {
     let (mut trio, disks) = on_disks();
     let full = trio.leader();
@@ -59,6 +60,7 @@ fn a_leader_with_a_full_disk_hands_over_refuses_writes_and_serves_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_whose_disks_fill_up_together_survive_and_recover() {
     let (mut trio, disks) = on_disks();
     let clients = [1, 2, 3].map(|n| trio.client(n));
@@ -81,6 +83,7 @@ fn members_whose_disks_fill_up_together_survive_and_recover() {
 /// The write waits if the disk fails without reporting that it is full, or file descriptors run
 /// out.
 #[test]
+#[ignore = "slow"]
 fn a_write_waits_for_an_exhausted_resource_and_the_member_survives() {
     for fault in [Fault::NoSpace(1), Fault::NoDescriptors(1)] {
         let (mut trio, disks) = on_disks();

@@ -246,6 +246,7 @@ fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
 
 /// The node accepts no input and does not tick. `failures` checks the time of the answers.
 #[test]
+#[ignore = "slow"]
 fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
     let (mut drivers, disks) = on_faulty_disks();
     let first = leader(&drivers, None);

@@ -34,6 +34,7 @@ impl Founders {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_instance_is_ready_only_once_it_has_what_it_missed() {
     let founders = Founders::new();
     let [first, _second, third] = founders.start_all();

@@ -37,6 +37,7 @@ fn votes(member: &Member) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_founders_join_the_members_that_have_their_votes() {
     let at: [String; 4] = addresses();
     let mut world = World::new(&at[..2]);

@@ -204,6 +204,7 @@ fn guarded(at: &str, acl: &Acl) -> Fixture {
 
 /// The usage of a subtree is subtracted from the quotas above it in one step, at any depth.
 #[test]
+#[ignore = "slow"]
 fn a_deep_subtree_leaves_its_quotas_in_one_step() {
     let mut fixture = Fixture::new();
     let mut at = String::new();

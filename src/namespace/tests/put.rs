@@ -134,6 +134,7 @@ fn missing_parents_count_against_the_limits_of_the_tree_and_the_transaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_paths_of_missing_parents_are_bounded_per_transaction() {
     let is_too_long =
         |error: &OpError| matches!(error, OpError::Limit { limit: LimitName::ParentPathBytes, .. });

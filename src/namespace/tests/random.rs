@@ -18,16 +18,19 @@ fn random_commands_match_the_model_1() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_commands_match_the_model_2() {
     check_against_model(2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_commands_match_the_model_3() {
     check_against_model(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_commands_match_the_model_4() {
     check_against_model(4);
 }

@@ -117,6 +117,7 @@ fn finished_and_stale_scans_are_evicted_before_a_new_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_scan_is_not_charged_for_values_that_it_never_held() {
     let large = |at: &str| Op::Put { path: path(at), data: vec![0; 1_000_000].into() };
     let mut member = Member::new(1);
@@ -164,6 +165,7 @@ fn abandoned_scans_are_bounded_in_number_and_do_not_displace_a_running_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn abandoned_scans_are_bounded_in_memory_and_do_not_displace_a_running_one() {
     let mut member = Member::new(1);
     let running = member.begin();

@@ -164,6 +164,7 @@ fn a_torn_or_changed_snapshot_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_bytes_never_panic() {
     let inputs = length::pick(400, 6_000);
     let bytes = snapshot(&busy(4, 600));

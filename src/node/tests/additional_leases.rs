@@ -205,6 +205,7 @@ fn a_revoked_lease_is_reported_before_its_reply() {
 
 /// 10,000 sessions with a TTL of 10 s need at most two entries per second.
 #[test]
+#[ignore = "slow"]
 fn keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);

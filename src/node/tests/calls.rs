@@ -17,6 +17,7 @@ fn ask(cluster: &mut Cluster, at: NodeId) -> [Ticket; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_it_can_pass() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
@@ -42,6 +43,7 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_write_that_reads_overtake_is_not_repeated_while_it_may_be_on_its_way() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);

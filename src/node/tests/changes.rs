@@ -91,6 +91,7 @@ fn the_last_change_before_a_restart_still_holds_after_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
     let (mut cluster, leader, _) = three();
     cluster.run(3);

@@ -526,6 +526,7 @@ fn pending_requests_are_answered_from_the_replacement_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_cluster_writes_nothing() {
     let (mut cluster, leader) = cluster(3);
     cluster.run(250);

@@ -49,6 +49,7 @@ fn pause_within_entry(cluster: &mut Cluster, at: NodeId) -> Ticket {
 }
 
 #[test]
+#[ignore = "slow"]
 fn applying_pauses_between_commands_and_images_and_digests_have_whole_entries() {
     let (mut cluster, at) = filled(1, 3_000);
     let before = cluster.node(at).status();
@@ -63,6 +64,7 @@ fn applying_pauses_between_commands_and_images_and_digests_have_whole_entries() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_snapshot_begins_within_an_entry_and_a_restart_applies_all_at_once() {
     let (mut cluster, at) = filled(1, 3_000);
     pause_within_entry(&mut cluster, at);
@@ -79,6 +81,7 @@ fn no_snapshot_begins_within_an_entry_and_a_restart_applies_all_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_small_write_passes_heavy_commands() {
     let (mut cluster, at) = filled(1, 1_000);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -108,6 +111,7 @@ fn a_session_finds_room_and_passes_a_flood_that_fills_the_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_waits_for_the_pages_that_must_not_see_it_instead_of_reading_them_in_one_turn() {
     let (mut cluster, at) = filled(1, 2_000);
     let session = cluster.open_session(at, 1, TTL).session;
@@ -126,6 +130,7 @@ fn a_write_waits_for_the_pages_that_must_not_see_it_instead_of_reading_them_in_o
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_whose_replies_fill_the_window_goes_on_as_soon_as_it_acknowledges_them() {
     let (mut cluster, at) = filled(3, 1);
     cluster.write(at, put("/file", 500_000).into()).unwrap();

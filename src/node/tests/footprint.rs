@@ -90,6 +90,7 @@ fn a_member_that_is_catching_up_may_exceed_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_take_turns_with_snapshots_that_are_ten_seconds_apart() {
     let (mut cluster, leader) = cluster(short_history());
     let mut starts: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
@@ -110,6 +111,7 @@ fn voters_take_turns_with_snapshots_that_are_ten_seconds_apart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_configured_log_size_decides_when_a_snapshot_is_due() {
     let (mut cluster, leader) = cluster(Limits { snapshot_log_bytes: 16 * MIB, ..short_history() });
     overwrite(&mut cluster, leader, 100);

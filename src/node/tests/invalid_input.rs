@@ -224,6 +224,7 @@ fn frame_count() -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     let hook = panic::take_hook();
     let before = PANICS.load(Ordering::SeqCst);
@@ -292,6 +293,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
 
 /// The leader's frames have more overhead per command than the frame that forwarded it.
 #[test]
+#[ignore = "slow"]
 fn a_command_that_does_not_fit_a_leaders_frame_is_refused() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);

@@ -168,6 +168,7 @@ fn no_lease_ends_early_and_each_ends() {
 
 /// The renewal of very many sessions is split into entries that every follower accepts.
 #[test]
+#[ignore = "slow"]
 fn keep_alives_of_any_number_fit_into_frames() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");

@@ -132,6 +132,7 @@ fn path(text: &str) -> crate::Path {
 
 /// An entry that does not fit into a frame would block replication.
 #[test]
+#[ignore = "slow"]
 fn acls_and_paths_of_a_transaction_count_together() {
     let wide = Limits {
         payload_bytes_max: 64 << 20,

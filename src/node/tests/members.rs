@@ -186,6 +186,7 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
 
 /// Instances join and leave, each with a new id. A member's record of them must not grow.
 #[test]
+#[ignore = "slow"]
 fn pins_of_removed_members_are_dropped() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");

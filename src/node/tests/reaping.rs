@@ -40,6 +40,7 @@ fn use_item(item: usize) -> Txn {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reaping_keeps_up_with_creation_far_above_reaps_max() {
     const ITEMS_PER_TICK: usize = 10;
     let mut cluster = Cluster::new(0);
@@ -68,6 +69,7 @@ fn reaping_keeps_up_with_creation_far_above_reaps_max() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reaping_keeps_up_with_ttls_that_are_put_on_existing_znodes() {
     let mut cluster = cluster(4);
     for tick in 0..200 {
@@ -84,6 +86,7 @@ fn reaping_keeps_up_with_ttls_that_are_put_on_existing_znodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_is_reaped_within_a_few_ticks_by_default() {
     let mut cluster = cluster(Limits::default().reaps_max);
     create_burst(&mut cluster, id(1), 3_000);

@@ -370,6 +370,7 @@ fn a_local_snapshot_shortens_the_log_and_restores_the_state() {
 
 /// Otherwise a large state would be rewritten after every few entries.
 #[test]
+#[ignore = "slow"]
 fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
     let limits = Limits { snapshot_log_bytes: 1_024, history_count_max: 1, ..small() };
     let mut cluster = Cluster::with_limits(1, limits);
@@ -400,6 +401,7 @@ fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
 ///
 /// Storage rule S10.
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_has_the_digest_of_the_state_at_its_index() {
     let limits = Limits { snapshot_log_bytes: 1_024, history_count_max: 16, ..small() };
     let mut cluster = Cluster::with_limits(3, limits);

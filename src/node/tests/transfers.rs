@@ -20,6 +20,7 @@ fn begun(cluster: &Cluster, at: NodeId) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
     for every in [2, 3, 7] {
         let mut cluster = cluster();
@@ -255,6 +256,7 @@ fn a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
 
 /// Otherwise the log would grow to twice its limit before the next snapshot.
 #[test]
+#[ignore = "slow"]
 fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer_is_dropped() {
     let limits = Limits { snapshot_log_bytes: 30_000, snapshot_chunk_bytes: 1_024, ..small() };
     let mut cluster = Cluster::with_limits(3, limits);

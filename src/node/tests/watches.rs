@@ -211,6 +211,7 @@ fn filters_select_their_paths() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn watches_that_catch_up_leave_time_for_ticks() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);
@@ -375,6 +376,7 @@ fn a_watch_reports_its_progress() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_flows_do_not_wait_for_the_replays_of_one_client() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);

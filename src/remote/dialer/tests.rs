@@ -217,6 +217,7 @@ fn a_member_is_found_among_many_silent_addresses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_learners_do_not_delay_the_return_to_a_restarted_voter() {
     for seed in SEEDS {
         let mut scene = Scene::connected(seed, voters_and_learners(200), 2);

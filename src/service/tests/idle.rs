@@ -11,6 +11,7 @@ fn sessions(trio: &mut Trio) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unused_session_is_closed_and_the_next_call_opens_another() {
     let mut trio = Trio::new();
     let [ready, writer, leader] = [1, 2, 3].map(|n| service(&trio, n));
@@ -35,6 +36,7 @@ fn an_unused_session_is_closed_and_the_next_call_opens_another() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_stays_open_while_anything_depends_on_it() {
     let mut trio = Trio::new();
     let [registered, leased, hidden, locked] = [1, 2, 3, 1].map(|n| service(&trio, n));

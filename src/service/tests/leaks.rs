@@ -267,21 +267,25 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recipes_on_a_member_leave_nothing_behind() {
     check_all_recipes(|world| world.trio.client(2));
 }
 
 #[test]
+#[ignore = "slow"]
 fn recipes_on_a_remote_client_leave_nothing_behind() {
     check_all_recipes(|world| world.client.clone());
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_on_a_member_leave_nothing_behind() {
     check_all_calls(|world| world.trio.client(2));
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_on_a_remote_client_leave_nothing_behind() {
     check_all_calls(|world| world.client.clone());
 }

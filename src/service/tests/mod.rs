@@ -398,6 +398,7 @@ fn only_the_ephemeral_children_of_a_parent_are_living() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_registration_is_recreated_after_its_deletion() {
     let mut trio = Trio::new();
     let (one, two) = (service(&trio, 1), service(&trio, 2));
@@ -420,6 +421,7 @@ fn a_registration_is_recreated_after_its_deletion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_registration_is_recreated_after_a_lost_session() {
     let mut trio = Trio::new();
     let (one, two) = (service(&trio, 1), service(&trio, 2));

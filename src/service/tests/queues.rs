@@ -30,6 +30,7 @@ fn enqueue(world: &mut RemoteClient, session: &Session) -> Acquire<LockGuard> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiters_of_several_hosts_get_the_lock_in_order() {
     let mut world = RemoteClient::new();
     let sessions = [open_session(&mut world, 1), open_session(&mut world, 2), world.session(60)];
@@ -55,6 +56,7 @@ fn waiters_of_several_hosts_get_the_lock_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_handover_does_not_list_the_queue() {
     let mut world = RemoteClient::new();
     let session = world.session(60);

@@ -158,6 +158,7 @@ fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refusal_on_a_member_is_retried_or_reported() {
     let kinds: HashSet<_> = refusals().iter().map(discriminant).collect();
     assert_eq!(kinds.len(), refusals().len());
@@ -167,6 +168,7 @@ fn a_refusal_on_a_member_is_retried_or_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refusal_on_a_remote_client_is_retried_or_reported() {
     let world = RemoteClient::new();
     let client = world.client.clone();
@@ -199,6 +201,7 @@ fn an_observer_that_a_remote_client_cannot_serve_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() {
     let mut world = RemoteClient::new();
     let session = world.trio.session(1);

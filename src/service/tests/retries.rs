@@ -14,6 +14,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member() {
     let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 5)));
     let session = world.session(30);
@@ -31,6 +32,7 @@ fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
     let mut trio = Trio::configured(|config| config.session_rate(100, 1));
     let service = Service::new(trio.client(1));
@@ -47,6 +49,7 @@ fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_of_contenders_leaves_room_to_close_the_session() {
     let mut world = RemoteClient::new();
     let session = world.session(30);
@@ -56,6 +59,7 @@ fn a_burst_of_contenders_leaves_room_to_close_the_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
     let mut world = RemoteClient::new();
     let session = world.session(30);
@@ -68,6 +72,7 @@ fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
 
 /// A `Member` that was removed rejoins with a new node, which then takes the write.
 #[test]
+#[ignore = "slow"]
 fn a_write_that_a_stopped_node_refused_is_retried_in_a_new_session() {
     let error = Error::Submit(SubmitError::Ended("removed".to_owned()));
     assert!(error.is_session_lost() && error.is_transient() && !error.outcome_unknown());
@@ -85,6 +90,7 @@ fn with_backlog(ttl: u64, count: usize) -> (RemoteClient, Session, Vec<Completio
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_session_above_its_rate_limit_releases_its_lock() {
     let (mut world, session, _writes) = with_backlog(30, 700);
     let mut lock = session.lock(&path("/lock"));
@@ -101,6 +107,7 @@ fn a_remote_session_above_its_rate_limit_releases_its_lock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_the_ttl() {
     let (mut world, session, writes) = with_backlog(3, 600);
     world.wait(session.close()).expect("it is closed");
@@ -110,6 +117,7 @@ fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_th
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_lasts_while_the_close_of_its_session_waits_behind_a_backlog() {
     let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 20)));
     let session = world.session(30);
@@ -126,6 +134,7 @@ fn a_lease_lasts_while_the_close_of_its_session_waits_behind_a_backlog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_expires_once_its_close_has_timed_out_behind_a_backlog() {
     let (mut world, session, _writes) = with_backlog(3, 3_000);
     assert!(world.wait(session.close()).is_err());
@@ -136,6 +145,7 @@ fn a_session_expires_once_its_close_has_timed_out_behind_a_backlog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_scan_fails_at_once_after_its_session_has_ended() {
     let mut world = RemoteClient::new();
     let session = world.session(30);
@@ -155,6 +165,7 @@ fn a_remote_scan_fails_at_once_after_its_session_has_ended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sequential_writes_after_a_backlog_do_not_lower_the_pace_of_the_next() {
     let (mut world, session, _writes) = with_backlog(30, 100);
     let write = || session.set(&path("/"), "", None);

@@ -48,6 +48,7 @@ fn session_of(
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_time_out_while_the_disk_hangs_and_an_unsent_one_is_never_applied() {
     let (mut trio, _disks) = on_disks();
     let (service, leader) = on_leader(&mut trio);

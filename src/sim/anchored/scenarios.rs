@@ -23,7 +23,13 @@ macro_rules! scripts {
 
         #[cfg(test)]
         mod tests {
+            #[test]
+            fn a_rescue_keeps_the_tree_and_the_order_of_tokens() {
+                super::run_alone(("kill", super::Deployment::kill_a_majority), 4).unwrap();
+            }
+
             $($(#[test]
+            #[ignore = "slow"]
             fn $name() {
                 for seed in 0..testkit::length::pick(1, 4) {
                     let script: super::Script = (stringify!($name), super::Deployment::$name);

@@ -33,6 +33,7 @@ fn probes_among(run: &Run, machines: Range<usize>) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
     let mut run = Run::new(3, 3, Conditions::IDEAL, 0);
     // The progress checks of the scenarios would write.
@@ -54,6 +55,7 @@ fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Result<(), String> {
     let mut run = at_rest(3, 7, 8)?;
     assert_eq!(connections(&run), 6 + 6 * 4);
@@ -79,6 +81,7 @@ fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Resu
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rescue_finds_the_learner_with_the_longer_log() -> Result<(), String> {
     let mut run = at_rest(1, 3, 3)?;
     assert_eq!(connections(&run), 4);
@@ -92,6 +95,7 @@ fn a_rescue_finds_the_learner_with_the_longer_log() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_does_not_take_a_copy_for_a_learner_that_it_has_parked() -> Result<(), String> {
     let mut run = at_rest(1, 3, 4)?;
     assert_eq!(connections(&run), 4);

@@ -28,6 +28,7 @@ macro_rules! scenarios {
         #[cfg(test)]
         mod tests {
             $(#[test]
+            #[ignore = "slow"]
             fn $name() {
                 super::check(stringify!($name), $founders, $learners, super::Run::$name);
             })*

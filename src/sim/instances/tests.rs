@@ -11,6 +11,7 @@ use crate::{
 
 /// The backlog lasts longer than the 5 s that a ready instance may be behind.
 #[test]
+#[ignore = "slow"]
 fn a_burst_of_writes_leaves_the_instances_ready() {
     let mut conditions = Conditions::IDEAL;
     conditions.commit_latency = Duration::from_millis(50);

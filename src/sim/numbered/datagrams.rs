@@ -161,6 +161,7 @@ fn started_with_limit(mut network: Network, bytes_max: usize) -> Network {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
     for round_trip_ms in [80, 250] {
         let mut network = started_with_small_datagrams(Network::new(round_trip_ms, 100));
@@ -181,6 +182,7 @@ fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_overload_of_small_datagrams_ends_after_the_load() {
     let mut network = started_with_small_datagrams(Network::new(80, 5));
     let follower = (network.settle() + 1) % 3;
@@ -200,6 +202,7 @@ fn an_overload_of_small_datagrams_ends_after_the_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
     let network = Network::new(50, 3).with_queue(2 * SECOND + SECOND / 4);
     let mut network = started_with_small_datagrams(network);
@@ -211,6 +214,7 @@ fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
     for (megabits, queue) in [(3, 1_000 * SECOND), (4, 2 * SECOND)] {
         let network = Network::new(80, megabits).with_queue(queue);
@@ -228,6 +232,7 @@ fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
     let network = Network::new(340, 100).with_queue(SECOND / 100);
     let mut network = started_with_limit(network, 256 << 10);
@@ -240,6 +245,7 @@ fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
     for (round_trip_ms, megabits) in [(300, 100), (20, 5)] {
         let mut network = Network::new(round_trip_ms, megabits).with_queue(SECOND / 100);
@@ -261,6 +267,7 @@ fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reordered_messages_are_not_sent_again() {
     let mut network = started(Network::new(250, 30_000));
     let follower = (network.settle() + 1) % 3;
@@ -273,6 +280,7 @@ fn reordered_messages_are_not_sent_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_catches_up_under_load_through_a_short_queue() {
     let mut network = started(Network::new(250, 20));
     let leader = network.settle();
@@ -296,6 +304,7 @@ fn a_member_catches_up_under_load_through_a_short_queue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_held_appends_of_a_dead_leader_do_not_restart_the_election_timeout() {
     let mut network = Network::new(250, 100);
     for at in 0..3 {
@@ -319,6 +328,7 @@ fn the_held_appends_of_a_dead_leader_do_not_restart_the_election_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_stop() {
     let mut network = started(Network::new(10, 100));
     let leader = network.settle();
@@ -354,6 +364,7 @@ fn after_loss_of_all_disks(round_trip_ms: u64) -> (Network, Config) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
     let (mut network, restoring) = after_loss_of_all_disks(0);
     network.start(0, restoring.clone()).unwrap();
@@ -373,6 +384,7 @@ fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
 
 /// Otherwise the first server could lose its disk, and serve the backup again with the late one.
 #[test]
+#[ignore = "slow"]
 fn a_restored_cluster_waits_for_all_servers() {
     let (mut network, restoring) = after_loss_of_all_disks(0);
     network.start(0, restoring).unwrap();
@@ -385,6 +397,7 @@ fn a_restored_cluster_waits_for_all_servers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_loses_its_disk_while_it_is_added_joins_the_restored_cluster() {
     let (mut network, restoring) = after_loss_of_all_disks(250);
     network.start(0, restoring).unwrap();
@@ -396,6 +409,7 @@ fn a_server_that_loses_its_disk_while_it_is_added_joins_the_restored_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_empty_server_joins_only_one_of_two_restored_clusters() {
     let mut network = started(Network::new(250, 1_000));
     let leader = network.settle();
@@ -420,6 +434,7 @@ fn an_empty_server_joins_only_one_of_two_restored_clusters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_healed_sole_founder_that_has_founded_a_second_cluster_does_not_start_again() {
     let cluster = ClusterId::named("orders");
     let sole_founder = Config::founding(cluster, number(0), [number(0)]).build().unwrap();

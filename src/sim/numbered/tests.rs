@@ -46,6 +46,7 @@ fn follower(world: &World) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_heal_after_random_faults_and_a_seed_repeats() {
     let seeds = length::pick(4, 100);
     let run = |seed| run_numbered(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
@@ -55,6 +56,7 @@ fn servers_heal_after_random_faults_and_a_seed_repeats() {
 
 /// Its log has a comparison of states, to which it responds while it opens its store.
 #[test]
+#[ignore = "slow"]
 fn a_restarted_server_addresses_its_first_messages_by_number() {
     let mut world = healthy(NEAR);
     world.replace_disk(2).unwrap();
@@ -65,6 +67,7 @@ fn a_restarted_server_addresses_its_first_messages_by_number() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_with_an_empty_disk_votes_again_under_a_new_id_and_keeps_its_handles() {
     for uses_files in [false, true] {
         let mut world = healthy(Conditions { uses_files, ..NEAR });
@@ -107,6 +110,7 @@ fn servers_that_have_lost_a_majority_of_their_disks_wait_for_a_restore() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_that_is_restored_on_one_server_is_rebuilt() {
     let mut world = healthy(NEAR);
     world.restore().unwrap();
@@ -118,6 +122,7 @@ fn a_cluster_that_is_restored_on_one_server_is_rebuilt() {
 
 /// A peer may have pinned an earlier boot, and would otherwise reject the store as rolled back.
 #[test]
+#[ignore = "slow"]
 fn a_founder_that_joins_a_restored_cluster_remembers_its_earlier_boots() {
     let mut world = healthy(Conditions { delay: 150 * MILLISECOND, ..NEAR });
     let backup = world.lose_cluster();
@@ -163,6 +168,7 @@ fn a_removed_server_keeps_its_data_and_is_not_added_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_promotion_waits_for_its_learner() {
     let mut world = healthy(NEAR);
     let at = follower(&world);
@@ -204,6 +210,7 @@ fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn asking_again_renews_the_permission_to_stop() {
     let mut world = healthy(NEAR);
     assert_eq!(world.may_stop(0).unwrap(), Ok(()));
@@ -261,6 +268,7 @@ fn a_host_is_not_ready_without_a_leader_and_not_alive_without_turns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_keeps_its_lock_and_its_watch_while_each_server_fails_in_turn() {
     let lossy =
         Conditions { delay: 40 * MILLISECOND, loss_ppm: 20_000, duplicate_ppm: 50_000, ..NEAR };

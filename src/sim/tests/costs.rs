@@ -40,6 +40,7 @@ fn watched_deletion(has_costs: bool, watches: u32) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deletion_takes_time_for_its_znodes_but_hardly_any_for_its_watches() {
     let free = watched_deletion(false, 1);
     let one = watched_deletion(true, 1);
@@ -49,6 +50,7 @@ fn a_deletion_takes_time_for_its_znodes_but_hardly_any_for_its_watches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_offender_hurts_another_client() {
     // The short length has the offenses that take the least time to simulate.
     let seeds = testkit::length::pick(vec![1], (0..28).collect());

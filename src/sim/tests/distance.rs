@@ -68,6 +68,7 @@ fn term(cluster: &Cluster, node: NodeId) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_read_takes_two_round_trips_while_earlier_ones_are_in_flight() {
     for round_trip in [160, 300, 450].map(Duration::from_millis) {
         let (mut cluster, _, follower) = ready(apart(round_trip));
@@ -83,6 +84,7 @@ fn a_read_takes_two_round_trips_while_earlier_ones_are_in_flight() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_under_load_takes_one_round_trip_on_the_leader_and_two_on_a_follower() {
     let round_trip = 250 * MILLISECOND;
     let (mut cluster, leader, follower) = ready(apart(round_trip));
@@ -95,6 +97,7 @@ fn a_write_under_load_takes_one_round_trip_on_the_leader_and_two_on_a_follower()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_leader_costs_one_term_and_seven_round_trips() {
     for seed in 0..seed_count() {
         let round_trip = [100, 250, 300][seed as usize % 3] * MILLISECOND;
@@ -109,6 +112,7 @@ fn a_killed_leader_costs_one_term_and_seven_round_trips() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_silent_leader_costs_one_term_even_with_slow_disks() {
     for seed in 0..seed_count() {
         let commit = [0, 300][seed as usize % 2] * MILLISECOND;
@@ -122,6 +126,7 @@ fn a_silent_leader_costs_one_term_even_with_slow_disks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_that_cannot_receive_does_not_keep_the_others_from_campaigning() {
     for seed in 0..seed_count().div_ceil(4) {
         let (mut cluster, leader, _) = ready(apart(100 * MILLISECOND).seed(seed).nodes(5));
@@ -138,6 +143,7 @@ fn a_voter_that_cannot_receive_does_not_keep_the_others_from_campaigning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_distant_learner_under_load_is_synced_and_promoted() {
     let (mut cluster, leader, follower) = ready(apart(300 * MILLISECOND));
     let client = cluster.client(leader).expect("it runs");
@@ -151,6 +157,7 @@ fn a_distant_learner_under_load_is_synced_and_promoted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_disks_under_load_leave_all_members_ready_and_allow_a_transfer() {
     // The log starts several segments, and each member takes a snapshot.
     let limits = Limits { snapshot_log_bytes: 30_000, ..Limits::default() };
@@ -187,6 +194,7 @@ fn lagging(builder: Builder, bytes: usize) -> (Cluster, NodeId, NodeId) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_uses_half_of_a_long_link_and_its_receiver_is_not_ready() {
     let (megabytes, bits_per_second) = length::pick((12, 20_000_000), (60, 100_000_000));
     let builder = apart(250 * MILLISECOND).bandwidth(bits_per_second);
@@ -206,6 +214,7 @@ fn a_snapshot_uses_half_of_a_long_link_and_its_receiver_is_not_ready() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_that_outlasts_the_bound_on_the_lag_leaves_the_leader_ready() {
     let (mut cluster, leader, _) = ready(apart(100 * MILLISECOND).bandwidth(4_000_000));
     let client = cluster.client(leader).expect("it runs");
@@ -226,6 +235,7 @@ fn a_burst_that_outlasts_the_bound_on_the_lag_leaves_the_leader_ready() {
 
 /// The burst is 12 s of the link's time.
 #[test]
+#[ignore = "slow"]
 fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
     let (mut cluster, leader, follower) = ready(apart(100 * MILLISECOND).bandwidth(5_000_000));
     let clients = cluster.nodes().into_iter().map(|node| cluster.client(node).expect("it runs"));
@@ -251,6 +261,7 @@ fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_that_breaks_every_second_under_load_costs_no_lease() {
     let (mut cluster, leader, follower) = ready(apart(80 * MILLISECOND).bandwidth(100_000_000));
     let writer = cluster.client(leader).expect("it runs");
@@ -270,6 +281,7 @@ fn a_connection_that_breaks_every_second_under_load_costs_no_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_write_in_pieces_costs_no_election_on_a_narrow_link() {
     for bits_per_second in [3_000_000, 5_000_000, 10_000_000] {
         let builder = apart(50 * MILLISECOND).bandwidth(bits_per_second);
@@ -287,6 +299,7 @@ fn a_large_write_in_pieces_costs_no_election_on_a_narrow_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_completes_if_each_chunk_takes_longer_than_an_election_timeout() {
     for bits_per_second in [500_000, 1_000_000] {
         let (mut cluster, learner) = joining_by_snapshot(bits_per_second);
@@ -297,6 +310,7 @@ fn a_snapshot_completes_if_each_chunk_takes_longer_than_an_election_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_writes_fill_a_long_link() {
     let (mut cluster, _, follower) = ready(apart(250 * MILLISECOND).bandwidth(20_000_000));
     let client = cluster.client(follower).expect("it runs");
@@ -307,6 +321,7 @@ fn large_writes_fill_a_long_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_short_loss_does_not_slow_down_split_frames_for_long() {
     let round_trip = 200 * MILLISECOND;
     let builder = apart(round_trip).config(|config| config.frame_bytes_max(1_200));
@@ -326,6 +341,7 @@ fn a_short_loss_does_not_slow_down_split_frames_for_long() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn learners_that_join_do_not_depose_a_leader_with_a_slow_disk() {
     let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND);
     let (mut cluster, leader, _) = ready(builder);
@@ -344,6 +360,7 @@ fn learners_that_join_do_not_depose_a_leader_with_a_slow_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_keep_alive_that_a_snapshot_includes_is_acknowledged() {
     let limits = Limits { log_tail_bytes_max: 1 << 10, ..Limits::default() };
     let builder = apart(10 * MILLISECOND).config(move |config| config.limits(limits.clone()));
@@ -384,6 +401,7 @@ fn joining_by_snapshot(bits_per_second: u64) -> (Cluster, NodeId) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
     let (mut cluster, learner) = joining_by_snapshot(1_500_000);
     cluster.run_for(4 * SECOND).expect("nothing breaks");
@@ -393,6 +411,7 @@ fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
     let (mut cluster, leader, follower) = ready(apart(100 * MILLISECOND));
     cluster.crash(follower, None, 2 * SECOND);
@@ -414,6 +433,7 @@ fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_founder_that_loses_its_disk_during_a_slow_bootstrap_may_be_replaced() {
     for seed in 0..seed_count() {
         let builder = apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND).seed(seed);
@@ -424,6 +444,7 @@ fn a_founder_that_loses_its_disk_during_a_slow_bootstrap_may_be_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
     let (mut cluster, leader, follower) = ready(apart(2 * MILLISECOND));
     let put = |name: &str, bytes: usize| Op::Put { path: path(name), data: vec![7; bytes].into() };
@@ -441,6 +462,7 @@ fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_replies_to_writes_that_have_timed_out_do_not_block_their_session_for_long() {
     let (mut cluster, leader, _) = ready(apart(100 * MILLISECOND));
     let client = cluster.client(leader).expect("it runs");
@@ -455,6 +477,7 @@ fn the_replies_to_writes_that_have_timed_out_do_not_block_their_session_for_long
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lasting_overload_still_completes_writes_and_opens_sessions() {
     let (mut cluster, _, follower) = ready(apart(100 * MILLISECOND).bandwidth(2_000_000));
     let client = cluster.client(follower).expect("it runs");
@@ -472,6 +495,7 @@ fn a_lasting_overload_still_completes_writes_and_opens_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_large_write_delays_the_next_one_only_briefly() {
     let (mut cluster, leader, follower) = ready(apart(2 * MILLISECOND));
     let client = cluster.client(follower).expect("it runs");
@@ -484,6 +508,7 @@ fn a_lost_large_write_delays_the_next_one_only_briefly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_keeps_its_order_across_a_change_of_the_leader() {
     let (mut cluster, leader, follower) = ready(apart(20 * MILLISECOND));
     let client = cluster.client(follower).expect("it runs");
@@ -494,6 +519,7 @@ fn a_burst_keeps_its_order_across_a_change_of_the_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_restarts_does_not_block_a_leader_with_a_slow_disk() {
     let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND).nodes(5);
     let (mut cluster, leader, follower) = ready(builder);
@@ -511,6 +537,7 @@ fn a_follower_that_restarts_does_not_block_a_leader_with_a_slow_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarts_of_a_follower_under_load_do_not_depose_a_leader_with_a_slow_disk() {
     let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND);
     let mut cluster = builder.build().expect("a valid configuration");

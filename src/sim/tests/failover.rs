@@ -99,6 +99,7 @@ fn seed_count() -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_of_two_seconds_are_held_while_a_dead_leader_is_replaced() {
     for seed in 0..seed_count() {
         assert_sessions_held(seed, 2 * SECOND, Cluster::kill);
@@ -106,6 +107,7 @@ fn sessions_of_two_seconds_are_held_while_a_dead_leader_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_of_three_seconds_are_held_while_a_partitioned_leader_is_replaced() {
     for seed in 0..5 {
         assert_sessions_held(seed, 3 * SECOND, isolate);
@@ -114,6 +116,7 @@ fn sessions_of_three_seconds_are_held_while_a_partitioned_leader_is_replaced() {
 
 /// Each member fails once, so the one that the client is connected to does too.
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_keeps_its_lease_and_writes_within_seconds_of_any_failure() {
     let faults: [fn(&mut Cluster, NodeId); 3] = [
         |cluster, node| cluster.crash(node, None, 6 * SECOND),

@@ -38,6 +38,7 @@ fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
 
 /// Each kind of fault can occur alone, and is counted when it does.
 #[test]
+#[ignore = "slow"]
 fn each_kind_occurs_when_it_is_requested() {
     let stride = length::pick(7, 1);
     for kind in FaultKind::ALL.into_iter().step_by(stride) {
@@ -114,6 +115,7 @@ fn lasts(cluster: &Cluster, kind: FaultKind) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_two_faults_of_a_kind_the_first_to_end_does_not_end_the_other() {
     let kinds = [
         FaultKind::Loss,
@@ -250,6 +252,7 @@ fn corrupt_memory_is_detected_before_it_affects_clients() {
 /// Then two of five members die, and the two correct ones are not a majority. The members must
 /// report that an operator is needed.
 #[test]
+#[ignore = "slow"]
 fn corruption_and_deaths_that_leave_no_majority_need_an_operator() {
     let faults = Faults::scripted(vec![event(FaultKind::MemoryRot, 0, 0, 1)]);
     let builder = Cluster::builder().faults(faults).application(|_| Writer::default());
@@ -296,6 +299,7 @@ fn never_answered() -> (Cluster, Completion<(Bytes, Stat)>) {
 }
 
 #[test]
+#[ignore = "slow"]
 #[should_panic(expected = "use `try_take`")]
 fn to_wait_in_a_simulation_panics() {
     let (_cluster, read) = never_answered();
@@ -310,6 +314,7 @@ fn to_wait_for_a_while_in_a_simulation_panics() {
 }
 
 #[test]
+#[ignore = "slow"]
 #[should_panic(expected = "use `try_take`")]
 fn to_wait_for_news_in_a_simulation_panics() {
     let cluster = cluster(1, Vec::new());

@@ -40,6 +40,7 @@ fn await_agreement(cluster: &mut Cluster, nodes: &[NodeId]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_lags_while_the_leader_dies_needs_no_snapshot() {
     for seed in 0..4 {
         let mut cluster = cluster(seed, usize::MAX);
@@ -59,6 +60,7 @@ fn a_member_that_lags_while_the_leader_dies_needs_no_snapshot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_replay_a_long_log_in_pieces_agree() {
     for (seed, snapshot_bytes) in [(0, usize::MAX), (1, 200 << 10)] {
         let mut cluster = cluster(seed, snapshot_bytes);

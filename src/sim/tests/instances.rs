@@ -5,6 +5,7 @@ use testkit::length;
 use crate::sim::run_instances;
 
 #[test]
+#[ignore = "slow"]
 fn instances_stay_one_cluster_and_recover_from_faults() {
     let seeds = length::pick(1, 24);
     for seed in 0..seeds {

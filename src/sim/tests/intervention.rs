@@ -20,6 +20,7 @@ async fn write_continually(client: Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_that_truncated_torn_writes_wait_for_an_operator_and_healing_provides_one() {
     let faults = Faults::none().every(FaultKind::FailedWrite, SECOND / 2);
     let builder =

@@ -30,6 +30,7 @@ pub(super) fn answer<T>(cluster: &mut Cluster, mut of: Completion<T>) -> Result<
 
 /// The power of all members fails at once, at an arbitrary time. No acknowledged write may be lost.
 #[test]
+#[ignore = "slow"]
 fn acknowledged_writes_survive_a_power_cut_of_all_members() {
     let seeds = length::pick(6, 20);
     for seed in 0..seeds {
@@ -68,6 +69,7 @@ fn acknowledged_writes_survive_a_power_cut_of_all_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_is_cut_off_answers_nothing_linearizable_until_it_heals() {
     let mut cluster = Cluster::builder().seed(3).build().expect("possible");
     let leader = cluster.run_until(LONG, |it| it.leader()).expect("one is elected");
@@ -110,6 +112,7 @@ impl Application for Counter {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_application_is_polled_regularly_and_restarts_with_its_process() {
     let (polls, latest, starts) =
         (Rc::new(Cell::new(0)), Rc::new(Cell::new(Duration::ZERO)), Rc::new(Cell::new(0)));
@@ -133,6 +136,7 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_members_including_the_last_founder_are_replaced_under_load() {
     let sizes = length::pick(2, 3);
     for (seed, nodes) in [(0, 1), (1, 3), (2, 5)].into_iter().take(sizes) {
@@ -182,6 +186,7 @@ impl Application for Writer {
 /// The guarantees depend on honest syncs. A disk that lies must lead to a violation, to a damaged
 /// store, or to a rollback that the peers detect.
 #[test]
+#[ignore = "slow"]
 fn a_disk_that_lies_is_detected() {
     let seeds = length::pick(2, 10);
     let mut found_out = 0;
@@ -221,6 +226,7 @@ fn write_under(kind: FaultKind, nodes: u64, strengths: &Strengths) -> Option<Dur
 const WRITES: u32 = 20;
 
 #[test]
+#[ignore = "slow"]
 fn faults_are_as_strong_as_they_are_set() {
     let ms = Duration::from_millis;
     let strengths = Strengths {
@@ -240,6 +246,7 @@ fn faults_are_as_strong_as_they_are_set() {
 
 /// Members still know the connections from before the restart, and must not respond on those.
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_is_answered_at_once_after_each_restart() {
     let answered = Rc::new(Cell::new(0));
     let count = Rc::clone(&answered);
@@ -261,6 +268,7 @@ fn a_remote_client_is_answered_at_once_after_each_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_remote_client_renews_a_short_lease_of_a_long_session_on_time() {
     let ttl = Duration::from_secs(2);
     let granted = Rc::new(RefCell::new(None));

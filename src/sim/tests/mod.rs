@@ -77,6 +77,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_small_message_limit_breaks_nothing() {
     let swarm = Swarm { small_messages: Some(true), nodes: Some(3), ..swarm() };
     let run = |plan: &Plan| swarm.run(plan).map(|report| assert!(report.answered > 0));
@@ -86,6 +87,7 @@ fn a_small_message_limit_breaks_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_seed_is_one_run() {
     let run = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks");
     let mut last_hash = run(0).trace_hash;
@@ -99,6 +101,7 @@ fn one_seed_is_one_run() {
 
 /// Runs this test in a child process, whose trace for the seed must match this process's.
 #[test]
+#[ignore = "slow"]
 fn one_seed_is_one_run_in_every_process() {
     const ASKED: &str = "QUORATE_TRACE_OF";
     let trace = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks").trace_hash;
@@ -122,6 +125,7 @@ fn one_seed_is_one_run_in_every_process() {
 /// The next boot has a higher number than the peers have seen, so only the entries acknowledged
 /// since the image reveal the rollback (docs/design/identity.md, "Greetings").
 #[test]
+#[ignore = "slow"]
 fn a_rollback_within_one_boot_is_detected() {
     let faults = Faults::none()
         .every(FaultKind::Rewind, Duration::from_secs(6))
@@ -134,6 +138,7 @@ fn a_rollback_within_one_boot_is_detected() {
 
 /// The swarm waits until all members have the same state.
 #[test]
+#[ignore = "slow"]
 fn corrupt_memory_is_repaired_and_a_forged_frame_is_refused() {
     for kind in [FaultKind::MemoryRot, FaultKind::Forgery] {
         let faults = Faults::none().every(kind, Duration::from_secs(3));
@@ -155,6 +160,7 @@ fn a_network_that_repeats_frames_repeats_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_violation_is_made_small() {
     // The third crash violates the invariant, regardless of other faults.
     let run = |plan: &Plan| {
@@ -185,6 +191,7 @@ fn a_violation_is_made_small() {
 
 /// A member's first rollback fault takes the image that the second restores, so both are needed.
 #[test]
+#[ignore = "slow"]
 fn the_plan_of_a_violation_reproduces_it() {
     let run = |plan: &Plan| {
         let faults = Faults::none()

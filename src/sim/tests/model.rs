@@ -15,21 +15,25 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn service_matches_the_model_on_voters() {
     check_seeds(OPTIONS, |cluster, _| cluster.run_for(DURATION));
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_matches_the_model_on_remote_clients() {
     check_seeds(Options { is_remote: true, ..OPTIONS }, |cluster, _| cluster.run_for(DURATION));
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_matches_the_model_under_the_old_rules() {
     check_seeds(Options { has_old_rules: true, ..OPTIONS }, |cluster, _| cluster.run_for(DURATION));
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_matches_the_model_on_a_joining_member() {
     check_seeds(OPTIONS, |cluster, rng| {
         cluster.run_for(DURATION / 2)?;
@@ -43,6 +47,7 @@ fn service_matches_the_model_on_a_joining_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn service_matches_the_model_on_a_rejoining_member() {
     check_seeds(OPTIONS, |cluster, rng| {
         for _ in 0..3 {

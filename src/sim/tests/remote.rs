@@ -20,6 +20,7 @@ const TTL: Duration = Duration::from_secs(10);
 
 /// Every round trip and every commit takes 300 ms. Some clients are busy, and the others idle.
 #[test]
+#[ignore = "slow"]
 fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
     let mut distant_clients = 0;
     for seed in 0..4 {
@@ -78,6 +79,7 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
     // A burst of one per tick lowers the second limit to 20.
     for (limit, burst, per_second) in [(20, 2, 15), (40, 1, 12)] {
@@ -89,6 +91,7 @@ fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_distant_session_above_its_rate_limit_still_completes_writes_after_an_outage() {
     let is_limited = |result: &Result<(), Error>| {
         matches!(result, Err(Error::Submit(SubmitError::RateLimited { .. })))

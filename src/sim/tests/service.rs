@@ -169,6 +169,7 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
 
 /// Each of these faults can end a leader's session, or delay the news of its end.
 #[test]
+#[ignore = "slow"]
 fn services_have_one_leader_and_fresh_reads_and_all_recover() {
     let faults = Faults::none()
         .every(FaultKind::Pause, Duration::from_secs(8))

@@ -25,29 +25,34 @@ fn total_healed(machines: MachineKind) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_host_that_has_healed_runs_the_whole_workload() {
     assert!(total_healed(MachineKind::HealingHost) > 0);
 }
 
 #[test]
+#[ignore = "slow"]
 #[cfg(feature = "tcp")]
 fn a_member_that_has_healed_runs_the_whole_workload() {
     assert!(total_healed(MachineKind::Member) > 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_run_the_whole_workload() {
     let swarm = Swarm { workers: Some(true), harsh_world: false, ..swarm() };
     assert!(total(swarm, |report| report.service_calls.min(report.acquired)) > 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn zookeeper_clients_share_the_lock_of_the_others() {
     let swarm = Swarm { zookeeper: Some(true), harsh_world: false, ..swarm() };
     assert!(total(swarm, |report| report.zookeeper_locks.min(report.acquired)) > 0);
 }
 
 #[test]
+#[ignore = "slow"]
 #[cfg(feature = "tcp")]
 fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     use crate::{
@@ -100,6 +105,7 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_violated_invariant_is_reported_on_every_kind_of_machine() {
     for &machines in MachineKind::ALL {
         let mut cluster = crate::sim::Cluster::builder().machines(machines).build().unwrap();

@@ -89,6 +89,7 @@ fn a_load_writes_at_its_rate_until_it_is_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn learners_come_and_go_until_the_cluster_is_healed() {
     let (mut cluster, _) = elected(Cluster::builder().learners(SECOND));
     cluster.run_for(15 * SECOND).expect("nothing breaks");

@@ -208,6 +208,7 @@ impl Drop for Locked {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_check_accepts_a_lock_that_fails_panics_or_waits() {
     let reactions: [fn() -> Result<(), BoxError>; 3] =
         [|| Err("locked".into()), || panic!("locked"), || Ok(())];

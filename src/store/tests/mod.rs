@@ -231,6 +231,7 @@ impl Broken {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_check_fails_for_each_broken_store_at_the_step_for_its_bug() {
     let failed_step = |bug| {
         let store = MemoryStore::new();

@@ -148,6 +148,7 @@ fn another_write_in_place_of_an_interrupted_one_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_is_as_large_as_it_has_to_be() {
     let fs = MemoryFs::new();
     let bytes = |fs: &MemoryFs| {

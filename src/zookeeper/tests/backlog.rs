@@ -142,6 +142,7 @@ fn a_client_with_some_one_shot_watches_on_the_busy_znodes_does_not_wait_for_the_
 }
 
 #[test]
+#[ignore = "slow"]
 fn writers_that_await_each_write_do_not_outrun_their_notifications() {
     let mut crowd = Crowd::new(usize::MAX);
     let mut sent = [0; WRITERS.end];
@@ -166,6 +167,7 @@ fn writers_that_await_each_write_do_not_outrun_their_notifications() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_writer_on_another_member_delays_no_request_or_renewal_of_a_bystander() {
     let mut crowd = Crowd::new(usize::MAX);
     crowd.lag_behind(40);
@@ -231,6 +233,7 @@ fn a_client_that_begins_to_lag_later_gets_no_change_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_is_held_for_at_most_a_third_of_the_session_timeout() {
     let mut crowd = Crowd::new(usize::MAX);
     // The backlog must outlast the hold, also if many turns take no virtual time.

@@ -171,6 +171,7 @@ fn what_came_before_the_end_of_a_connection_is_done() {
 
 /// A lock that is given on while its holder lives is held twice.
 #[test]
+#[ignore = "slow"]
 fn a_session_lives_for_its_time_out_after_the_last_word_though_its_member_crashes() {
     for turns in 20..40 {
         let mut world = World::of(3, Limits::default());
@@ -210,6 +211,7 @@ fn a_member_without_a_leader_sends_clients_away_at_once() {
 
 /// Apache has no bound for any of them but the length of a packet.
 #[test]
+#[ignore = "slow"]
 fn a_packet_may_have_thousands_of_operations_and_a_session_as_many_nodes() {
     let mut world = World::new();
     let (id, _) = world.connect();

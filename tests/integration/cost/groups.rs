@@ -6,6 +6,7 @@ use testkit::length;
 use super::world::{Count, World};
 
 #[test]
+#[ignore = "slow"]
 fn the_bytes_of_a_join_are_linear_in_the_workers() {
     let [few, many] = length::pick([8, 80], [30, 300]).map(bytes_of_a_join);
     assert!(many <= 10 * few, "{few} bytes have become {many}");

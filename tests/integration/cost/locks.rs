@@ -42,12 +42,14 @@ fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_turn_at_a_lock_takes_at_most_twice_the_bytes_with_ten_times_the_waiters() {
     let [few, many] = length::pick([5, 50], [30, 300]).map(bytes_per_turn);
     assert!(many <= 2 * few, "{few} bytes have become {many}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_that_has_waited_for_ten_minutes_still_hears_of_the_release() {
     let mut world = World::new();
     let [holder, waiter] = world.warm_services();

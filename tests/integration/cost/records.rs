@@ -24,6 +24,7 @@ fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
     for (busy, quiet) in [("/a", "/b"), ("/b", "/a")] {
         let mut world = World::new();

@@ -10,6 +10,7 @@ use super::world::{Count, World};
 const PERIOD_SECONDS: u64 = 6;
 
 #[test]
+#[ignore = "slow"]
 fn a_run_on_five_instances_takes_at_most_one_write_more_than_on_one() {
     let alone = writes_of_runs(1, 1);
     let writes = writes_of_runs(5, 32);

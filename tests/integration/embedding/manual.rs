@@ -127,6 +127,7 @@ fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_in_a_directory_is_compacted_and_reopened() {
     for has_threads in [false, true] {
         let dir = tempfile::tempdir().unwrap();

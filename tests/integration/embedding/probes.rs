@@ -36,6 +36,7 @@ fn a_request_that_has_failed_leaves_no_permission_behind() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
     for hung in [0, 1] {
         let mut world = World::ready();
@@ -55,6 +56,7 @@ fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_whose_disk_hangs_does_not_count_on_one_that_may_stop() {
     for holder in [0, 1] {
         let mut world = World::ready();
@@ -68,6 +70,7 @@ fn a_voter_whose_disk_hangs_does_not_count_on_one_that_may_stop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn asking_again_does_not_keep_a_voter_out_whose_disk_has_recovered() {
     let mut world = World::ready();
     let [_, hung, _] = world.roles();

@@ -26,6 +26,7 @@ fn slow_down(world: &mut World, work: Duration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_ends_after_its_ttl_however_slow_the_loops_are() {
     for work in [Duration::ZERO, WORK / 4, WORK, 2 * WORK] {
         let mut world = World::ready();
@@ -60,6 +61,7 @@ fn a_lease_ends_even_if_every_turn_is_as_long_as_a_pause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_of_over_a_second_counts_as_one_second_although_fast_turns_follow_it() {
     const TTL: Duration = Duration::from_secs(10);
     for (batch_ms, between_ms) in [(900, 100), (1_100, 100), (1_100, 1_500), (2_000, 200)] {
@@ -105,6 +107,7 @@ fn a_pause_of_all_processes_deposes_no_leader_that_resumes_last() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_leader_keeps_its_fast_followers() {
     let mut world = World::ready();
     let [leader, ..] = world.roles();

@@ -73,6 +73,7 @@ fn secret(byte: u8) -> ClusterSecret {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_discover_authenticate_heal_and_serve_remote_clients() {
     let (overlay, dir) = (Overlay::default(), tempfile::tempdir().unwrap());
     let start = |name, data| overlay.member(name, &dir.path().join(data)).start().unwrap();

@@ -75,6 +75,7 @@ fn the_shortest_ttl_for_an_election_keeps_its_job() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_skips_no_run_because_recording_it_is_slow() {
     let mut sim = WORST.start(1);
     let service = sim.service(sim.local);

@@ -80,6 +80,7 @@ enum Outage {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
     let offsets = [20 * SECOND, 30 * 86_400 * SECOND];
     let cases = offsets.map(|offset| [(offset, Outage::Partition), (offset, Outage::NoTurns)]);

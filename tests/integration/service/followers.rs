@@ -257,6 +257,7 @@ fn followers_that_started_without_the_read_permission_are_notified_of_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unread_follower_shows_its_own_write_after_many_changes() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);

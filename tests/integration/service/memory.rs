@@ -15,6 +15,7 @@ const IS_CHILD: &str = "QUORATE_TEST_CHILD";
 const VALUE_BYTES: usize = 16 << 10;
 
 #[test]
+#[ignore = "slow"]
 fn an_unread_follower_keeps_only_the_newest_value() {
     if env::var_os(IS_CHILD).is_none() {
         return run_in_child("service::memory::an_unread_follower_keeps_only_the_newest_value");

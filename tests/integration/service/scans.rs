@@ -60,6 +60,7 @@ fn a_scan_is_one_snapshot_in_tree_order_and_a_watch_continues_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_scan_outlasts_the_history_but_not_a_long_pause() {
     for access in [Access::Member, Access::Remote] {
         let mut sim = with_short_history(access);
@@ -185,6 +186,7 @@ fn a_scan_ends_at_its_limit_and_its_znodes_have_paths() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scans_that_have_ended_early_do_not_evict_one_that_is_in_use() {
     for access in length::pick(vec![Access::Remote], vec![Access::Member, Access::Remote]) {
         let mut sim = with_short_history(access);

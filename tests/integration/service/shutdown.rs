@@ -201,6 +201,7 @@ fn a_lock_is_handed_over_only_after_its_job_has_returned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shutdown_returns_without_releasing_the_lock_of_a_stuck_job() {
     concurrently(Shutdown::ALL, |shutdown| {
         let scenario = shutdown.scenario();

@@ -22,6 +22,7 @@ fn with_short_history(access: Access) -> Sim {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watch_starts_from_before_a_transaction_that_exceeds_the_history() {
     for access in [Access::Member, Access::Remote] {
         let mut sim = with_short_history(access);
@@ -60,6 +61,7 @@ fn a_watch_without_credit_gets_a_transaction_that_exceeds_the_history() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_watches_get_a_transaction_that_exceeds_a_frame_and_the_backlog() {
     let (_cluster, member) = Members::single();
     for key in 0..40 {

@@ -300,6 +300,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn frames_that_never_complete_are_bounded_and_expire() {
         let mut sender = Fragments::new(Some(256), 0);
         let mut receiver = Fragments::new(None, 0);

@@ -46,6 +46,7 @@ fn assert_replaced(out: &mut RemoteClient, old: Session, new: &Session) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_handle_is_returned_although_the_response_to_its_attach_is_lost() {
     for (repeat, is_retried_by_link) in [(attach as Repeat, true), (open_again, false)] {
         let (mut out, old) = holding_client();
@@ -71,6 +72,7 @@ fn a_second_handle_is_returned_although_the_response_to_its_attach_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_of_a_replaced_handle_get_their_own_results_across_a_failover() {
     for steps in 0..2 {
         let (mut out, old) = holding_client();

@@ -31,6 +31,7 @@ fn take_events(watcher: &mut Watcher) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_short_lease_of_a_long_session_outlives_a_silent_member() {
     for phase_ms in [0, 600, 1_200, 1_600] {
         let mut out = RemoteClient::new();
@@ -50,6 +51,7 @@ fn a_short_lease_of_a_long_session_outlives_a_silent_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_is_renewed_as_soon_as_its_session_is_attached_again() {
     let mut out = RemoteClient::new();
     let session = out.session(60);
@@ -65,6 +67,7 @@ fn a_lease_is_renewed_as_soon_as_its_session_is_attached_again() {
 
 /// The first writes time out during the outage, and the others are still awaited after it.
 #[test]
+#[ignore = "slow"]
 fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_order() {
     let rate_limited = Trio::configured(|config| config.session_rate(200, 10));
     for (trio, per_second) in [(rate_limited, 20), (Trio::new(), 250)] {
@@ -94,6 +97,7 @@ fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_or
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watch_goes_on_after_any_number_of_progress_notifications() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -109,6 +113,7 @@ fn a_watch_goes_on_after_any_number_of_progress_notifications() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_response_overtakes_a_watch_that_has_room_in_its_buffer() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -125,6 +130,7 @@ fn no_response_overtakes_a_watch_that_has_room_in_its_buffer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_read_overtakes_the_watch_of_a_session_after_a_move() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -147,6 +153,7 @@ fn no_read_overtakes_the_watch_of_a_session_after_a_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -187,6 +194,7 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_registration_returns_after_a_rollback_that_gives_its_session_the_same_id() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -204,6 +212,7 @@ fn a_registration_returns_after_a_rollback_that_gives_its_session_the_same_id() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_with_a_hundred_leases_stays_with_its_member() {
     let mut out = RemoteClient::new();
     let session = out.session(10);
@@ -216,6 +225,7 @@ fn a_session_with_a_hundred_leases_stays_with_its_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watch_that_cannot_keep_up_does_not_hold_requests_back_after_a_move() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -237,6 +247,7 @@ fn a_watch_that_cannot_keep_up_does_not_hold_requests_back_after_a_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
     let mut out = RemoteClient::new();
     out.run(Duration::from_millis(100));
@@ -263,6 +274,7 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() {
     let short_history = |config: crate::ConfigBuilder| {
         config.limits(crate::Limits { history_count_max: 10, ..crate::Limits::default() })

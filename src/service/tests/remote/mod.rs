@@ -293,6 +293,7 @@ fn unsupported_remote_calls_are_refused_with_an_alternative() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
@@ -439,6 +440,7 @@ fn a_guard_is_not_held_for_longer_than_its_session_lasts() {
 
 /// The client's member is partitioned.
 #[test]
+#[ignore = "slow"]
 fn a_client_leaves_a_member_without_a_quorum_in_time() {
     let mut out = RemoteClient::new();
     let session = out.session(6);
@@ -483,6 +485,7 @@ fn a_quiet_watch_outlives_its_member_and_the_history() {
 
 /// Three responses to attach requests are lost, and then another client takes over the session.
 #[test]
+#[ignore = "slow"]
 fn a_link_distinguishes_its_own_lost_attempts_from_another_client() {
     let mut out = RemoteClient::new();
     let session = out.session(30);
@@ -582,6 +585,7 @@ fn a_client_that_reaches_no_member_lists_the_addresses_tried() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_survives_any_input_from_a_client() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();

@@ -287,31 +287,37 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_recipe_serves_a_burst_in_time() {
         check(Run::burst);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_instance_in_a_crash_loop_costs_at_most_its_own_share() {
         check(Run::crash_loop);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_instance_with_a_full_disk_gives_up_its_work() {
         check(Run::full_disk);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_instance_that_cannot_apply_the_log_gives_up_its_work() {
         check(Run::stalled_member);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_restore_repeats_no_run_that_is_due_at_most_once() {
         check(Run::restored_backup);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_outage_moves_no_partition_and_completes_no_interrupted_job() {
         check(Run::outage);
     }

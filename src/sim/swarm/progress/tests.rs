@@ -38,6 +38,7 @@ fn keep_alives_that_take_longer_than_their_bound_are_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time() {
     let (mut cluster, progress) = probed(Cluster::builder().nodes(5));
     cluster.run_for(6 * SECOND).expect("nothing breaks");
@@ -63,6 +64,7 @@ fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time()
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
     let world = World::apart(Duration::from_millis(80));
     // The bounds allow for no loss, and a lost message is repeated after about 300 ms. Those of the

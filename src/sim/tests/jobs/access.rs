@@ -125,6 +125,7 @@ fn marker(scope: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
     let mut test = Tenants::new();
     test.protect();
@@ -146,6 +147,7 @@ fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_tenant_drains_its_own_jobs_and_a_superuser_all_including_later_ones() {
     let mut test = Tenants::new();
     test.protect();
@@ -184,6 +186,7 @@ fn securing_a_job_ends_a_drain_that_anyone_can_have_begun() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_warns_once_of_a_marker_that_it_may_not_read() {
     let mut test = Tenants::new();
     let work = test.start("a", "/a");
@@ -198,6 +201,7 @@ fn an_instance_warns_once_of_a_marker_that_it_may_not_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_its_session_changes_a_record_and_the_member_tells_the_ttl() {
     let mut test = Tenants::new();
     let _work = test.start("b", "/b");
@@ -243,6 +247,7 @@ fn an_eviction_awaits_the_promise_from_before_a_session_was_shortened() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_record_that_was_refused_or_deleted_is_written_again() {
     let mut test = Tenants::new();
     test.put("admin", "/quorate/sessions").unwrap();
@@ -308,6 +313,7 @@ fn a_tenant_cannot_take_the_place_of_the_record_of_a_later_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_program_can_delete_each_child_of_the_root_after_a_job() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Fleet::members().outside(is_remote));

@@ -25,6 +25,7 @@ fn lock(fleet: &mut Fleet, session: &Session, at: &str) -> LockGuard {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_evicted_holder_that_gets_no_events_ends_in_time_and_keeps_its_other_claims() {
     for clients in [ClientKind::Local, ClientKind::Remote, ClientKind::Worker] {
         println!("{clients:?}");
@@ -120,6 +121,7 @@ fn a_member_that_misses_an_eviction_learns_of_it_from_a_snapshot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_that_loads_thousands_of_followers_keeps_its_lock_and_can_write() {
     for clients in [ClientKind::Remote, ClientKind::Worker] {
         println!("{clients:?}");

@@ -80,6 +80,7 @@ fn an_at_most_once_time_gets_one_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_uses_up_an_attempt_and_a_shutdown_does_not() {
     let mut fleet = Fleet::new();
     let failures = Log::new();
@@ -105,6 +106,7 @@ fn a_crash_uses_up_an_attempt_and_a_shutdown_does_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_has_timed_out_keeps_its_lease_even_if_its_call_ends() {
     for closes in [false, true] {
         let mut fleet = Fleet::new();
@@ -135,6 +137,7 @@ fn a_run_that_has_timed_out_keeps_its_lease_even_if_its_call_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_delay_doubles_up_to_its_limit_and_starts_again_after_a_minute_of_work() {
     for is_partition in [false, true] {
         let mut fleet = Fleet::new();
@@ -206,6 +209,7 @@ fn a_report_escapes_the_message_of_its_job() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_repeats_only_the_runs_that_are_due_at_least_once() {
     for (is_at_most_once, is_remote) in [(true, false), (true, true), (false, false)] {
         let mut fleet = Fleet::of(Fleet::members().outside(is_remote));
@@ -303,6 +307,7 @@ fn a_time_that_was_given_up_gets_new_attempts_when_the_record_is_set_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_blocks_its_call_beyond_the_timeout_moves_to_another_instance() {
     let mut fleet = Fleet::new();
     let policy = Log::<JobFailure>::new().policy().run_timeout(SECOND);
@@ -337,6 +342,7 @@ fn notice_for_a_full_disk_uses_up_no_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_fails_and_then_blocks_still_times_out() {
     let mut fleet = Fleet::new();
     let failures = Log::new();
@@ -358,6 +364,7 @@ fn a_run_that_fails_and_then_blocks_still_times_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_panic_in_the_destructor_of_a_job_does_not_end_its_call() {
     struct Bomb;
     impl Drop for Bomb {

@@ -127,6 +127,7 @@ fn the_call_of_an_unfit_instance_ends_when_its_member_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_that_finds_no_space_gives_up_its_job_until_its_member_has_some() {
     let mut fleet = Fleet::of(Cluster::builder());
     let remote = add_remote_client(&mut fleet);

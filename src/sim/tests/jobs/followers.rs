@@ -83,6 +83,7 @@ fn follow_trees(fleet: &mut Fleet, service: &Service, depth: usize) -> Vec<Reade
 }
 
 #[test]
+#[ignore = "slow"]
 fn followers_of_one_subtree_keep_up_with_a_writer() {
     for clients in CLIENTS {
         check_beside_a_writer(clients, |fleet, service| follow_trees(fleet, service, 1));
@@ -90,6 +91,7 @@ fn followers_of_one_subtree_keep_up_with_a_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn followers_of_nested_subtrees_keep_up_with_a_writer() {
     for clients in length::pick(&CLIENTS[..1], &CLIENTS) {
         check_beside_a_writer(*clients, |fleet, service| follow_trees(fleet, service, 8));
@@ -97,6 +99,7 @@ fn followers_of_nested_subtrees_keep_up_with_a_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn followers_of_one_value_keep_up_with_a_writer() {
     for clients in length::pick(&CLIENTS[..1], &CLIENTS) {
         check_beside_a_writer(*clients, |fleet, service| {

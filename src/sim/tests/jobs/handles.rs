@@ -95,6 +95,7 @@ fn every_kind_of_lock_has_a_guard_that_is_released_after_its_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_is_free_for_its_service_as_soon_as_a_guard_or_its_wait_is_dropped() {
     on_each_client(|fleet| {
         let service = fleet.service(0);
@@ -114,6 +115,7 @@ fn a_lock_is_free_for_its_service_as_soon_as_a_guard_or_its_wait_is_dropped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_uncontended_guard_needs_as_many_writes_as_with_lock() {
     on_each_client(|fleet| {
         let service = fleet.service(0);
@@ -139,6 +141,7 @@ fn an_uncontended_guard_needs_as_many_writes_as_with_lock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_guard_that_outlasts_a_shutdown_keeps_its_lock_until_the_promised_deadline() {
     on_each_client(|fleet| {
         let service = fleet.service(0);
@@ -270,6 +273,7 @@ fn a_shutdown_gives_a_guard_a_long_notice_only_while_its_run_lasts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_operator_sees_the_instance_of_each_handle_and_can_evict_it() {
     on_each_client(|fleet| {
         let service = Service::with_ttl(fleet.client(0), TTL);
@@ -418,6 +422,7 @@ fn a_release_a_resignation_and_a_removal_report_that_they_are_denied() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removal_completes_when_the_registration_is_gone_or_times_out() {
     on_each_client(|fleet| {
         let register = |fleet: &mut Fleet, service: Service| {

@@ -125,6 +125,7 @@ fn count(steps: &Log<&'static str>, step: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_takes_a_lock_again_and_again_moves_between_two_of_them() {
     Pair::each(
         |service, _, steps| async move { pay(&service, "/invoices", &steps).await },
@@ -137,6 +138,7 @@ fn a_job_that_takes_a_lock_again_and_again_moves_between_two_of_them() {
 
 /// There is never a moment at which this job holds no lock, unless the later ones are refused.
 #[test]
+#[ignore = "slow"]
 fn a_job_whose_locks_overlap_moves_when_those_of_its_notice_have_ended() {
     Pair::each(
         |service, _, steps| async move {
@@ -154,6 +156,7 @@ fn a_job_whose_locks_overlap_moves_when_those_of_its_notice_have_ended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_within_a_lock_gets_its_own_time_and_is_refused_after_the_notice() {
     Pair::each(
         |service, _, steps| async move {
@@ -167,6 +170,7 @@ fn a_lock_within_a_lock_gets_its_own_time_and_is_refused_after_the_notice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_keeps_its_own_time_when_a_lock_within_it_ends_after_the_notice() {
     Pair::each(
         |service, _, steps| async move {
@@ -287,6 +291,7 @@ fn a_lock_that_is_lost_without_notice_does_not_interrupt_the_job_around_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_that_hangs_gets_5_s_from_the_notice_or_from_its_own_start() {
     for (delay, moves_after) in [(Duration::ZERO, 5 * SECOND), (4_500 * MS, 9 * SECOND)] {
         Pair::each(
@@ -305,6 +310,7 @@ fn a_lock_that_hangs_gets_5_s_from_the_notice_or_from_its_own_start() {
 /// The outer job returns only because of the notice, which it has not looked at itself. If that
 /// counted as its result, the call of a leader or of partitions would end.
 #[test]
+#[ignore = "slow"]
 fn a_notice_reaches_nested_locks_and_interrupts_the_jobs_around_them() {
     Pair::each(
         |service, _, steps| async move {
@@ -321,6 +327,7 @@ fn a_notice_reaches_nested_locks_and_interrupts_the_jobs_around_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_blocking_job_moves_if_its_lock_hangs_is_taken_again_or_is_never_granted() {
     type Job = fn(&Service) -> Result<(), Error>;
     let jobs: [Job; 3] = [

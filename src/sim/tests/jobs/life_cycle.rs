@@ -7,6 +7,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_tenant_that_may_not_read_the_root_is_ready_when_the_cluster_has_a_quorum() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));
@@ -29,6 +30,7 @@ fn a_tenant_that_may_not_read_the_root_is_ready_when_the_cluster_has_a_quorum() 
 
 /// Each of the five stages takes almost all of its time.
 #[test]
+#[ignore = "slow"]
 fn the_slowest_shutdown_ends_within_the_documented_bound() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));

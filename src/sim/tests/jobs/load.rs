@@ -90,6 +90,7 @@ fn load(fleet: &mut Fleet, writer: Service, count: usize, in_flight: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_follower_delays_the_writes_of_a_quorum_only_briefly_and_then_loses_its_job() {
     let writers = [(FOLLOWER, false), (LEADER, false), (LEADER, true)];
     for (index, is_remote) in writers.into_iter().take(length::pick(1, 3)) {
@@ -114,6 +115,7 @@ fn remote_client(fleet: &mut Fleet) -> Client {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_follower_that_has_caught_up_is_carried_through_a_load_that_awaits_each_write() {
     let (mut fleet, jobs) = with_slow_follower();
     let writer = fleet.service(LEADER);
@@ -126,6 +128,7 @@ fn a_slow_follower_that_has_caught_up_is_carried_through_a_load_that_awaits_each
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bulk_load_interrupts_no_job_with_a_fast_takeover() {
     let cases = [
         (500 * MS, ClientKind::Local, LEADER),
@@ -148,6 +151,7 @@ fn a_bulk_load_interrupts_no_job_with_a_fast_takeover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bulk_load_on_the_leader_interrupts_no_fast_job_of_a_client_of_a_follower() {
     let ttl = 500 * MS;
     for clients in [ClientKind::Worker, ClientKind::Remote] {

@@ -31,6 +31,7 @@ fn the_delays_of_a_policy_apply_to_every_kind_of_job() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_successor_waits_for_the_rest_of_the_delay() {
     for times_out in [false, true] {
         let mut scene = Scene::new();
@@ -75,6 +76,7 @@ fn a_request_does_not_wait_for_the_delay_and_the_max_delay_ends_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_and_its_locks_finish_within_a_long_notice() {
     for is_drain in [false, true] {
         let mut scene = Scene::new();
@@ -125,6 +127,7 @@ fn the_guards_of_a_run_last_for_its_notice_and_other_guards_do_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
     let mut scene = Scene::new();
     let service = scene.service(0);
@@ -157,6 +160,7 @@ fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
 
 /// The runs outlast the minute after which a permission that is not renewed expires.
 #[test]
+#[ignore = "slow"]
 fn three_voters_that_are_told_to_stop_during_long_runs_stop_in_turn() {
     let mut fleet = Fleet::of(Fleet::members().start_time(at(0)));
     // Most steps would only poll applications.

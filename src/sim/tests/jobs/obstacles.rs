@@ -3,6 +3,7 @@
 use crate::sim::swarm::run_obstacles;
 
 #[test]
+#[ignore = "slow"]
 fn jobs_run_or_say_why_not_with_a_full_quota_and_with_long_round_trips() {
     for seed in testkit::length::pick(2..3, 0..12) {
         run_obstacles(seed).unwrap();

@@ -196,6 +196,7 @@ fn an_eviction_fences_at_once_and_hands_over_after_the_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_eviction_causes_no_overlap_if_the_holder_is_cut_off_and_the_raft_leader_fails() {
     each_way(|builder, seed| {
         let mut pair = Pair::new(builder.nodes(5));
@@ -210,6 +211,7 @@ fn an_eviction_causes_no_overlap_if_the_holder_is_cut_off_and_the_raft_leader_fa
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_eviction_that_is_abandoned_still_waits_for_the_lease() {
     each_way(|builder, _| {
         let mut pair = Pair::new(builder);
@@ -221,6 +223,7 @@ fn an_eviction_that_is_abandoned_still_waits_for_the_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than_a_ttl() {
     let mut pair = Pair::new(Fleet::members().outside(true).bandwidth(10_000_000));
     let client = pair.fleet.client(0);
@@ -245,6 +248,7 @@ fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_moves_all_but_locks_without_an_overlap_also_during_a_failover() {
     each_way(|builder, seed| {
         let mut pair = Pair::new(builder);
@@ -264,6 +268,7 @@ fn a_drain_moves_all_but_locks_without_an_overlap_also_during_a_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drained_instance_takes_no_work_when_it_starts_and_returns_without_probation() {
     let mut fleet = Fleet::new();
     let operator = fleet.service(2);
@@ -340,6 +345,7 @@ fn the_record_shows_a_failure_that_has_ended_the_last_call_of_its_service() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
     let mut fleet = Fleet::of(Fleet::members().config(|config| config.fast_takeover(500 * MS)));
     let terms = Log::new();
@@ -358,6 +364,7 @@ fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_record_announces_a_wait_before_the_grant_and_then_dates_every_claim_at_that_path() {
     let mut fleet = Fleet::new();
     let terms = Log::new();
@@ -379,6 +386,7 @@ fn the_record_announces_a_wait_before_the_grant_and_then_dates_every_claim_at_th
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_last_failure_stays_until_a_minute_after_the_restart() {
     let mut fleet = Fleet::new();
     let delay = 30 * SECOND;
@@ -420,6 +428,7 @@ fn a_job_runs_although_an_acl_refuses_the_record_and_hides_the_drain_markers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_log_says_what_has_happened_to_each_job_and_nothing_of_ordinary_locks() {
     let (mut fleet, log) = logged();
     let count = |text: &str| log.text().matches(text).count();
@@ -478,6 +487,7 @@ fn a_changed_ttl_a_failure_and_a_bad_setting_are_logged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_eviction_spares_a_successor_and_the_placeholders_of_another() {
     let mut pair = Pair::new(Fleet::members());
     let outdated = pair.jobs[0].evictions(&mut pair.fleet);

@@ -161,6 +161,7 @@ fn summarize(entries: &[ScheduleEntry]) -> Vec<Summary> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_times_of_an_outage_beyond_the_max_delay_are_one_loss_that_is_reported_once() {
     for schedule in [from_5_every(1), from_5_every(1).at_most_once()] {
         let mut scene = Scene::new();
@@ -196,6 +197,7 @@ fn a_missed_time_is_reported_long_before_the_next_is_due() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_a_shutdown_cuts_and_that_is_not_repeated_is_given_up() {
     let hourly = from_5_every(3_600);
     for schedule in [hourly.clone().at_most_once(), hourly.max_delay(3 * SECOND)] {
@@ -305,6 +307,7 @@ fn a_time_that_is_failing_when_a_pause_is_skipped_is_given_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
     for is_failing in [true, false] {
         let mut scene = Scene::new();
@@ -337,6 +340,7 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_old_times_that_a_change_drops_are_missed() {
     for (restart, expected) in
         [(15, vec![(5, 15, Done)]), (25, vec![(5, 21, Done), (21, 25, Missed)])]
@@ -353,6 +357,7 @@ fn only_the_old_times_that_a_change_drops_are_missed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_leaves_the_outcomes_of_the_times_that_it_skips_unknown() {
     for schedule in [from_5_every(1).at_most_once(), from_5_every(1).max_delay(SECOND / 2)] {
         let mut scene = Scene::of(Fleet::members());
@@ -463,6 +468,7 @@ fn an_instance_that_starts_while_its_function_returns_past_times_runs_the_next()
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
     type Znode = (&'static str, Vec<u8>);
     let last = millis(5);
@@ -500,6 +506,7 @@ fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
 
 /// A sample of the swarm's check of the outcomes, with restores and jumps of the clocks.
 #[test]
+#[ignore = "slow"]
 fn every_due_time_gets_one_outcome_under_faults() {
     for seed in testkit::length::pick(3..4, 0..12) {
         crate::sim::swarm::run_schedules(seed).unwrap();

@@ -47,6 +47,7 @@ fn schedule(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_blocked_run_that_times_out_without_a_quorum_gives_up_its_claim() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Cluster::builder().outside(is_remote));
@@ -74,6 +75,7 @@ fn a_blocked_run_that_times_out_without_a_quorum_gives_up_its_claim() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_calls_with_a_policy_outlast_a_full_quota() {
     let nodes = Quota { nodes_hard: Some(1), ..Quota::default() };
     let bytes = Quota { bytes_hard: Some(1), ..Quota::default() };
@@ -147,6 +149,7 @@ fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
     let mut fleet = Fleet::of(Cluster::builder());
     let log = capture_log(&fleet);
@@ -167,6 +170,7 @@ fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_may_no_longer_read_its_plan_warns_and_resumes_with_the_permission() {
     let mut fleet = Fleet::of(Cluster::builder());
     let log = capture_log(&fleet);
@@ -196,6 +200,7 @@ fn a_member_that_may_no_longer_read_its_plan_warns_and_resumes_with_the_permissi
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_call_warns_once_a_minute_while_it_waits_for_the_cluster_and_never_for_a_holder() {
     let mut fleet = Fleet::of(Cluster::builder());
     let log = capture_log(&fleet);
@@ -253,6 +258,7 @@ fn a_waiter_that_has_lost_its_place_and_cannot_join_again_warns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
     let mut fleet = Fleet::of(Cluster::builder());
     let log = capture_log(&fleet);
@@ -284,6 +290,7 @@ fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn at_the_limit_on_watches_a_follower_fails_and_jobs_name_that_cause_and_resume() {
     for is_remote in [false, true] {
         let limits = Limits { watches_max: 8, ..Limits::default() };
@@ -316,6 +323,7 @@ fn at_the_limit_on_watches_a_follower_fails_and_jobs_name_that_cause_and_resume(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_outlasts_an_orderly_shutdown_uses_up_no_attempt() {
     for drops_call in [false, true] {
         let mut fleet = Fleet::of(Cluster::builder());
@@ -350,6 +358,7 @@ fn with_distant_machine(round_trip: Duration) -> Fleet {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_is_too_distant_for_its_ttl_falls_back_to_a_longer_one() {
     for round_trip in [300 * MS, 500 * MS] {
         let mut fleet = with_distant_machine(round_trip);
@@ -378,6 +387,7 @@ fn an_instance_that_is_too_distant_for_its_ttl_falls_back_to_a_longer_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_returns_to_its_short_ttl_without_an_interruption_once_writes_are_fast() {
     let mut fleet = with_distant_machine(300 * MS);
     let terms = Log::new();

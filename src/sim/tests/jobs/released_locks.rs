@@ -52,6 +52,7 @@ fn rivals(service: &Service) -> [[Lock; 2]; 4] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_is_free_for_its_service_as_soon_as_a_call_has_ended() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(slow_writes().outside(is_remote));

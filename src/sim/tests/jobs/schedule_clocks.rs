@@ -65,6 +65,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_other_instances_outvote_a_wrong_clock() {
     for (wrong, skew) in [(0, DAY), (0, -DAY), (1, DAY)] {
         let mut scene = Scene::new(3, &Schedule::every(SECOND).at_most_once());
@@ -83,6 +84,7 @@ fn the_other_instances_outvote_a_wrong_clock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_glitch_of_the_only_clock_neither_runs_nor_skips_a_time() {
     for skew in [DAY, -DAY] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND));
@@ -102,6 +104,7 @@ fn a_glitch_of_the_only_clock_neither_runs_nor_skips_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
     for skew in [-DAY, DAY] {
         for nodes in [1, 3] {
@@ -124,6 +127,7 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
     for skews in [&[80][..], &[80, 80], &[100, 70, 90]] {
@@ -144,6 +148,7 @@ fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_times_between_two_periods_of_early_runs_are_run() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
     for skews in [[DAY, 0, 75, 0], [100, 0, DAY, 0]] {
@@ -161,6 +166,7 @@ fn the_times_between_two_periods_of_early_runs_are_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_after_a_corrected_clock_loses_no_run() {
     let mut scene = Scene::new(1, &Schedule::every(SECOND));
     scene.fleet.set_skew(0, 90);
@@ -178,6 +184,7 @@ fn an_outage_after_a_corrected_clock_loses_no_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outvoted_clock_after_an_outage_loses_no_run() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     scene.call(0);
@@ -194,6 +201,7 @@ fn an_outvoted_clock_after_an_outage_loses_no_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspension_loses_no_run_that_is_due_at_least_once() {
     for nodes in [1, 3] {
         let mut scene = Scene::new(nodes, &Schedule::every(SECOND));
@@ -207,6 +215,7 @@ fn a_suspension_loses_no_run_that_is_due_at_least_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs() {
     for (nodes, skew) in [(3, -DAY), (1, -1_000 * DAY)] {
         let mut scene = Scene::new(nodes, &Schedule::every(SECOND));
@@ -224,6 +233,7 @@ fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_raft_leader_whose_clock_is_ahead_does_not_confirm_itself() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     // That clock dates the record.
@@ -238,6 +248,7 @@ fn a_raft_leader_whose_clock_is_ahead_does_not_confirm_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
     for (skew, counts) in [(9, true), (11, false)] {
         let mut scene = Scene::new(3, &Schedule::every(SECOND));
@@ -251,6 +262,7 @@ fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_waits_4_s_if_the_record_is_over_a_minute_old() {
     for (outage, wait) in [(57, 0), (63, 4)] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND));
@@ -265,6 +277,7 @@ fn a_leader_waits_4_s_if_the_record_is_over_a_minute_old() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
     for (ahead, fails) in [(3_590, false), (3_620, true)] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND).at_most_once());
@@ -283,6 +296,7 @@ fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sixteen_overdue_times_of_an_old_schedule_are_run() {
     for (overdue, expected) in [(15, 15), (20, 16)] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND));
@@ -297,6 +311,7 @@ fn sixteen_overdue_times_of_an_old_schedule_are_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_callers_on_one_member_have_one_vote() {
     for skew in [-1_800, 1_800] {
         let mut scene = Scene::new(3, &Schedule::every(SECOND));
@@ -313,6 +328,7 @@ fn several_callers_on_one_member_have_one_vote() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_record_that_an_old_release_has_left_in_the_future_is_set_back() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| scene.call(index));
@@ -326,6 +342,7 @@ fn a_record_that_an_old_release_has_left_in_the_future_is_set_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_instance_resigns_while_all_disks_are_full() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| scene.call(index));

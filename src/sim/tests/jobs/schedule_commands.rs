@@ -67,6 +67,7 @@ impl Scheduled {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_lets_the_run_finish_and_its_times_are_skipped_or_caught_up() {
     for schedule in [Schedule::every(SECOND), Schedule::every(SECOND).at_most_once()] {
         let mut test = Scheduled::new(Fleet::members(), schedule);
@@ -91,6 +92,7 @@ fn a_pause_lets_the_run_finish_and_its_times_are_skipped_or_caught_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_requested_run_happens_once_during_a_pause_and_leaves_the_record_alone() {
     let mut test = Scheduled::new(Fleet::members(), Schedule::every(SECOND));
     test.put("paused", b"");
@@ -108,6 +110,7 @@ fn a_requested_run_happens_once_during_a_pause_and_leaves_the_record_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requested_runs_never_overlap_others_also_during_a_failover() {
     each_way(|builder, seed| {
         let mut test = Scheduled::new(builder, Schedule::every(SECOND));
@@ -129,6 +132,7 @@ fn requested_runs_never_overlap_others_also_during_a_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_does_not_repeat_a_requested_run() {
     let schedule = Schedule::every(SECOND).at_most_once();
     let mut test = Scheduled::new(Fleet::members(), schedule.clone());
@@ -144,6 +148,7 @@ fn a_restore_does_not_repeat_a_requested_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
     let mut fleet = Fleet::new();
     let policy = Log::new().policy().run_attempts(2).run_timeout(SECOND);
@@ -169,6 +174,7 @@ fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_member_knows_why_it_has_lost_its_leader() {
     let causes = |fault: fn(&mut Fleet)| {
         let mut fleet = Fleet::new();
@@ -198,6 +204,7 @@ fn each_member_knows_why_it_has_lost_its_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_that_follows_a_resume_at_any_distance_holds() {
     let builder = Fleet::members().round_trips(|_, _| 20 * MS);
     let mut test = Scheduled::new(builder, Schedule::every(SECOND));
@@ -233,6 +240,7 @@ fn a_request_that_could_not_be_deleted_runs_once_the_permission_is_granted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_that_may_not_delete_a_command_goes_on() {
     let mut test = Scheduled::new(Fleet::members(), Schedule::every(SECOND));
     let rights = Rights::READ | Rights::WRITE | Rights::CREATE;

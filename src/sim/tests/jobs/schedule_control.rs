@@ -12,6 +12,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_and_a_resumption_can_be_repeated_and_are_shown() {
     for is_remote in [false, true] {
         let mut scene = Scene::of(Cluster::builder().outside(is_remote));
@@ -150,6 +151,7 @@ fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_that_may_not_read_its_pause_warns_and_finds_its_end() {
     for is_deleted in [false, true] {
         let mut scene = Scene::new();

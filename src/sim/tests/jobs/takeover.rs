@@ -51,6 +51,7 @@ fn silence(cluster: &mut Cluster, node: NodeId) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_job_of_a_killed_member_or_a_silent_follower_moves_within_five_quarters_of_its_ttl() {
     for ttl in TTLS {
         let times = [takeover(ttl, 0, kill), takeover(ttl, 2, kill), takeover(ttl, 0, silence)];
@@ -60,6 +61,7 @@ fn the_job_of_a_killed_member_or_a_silent_follower_moves_within_five_quarters_of
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_job_of_a_silent_raft_leader_moves_after_an_election() {
     for ttl in TTLS {
         let time = takeover(ttl, 2, silence);
@@ -69,6 +71,7 @@ fn the_job_of_a_silent_raft_leader_moves_after_an_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_healthy_job_is_interrupted_under_a_steady_leader() {
     for ttl in TTLS {
         let mut fleet = Fleet::of(builder(ttl, 0));
@@ -82,6 +85,7 @@ fn no_healthy_job_is_interrupted_under_a_steady_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_healthy_job_is_interrupted_while_raft_leaders_are_killed() {
     for ttl in TTLS {
         let mut fleet = Fleet::of(builder(ttl, 0));
@@ -108,6 +112,7 @@ fn no_healthy_job_is_interrupted_while_raft_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_session_that_asks_is_short_and_only_then_does_the_leader_write_more() {
     let mut fleet = Fleet::of(builder(TTLS[0], 0));
     let entries_in_5_s = |fleet: &mut Fleet| {
@@ -132,6 +137,7 @@ fn only_a_session_that_asks_is_short_and_only_then_does_the_leader_write_more() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shorter_ttl_keeps_the_promise_of_the_first_one() {
     let mut fleet = Fleet::of(builder(TTLS[0], 0));
     let service = fleet.service(0);
@@ -147,6 +153,7 @@ fn a_shorter_ttl_keeps_the_promise_of_the_first_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on_another() {
     let mut fleet = Fleet::of(Cluster::builder().outside(true).commit_latency(5 * MS));
     let log = LogCapture::default();
@@ -175,6 +182,7 @@ fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_job_gets_its_short_ttl_when_the_upgrade_is_finished() {
     let builder = Cluster::builder().config(|config| {
         config.fast_takeover(TTLS[0]).release(Release::V0_4).upgrade_delay(SECOND)
@@ -201,6 +209,7 @@ fn a_running_job_gets_its_short_ttl_when_the_upgrade_is_finished() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_with_short_sessions_is_restored() {
     let mut fleet = Fleet::of(builder(TTLS[0], 0));
     let terms = Log::new();
@@ -214,6 +223,7 @@ fn a_backup_with_short_sessions_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_ttl_below_ten_ticks_is_refused() {
     let error = builder(499 * MS, 0).build().map(drop).unwrap_err();
     let expected = "TTL of the fast takeover in ms must be from 500 to 3600000, not 499";

@@ -51,6 +51,7 @@ fn schedule(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_that_is_taken_during_a_shutdown_gets_its_own_5_s_and_no_later_one_starts() {
     let mut fleet = Fleet::new();
     let service = fleet.service(0);
@@ -70,6 +71,7 @@ fn a_lock_that_is_taken_during_a_shutdown_gets_its_own_5_s_and_no_later_one_star
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shutdown_waits_5_s_more_for_a_job_whose_term_has_ended() {
     let mut fleet = Fleet::new();
     let service = fleet.service(0);
@@ -85,6 +87,7 @@ fn a_shutdown_waits_5_s_more_for_a_job_whose_term_has_ended() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_partition_moves_when_its_notice_is_over() {
     for notice in [None, Some(2 * SECOND)] {
         let mut fleet = Fleet::new();
@@ -99,6 +102,7 @@ fn a_partition_moves_when_its_notice_is_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_probation_lasts_two_ttls_and_four_after_a_repeated_failure() {
     let mut fleet = Fleet::new();
     let ttl = 3 * SECOND;
@@ -116,6 +120,7 @@ fn a_probation_lasts_two_ttls_and_four_after_a_repeated_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_is_remembered_for_ten_minutes() {
     let cases = testkit::length::pick(&[(30, 2)][..], &[(590, 2), (610, 0)]);
     for &(seconds, ttls) in cases {
@@ -137,6 +142,7 @@ fn a_failure_is_remembered_for_ten_minutes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_second_member_plans_after_2_s() {
     let mut fleet = Fleet::new();
     let [stalled, second] = [0, 1].map(|index| fleet.service(index));
@@ -148,6 +154,7 @@ fn the_second_member_plans_after_2_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_with_a_full_disk_gives_notice_after_2_s_and_returns_after_5_s_with_space() {
     let mut fleet = Fleet::new();
     let terms = Log::new();
@@ -168,6 +175,7 @@ fn an_instance_with_a_full_disk_gives_notice_after_2_s_and_returns_after_5_s_wit
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_time_is_run_up_to_its_max_delay_and_skipped_after_it() {
     for (late_ms, is_run) in [(2_800, true), (3_100, false)] {
         let mut fleet = Fleet::new();
@@ -185,6 +193,7 @@ fn a_time_is_run_up_to_its_max_delay_and_skipped_after_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_during_the_record_extends_the_max_delay_by_a_second() {
     for (stall_ms, is_run) in [(1_800, true), (2_200, false)] {
         let mut fleet = Fleet::new();
@@ -202,6 +211,7 @@ fn an_outage_during_the_record_extends_the_max_delay_by_a_second() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_are_shared_among_the_instances() {
     let mut fleet = Fleet::new();
     let runs = Log::new();
@@ -222,6 +232,7 @@ fn schedules_are_shared_among_the_instances() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_that_is_always_behind_moves_after_a_minute() {
     let mut fleet = Fleet::new();
     let machines = Log::new();
@@ -240,6 +251,7 @@ fn a_schedule_that_is_always_behind_moves_after_a_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_is_not_handed_to_an_instance_that_is_dead_or_has_other_times() {
     for is_dead in [true, false] {
         let mut fleet = Fleet::new();
@@ -261,6 +273,7 @@ fn a_schedule_is_not_handed_to_an_instance_that_is_dead_or_has_other_times() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiter_gives_up_at_its_timeout_and_10_s_later_without_a_quorum() {
     let mut fleet = Fleet::new();
     let service = fleet.service(0);
@@ -280,6 +293,7 @@ fn a_waiter_gives_up_at_its_timeout_and_10_s_later_without_a_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiter_is_woken_by_a_deletion_or_else_by_its_own_check() {
     for is_hidden in [false, true] {
         let mut fleet = Fleet::new();
@@ -309,6 +323,7 @@ fn a_waiter_is_woken_by_a_deletion_or_else_by_its_own_check() {
 
 /// The callers ahead of the waiter are never polled again, so the queue does not move by itself.
 #[test]
+#[ignore = "slow"]
 fn a_waiter_for_a_permit_follows_a_raised_limit_and_the_queue_from_any_distance() {
     for (ahead, raises) in [(1, true), (20, true), (20, false)] {
         let mut fleet = Fleet::new();
@@ -337,6 +352,7 @@ fn a_waiter_for_a_permit_follows_a_raised_limit_and_the_queue_from_any_distance(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_distant_waiter_looks_for_a_raised_limit_once_a_second() {
     let mut fleet = Fleet::new();
     let [stalled, own] = [0, 1].map(|index| fleet.service(index));
@@ -356,6 +372,7 @@ fn a_distant_waiter_looks_for_a_raised_limit_once_a_second() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shutdown_does_not_drop_the_job_of_a_lock_with_the_job_around_it() {
     for (is_leader, is_own_lock) in [(true, true), (true, false), (false, true)] {
         let mut fleet = Fleet::new();
@@ -390,6 +407,7 @@ fn a_shutdown_does_not_drop_the_job_of_a_lock_with_the_job_around_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_search_for_a_successor_skips_no_time() {
     for (interval, max_delay) in [(SECOND, Duration::ZERO), (300 * MS, 20 * MS)] {
         let mut fleet = Fleet::new();

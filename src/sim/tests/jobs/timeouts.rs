@@ -58,6 +58,7 @@ fn a_free_lock_is_acquired_after_the_request_timeout_while_slow_writes_succeed()
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_quorum_a_write_that_waits_for_a_session_is_not_applied_and_no_close_succeeds() {
     let mut fleet = Fleet::of(Cluster::builder());
     let [new, open] = [0, 0].map(|index| fleet.service(index));

@@ -153,11 +153,13 @@ fn fail_every_request(is_remote: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_on_a_member_runs_or_says_why_whichever_request_fails() {
     fail_every_request(false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_on_a_remote_client_runs_or_says_why_whichever_request_fails() {
     fail_every_request(true);
 }

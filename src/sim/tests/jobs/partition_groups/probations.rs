@@ -43,6 +43,7 @@ fn a_probation_follows_a_lost_membership_but_not_a_drain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_probation_doubles_after_a_second_failure() {
     let mut scene = Scene::single();
     let _healthy = Instance::start(&mut scene, named("healthy"));
@@ -56,6 +57,7 @@ fn a_probation_doubles_after_a_second_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_presence_that_has_been_rewritten_after_a_failure_is_deleted_by_an_orderly_end() {
     // Most steps would only be ticks and polls.
     let builder = Cluster::builder().nodes(1).config(|config| config.tick_interval(250 * MS));

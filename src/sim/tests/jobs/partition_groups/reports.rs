@@ -16,6 +16,7 @@ fn a_failure_that_ends_a_call_is_published_for_its_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_does_not_warn_while_it_waits_for_the_previous_owner() {
     // Most steps would only be ticks and polls.
     let builder = Cluster::builder().nodes(1).config(|config| config.tick_interval(250 * MS));

@@ -63,6 +63,7 @@ fn an_attempt_and_its_delay_are_not_affected_by_a_requested_run_of_the_same_time
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_attempt_is_stored_so_that_a_successor_does_not_report_that_the_job_has_not_run() {
     for has_max_delay in [true, false] {
         let mut scene = Scene::new();

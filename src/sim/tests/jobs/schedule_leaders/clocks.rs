@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_the_raft_leader_overrules_is_compared_again_every_10_s() {
     let mut scene = Scene::new();
     let _call = scene.call_on(0, from_5_every(30));
@@ -16,6 +17,7 @@ fn a_clock_that_the_raft_leader_overrules_is_compared_again_every_10_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_is_in_use_is_not_compared_again_and_its_adjustments_apply_at_once() {
     let mut scene = Scene::new();
     // The other candidate does not confirm the time.
@@ -34,6 +36,7 @@ fn a_clock_that_is_in_use_is_not_compared_again_and_its_adjustments_apply_at_onc
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_one_of_three_witnesses_confirms_waits_for_the_other_two() {
     let mut scene = Scene::of(Cluster::builder().nodes(5));
     let names = Log::new();
@@ -72,6 +75,7 @@ fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_con
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
     let mut scene = Scene::new();
     scene.fleet.set_skew(2, -2_000_000_000);

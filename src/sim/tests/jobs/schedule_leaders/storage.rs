@@ -54,6 +54,7 @@ fn a_loss_that_does_not_fit_into_the_outcomes_is_reported_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
     for has_new_leadership in [true, false] {
         let mut scene = Scene::single();

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
     let schedule = from_5_every(6);
     let punctual = schedule.clone().max_delay(SECOND);
@@ -25,6 +26,7 @@ fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
     for has_old_release in [false, true] {
         // Remote clients count as machines of their own, even if they use the same member.
@@ -46,6 +48,7 @@ fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_turn_of_hosts_that_are_all_above_their_shares_ends_early_only_once() {
     let mut scene = Scene::new();
     let names = Log::new();
@@ -62,6 +65,7 @@ fn a_turn_of_hosts_that_are_all_above_their_shares_ends_early_only_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_busy_leader_does_not_hand_over_if_that_would_skip_a_time() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     let names = Log::new();
