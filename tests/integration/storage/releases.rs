@@ -9,18 +9,15 @@ use std::{
     fs::{self, File},
     io,
     path::{Path as Dir, PathBuf},
-    pin::pin,
-    sync::{Arc, Mutex},
-    task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use bytes::Buf as _;
+use fixtures::world::{Server, World, numbers};
 use flate2::read::GzDecoder;
 use quorate::{
     Bytes, ClusterId, Config, CreateMode, DigestId, Identities, Identity, Limits, List, NodeId,
     Now, Path, Release, Service, View,
-    client::Clock,
     driver::{Host, Inbox, MemoryNetwork, Storage},
     node::Consistency,
     store::{Batch, BoxError, Change, Store},
@@ -137,13 +134,13 @@ fn check_restored(release: Release) {
     copy(&stored.join("1"), data.path());
     let id = NodeId::new(1).expect("not 0");
     let config = Config::founding(ClusterId::named("restored"), id, [id]).build();
-    let mut cluster = Cluster::open([config.expect("in range")], |_| data.path().into());
-    cluster.check_recovered(release, &stored);
-    assert_eq!(cluster.hosts[0].node().status().predecessors.len(), 1);
+    let mut cluster = open([config.expect("in range")], |_| data.path().into());
+    check_recovered(&mut cluster, release, &stored);
+    assert_eq!(first_host(&cluster).node().status().predecessors.len(), 1);
 
-    let service = Service::new(cluster.hosts[0].client());
-    assert_eq!(cluster.wait(service.get("/restored")), Ok(Some("written later".into())));
-    cluster.check_recipes(release);
+    let service = Service::new(first_host(&cluster).client());
+    assert_eq!(cluster.finish(service.get("/restored")), Ok(Some("written later".into())));
+    check_recipes(&mut cluster, release);
 }
 
 fn check_backup(release: Release) {
@@ -153,29 +150,29 @@ fn check_backup(release: Release) {
     let backup = [fs::read(stores.join("backup")).expect("the backup").into()];
     let config = Config::restoring(ClusterId::named("restored"), id, [id], backup);
     let config = config.found_at_once(true).build().expect("a valid backup");
-    let mut cluster = Cluster::open([config], |_| data.path().into());
+    let mut cluster = open([config], |_| data.path().into());
 
     let owner = Identity::Digest(DigestId::new("ann", "hash").expect("valid"));
-    let anonymous = cluster.hosts[0].client();
+    let anonymous = first_host(&cluster).client();
     let client = anonymous.with_identities(Identities::new([owner]).expect("one identity"));
-    cluster.wait(client.get(&Path::root(), Consistency::Linearizable)).expect("a leader");
-    assert_eq!(cluster.hosts[0].node().status().predecessors.len(), 1);
-    let view = cluster.wait(client.view()).expect("a view");
+    cluster.finish(client.get(&Path::root(), Consistency::Linearizable)).expect("a leader");
+    assert_eq!(first_host(&cluster).node().status().predecessors.len(), 1);
+    let view = cluster.finish(client.view()).expect("a view");
     let expected = fs::read_to_string(stores.join("backup.expected")).expect("the listing");
     assert_eq!(listing(&view, &Path::root()), expected);
 
-    let denied = cluster.wait(anonymous.get(&path("/secret"), Consistency::Linearizable));
+    let denied = cluster.finish(anonymous.get(&path("/secret"), Consistency::Linearizable));
     assert!(denied.is_err(), "the ACL was not restored");
-    cluster.wait(client.create(&path("/after"), "", CreateMode::Persistent)).expect("a write");
+    cluster.finish(client.create(&path("/after"), "", CreateMode::Persistent)).expect("a write");
     if release >= V0_3 {
-        cluster.check_recipes(release);
+        check_recipes(&mut cluster, release);
     }
 }
 
 fn check_directories(release: Release) {
     let stores = stores(release);
     let copies = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::open(founders(), |id| {
+    let cluster = open(founders(), |id| {
         copy(&stores.join(id), &copies.path().join(id));
         copies.path().join(id).into()
     });
@@ -184,12 +181,12 @@ fn check_directories(release: Release) {
 
 fn check_records(release: Release) {
     let records = stores(release).join("records");
-    let cluster = Cluster::open(founders(), |id| Records::read(&records.join(id)).into());
+    let cluster = open(founders(), |id| Records::read(&records.join(id)).into());
     check_founders(cluster, release, &records);
 }
 
 fn founders() -> [Config; 3] {
-    let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not 0"));
+    let ids = numbers();
     ids.map(|id| {
         // The limits of the stored cluster apply, not those of this configuration.
         let mut limits = Limits::default();
@@ -199,33 +196,33 @@ fn founders() -> [Config; 3] {
     })
 }
 
-fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
-    cluster.check_recovered(release, stored);
+fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
+    check_recovered(&mut cluster, release, stored);
     if release >= V0_5 {
-        values_and_records::check_recovered(&cluster.hosts[0].node().view(), release);
+        values_and_records::check_recovered(&first_host(&cluster).node().view(), release);
     }
 
-    let client = cluster.hosts[1].client();
+    let client = cluster.client(numbers()[1]);
     let write = client.create(&path("/after"), "written later", CreateMode::Persistent);
-    cluster.wait(write).expect("a write");
+    cluster.finish(write).expect("a write");
     let read = client.get(&path("/last"), Consistency::Linearizable);
-    let (data, _) = cluster.wait(read).expect("the log tail was applied");
+    let (data, _) = cluster.finish(read).expect("the log tail was applied");
     assert_eq!(data, "not in the snapshot");
     if release >= V0_4 {
-        ranges::check(&cluster.wait(client.view()).expect("a view"));
+        ranges::check(&cluster.finish(client.view()).expect("a view"));
     }
 
     // After the upgrade delay, the newest rules are in force.
     cluster.run_for(Duration::from_secs(12));
-    for host in &cluster.hosts {
+    for Server { host, .. } in cluster.servers.values() {
         assert_eq!(host.node().status().release, NEWEST_RULES);
     }
     if release >= V0_5 {
         cluster.run_for(values_and_records::EXPIRY);
-        values_and_records::check_expired(&cluster.hosts[0].node().view());
+        values_and_records::check_expired(&first_host(&cluster).node().view());
     }
     if release >= V0_3 {
-        cluster.check_recipes(release);
+        check_recipes(&mut cluster, release);
     }
 }
 
@@ -261,105 +258,60 @@ impl Store for Records {
     }
 }
 
-/// The virtual time between two rounds of turns.
-const STEP: Duration = Duration::from_millis(50);
-
-/// Hosts on virtual time.
-struct Cluster {
-    hosts: Vec<Host>,
-    now: Arc<Mutex<Duration>>,
+/// Opens each member on the storage that `storage` returns for its id.
+fn open(configs: impl IntoIterator<Item = Config>, storage: impl Fn(&str) -> Storage) -> World {
+    let mut cluster = World::default();
+    cluster.step_time = Duration::from_millis(50);
+    cluster.turns_per_step = 8;
+    cluster.wall_ms = Some(1_800_000_000_000);
+    let network = MemoryNetwork::new();
+    for config in configs {
+        let id = config.id();
+        let inbox = Inbox::new();
+        let transport = network.connect(id, inbox.clone());
+        let host = Host::with_storage(config, storage(&id.to_string()), transport, inbox);
+        cluster.add(host.expect("a later release opens the store"));
+    }
+    cluster
 }
 
-impl Cluster {
-    /// Opens each member on the storage that `storage` returns for its id.
-    fn open(configs: impl IntoIterator<Item = Config>, storage: impl Fn(&str) -> Storage) -> Self {
-        let network = MemoryNetwork::new();
-        let now = Arc::new(Mutex::new(Duration::ZERO));
-        let open = |config: Config| {
-            let id = config.id();
-            let inbox = Inbox::new();
-            let transport = network.connect(id, inbox.clone());
-            let host = Host::with_storage(config, storage(&id.to_string()), transport, inbox);
-            let now = Arc::clone(&now);
-            let clock = Clock::new(move || *now.lock().expect("one thread"));
-            let mut random = id.as_u64();
-            host.expect("a later release opens the store").simulated(clock, move || {
-                random += 5_000;
-                u128::from(random).to_le_bytes()
-            })
-        };
-        Self { hosts: configs.into_iter().map(open).collect(), now }
-    }
+fn first_host(cluster: &World) -> &Host {
+    &cluster.servers[&numbers()[0]].host
+}
 
-    /// Checks that the state is the one that the earlier release recovered from the same stores.
-    fn check_recovered(&mut self, release: Release, stored: &Dir) {
-        let mut recovered = String::new();
-        for host in &mut self.hosts {
-            host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
-            let status = host.node().status();
-            assert_eq!(status.release, release);
-            recovered += &format!(
-                "{} {} {} {:016x} {} {} {}\n",
-                status.id,
-                status.applied,
-                status.zxid.as_u64(),
-                status.digest,
-                status.znodes,
-                status.sessions,
-                status.tree_bytes
-            );
-        }
-        assert_eq!(recovered, fs::read_to_string(stored.join("expected")).expect("the status"));
+/// Checks that the state is the one that the earlier release recovered from the same stores.
+fn check_recovered(cluster: &mut World, release: Release, stored: &Dir) {
+    let mut recovered = String::new();
+    for Server { host, .. } in cluster.servers.values_mut() {
+        host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
+        let status = host.node().status();
+        assert_eq!(status.release, release);
+        recovered += &format!(
+            "{} {} {} {:016x} {} {} {}\n",
+            status.id,
+            status.applied,
+            status.zxid.as_u64(),
+            status.digest,
+            status.znodes,
+            status.sessions,
+            status.tree_bytes
+        );
     }
+    assert_eq!(recovered, fs::read_to_string(stored.join("expected")).expect("the status"));
+}
 
-    fn check_recipes(&mut self, release: Release) {
-        let service = Service::new(self.hosts[0].client());
-        self.wait(recipes::check_persistent_state(&service)).expect("the recipes work");
-        if release >= V0_6 {
-            // The writer's schedules have run for almost this long. A leader would not trust a
-            // clock that is behind their records.
-            self.run_for(Duration::from_secs(50).saturating_sub(service.now()));
-        }
-        self.wait(recipes::check_takeover(&service)).expect("the recipes work");
-        if release >= V0_6 {
-            let is_restored = !self.hosts[0].node().status().predecessors.is_empty();
-            self.wait(outcomes::check(&service, is_restored)).expect("the schedule works");
-        }
+fn check_recipes(cluster: &mut World, release: Release) {
+    let service = Service::new(first_host(cluster).client());
+    cluster.finish(recipes::check_persistent_state(&service)).expect("the recipes work");
+    if release >= V0_6 {
+        // The writer's schedules have run for almost this long. A leader would not trust a
+        // clock that is behind their records.
+        cluster.run_for(Duration::from_secs(50).saturating_sub(service.now()));
     }
-
-    fn run_for(&mut self, time: Duration) {
-        for _ in 0..time.as_millis() / STEP.as_millis() {
-            self.step();
-        }
-    }
-
-    fn step(&mut self) {
-        let mono = {
-            let mut now = self.now.lock().expect("one thread");
-            *now += STEP;
-            *now
-        };
-        for _ in 0..8 {
-            for host in &mut self.hosts {
-                let turn = host.turn(Now { mono, wall_ms: 1_800_000_000_000 });
-                for done in turn.housework.into_iter().filter_map(|task| task.run()) {
-                    host.background_task_done(done);
-                }
-            }
-        }
-    }
-
-    fn wait<F: Future>(&mut self, future: F) -> F::Output {
-        let mut future = pin!(future);
-        for _ in 0..1_000 {
-            if let Poll::Ready(output) =
-                future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-            {
-                return output;
-            }
-            self.step();
-        }
-        panic!("no response in 50 s of virtual time");
+    cluster.finish(recipes::check_takeover(&service)).expect("the recipes work");
+    if release >= V0_6 {
+        let is_restored = !first_host(cluster).node().status().predecessors.is_empty();
+        cluster.finish(outcomes::check(&service, is_restored)).expect("the schedule works");
     }
 }
 
