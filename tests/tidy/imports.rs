@@ -14,6 +14,7 @@ const ROWS: [&[&str]; 16] = [
         "proto",
         "record",
         "release",
+        "collections",
         "mutant",
         "invariant",
         "cost",
