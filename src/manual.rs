@@ -15,7 +15,7 @@
 //!
 //! - Build your service: [`recipes`], [`schedules`], [`data_model`], [`clients`], [`testing`],
 //!   [`building`].
-//! - Operate: [`observing`], [`configuration`], [`upgrading`].
+//! - Operate: [`recovery`], [`observing`], [`configuration`], [`upgrading`].
 //! - Repair: [`on_call`], [`problems`], [`split_brain`].
 //! - Embed without `Member`: [`embedding`], [`members`].
 //! - Serve ZooKeeper clients: [`sharing`].
@@ -114,6 +114,10 @@ pub mod deploying {}
 #[doc = include_str!("../docs/anchors.md")]
 #[doc = link_script!()]
 pub mod anchors {}
+
+#[doc = include_str!("../docs/recovery.md")]
+#[doc = link_script!()]
+pub mod recovery {}
 
 #[cfg(feature = "tls-no-provider")]
 #[doc = include_str!("../docs/securing.md")]

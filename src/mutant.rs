@@ -219,6 +219,26 @@ mutants! {
     ClosesUnderLease, "closes-under-lease", "anchor", "a closed record never has a wait";
     LeaseOutlastsWait, "lease-outlasts-wait", "anchor", "a TTL may exceed the record's wait";
     RescuesRenewedRecord, "rescues-renewed-record", "anchor", "a rescue ignores renewals";
+    // Automatic recovery, in the order of its rules.
+    TurnsOffInOneStep, "turns-off-in-one-step", "recovery", "the gate goes before the finite wait";
+    TtlOutlastsRecovery, "ttl-outlasts-recovery", "recovery", "the setting limits no TTL";
+    WaitIgnoresOlderSessions, "wait-ignores-sessions", "recovery", "a long TTL outlasts the wait";
+    StaleLeaderLowersWait, "stale-leader-lowers-wait", "recovery", "an old setting is recorded";
+    PermitCountsFromReply, "permit-counts-from-reply", "recovery", "a slow reply extends a permit";
+    PermitIsWholeWait, "permit-is-whole-wait", "recovery", "a permit leaves no time for leases";
+    PermitOutlivesSetting, "permit-outlives-setting", "recovery", "a new setting keeps the permit";
+    IgnoresUnappliedSetting, "ignores-unapplied-setting", "recovery", "a new leader is not bound";
+    PermitNeverEnds, "permit-never-ends", "recovery", "a leader serves without the anchor";
+    ReadsPassGate, "reads-pass-gate", "recovery", "a replaced cluster confirms reads";
+    NeverHandsOver, "never-hands-over", "recovery", "a leader without the anchor stays";
+    MarksByOwnOption, "marks-by-own-option", "recovery", "the record's wait is ignored";
+    OutageCountsAsSilence, "outage-counts-as-silence", "recovery", "an outage ends the cluster";
+    NeverDefers, "never-defers", "recovery", "a survivor that lacks writes founds at once";
+    DefersForever, "defers-forever", "recovery", "a survivor without the anchor blocks the others";
+    EmptyStopsDeferring, "empty-stops-deferring", "recovery", "an empty tree replaces a survivor";
+    RecoversDespiteNeverFound, "recovers-despite-never-found", "recovery", "an empty tree starts";
+    FounderUsesOwnOption, "founder-uses-own-option", "recovery", "the first setting is unrecorded";
+    OverwritesUnrelated, "overwrites-unrelated", "recovery", "a forgotten cluster returns";
 }
 
 impl Mutant {

@@ -24,7 +24,7 @@ pub struct EntryRecord {
 pub struct CommandRecord {
     #[prost(
         oneof = "command_record::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub kind: ::core::option::Option<command_record::Kind>,
 }
@@ -62,6 +62,10 @@ pub mod command_record {
         /// Since release 0.5. From here on, a keep-alive can shorten the TTL of its session.
         #[prost(bool, tag = "14")]
         AllowShortSessions(bool),
+        /// Since release 0.7. The seconds before an automatic recovery: 0 removes the setting, and the
+        /// highest value is endless. It is the only command of its entry.
+        #[prost(uint32, tag = "15")]
+        SetRecovery(u32),
     }
 }
 /// A session's transaction, applied exactly once and in sequence order.
@@ -856,6 +860,15 @@ pub struct SnapshotHead {
     /// Since release 0.6. Whether the cluster was founded through an anchor, which limits its TTLs.
     #[prost(bool, tag = "17")]
     pub anchored: bool,
+    /// Since release 0.7. The value and the zxid of the last `set_recovery`, or 0 for both.
+    #[prost(uint32, tag = "18")]
+    pub recovery_seconds: u32,
+    #[prost(uint64, tag = "19")]
+    pub recovery_zxid: u64,
+    /// Since release 0.7. The number of leading predecessors whose tree the cluster continues. Present
+    /// only if it was founded with automatic recovery.
+    #[prost(uint32, optional, tag = "20")]
+    pub inherited: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ParametersRecord {
@@ -1538,6 +1551,9 @@ pub struct AnchoredRecord {
     /// In a response: whether the nonce of the request is among the applicants in the sender's anchor.
     #[prost(bool, tag = "7")]
     pub lists_caller: bool,
+    /// Since release 0.7. Whether its latest calls to the anchor have succeeded.
+    #[prost(bool, tag = "8")]
+    pub reaches_anchor: bool,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2151,6 +2167,9 @@ pub struct StatusRecord {
     /// Since 0.5. Ids that are equal modulo this number belong to one server, unless it is 0.
     #[prost(uint64, tag = "48")]
     pub id_modulus: u64,
+    /// Since 0.7. The wait before an automatic recovery, or 0 if there is none.
+    #[prost(uint64, tag = "49")]
+    pub recover_after_seconds: u64,
 }
 /// The loss of a leader, as one member has seen it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2291,4 +2310,7 @@ pub struct MemberState {
     /// Since release 0.4. The number of leading addresses that belong to voters.
     #[prost(uint32, tag = "9")]
     pub voters: u32,
+    /// Since release 0.7. As in SnapshotHead.
+    #[prost(uint32, optional, tag = "10")]
+    pub inherited: ::core::option::Option<u32>,
 }

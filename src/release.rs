@@ -36,8 +36,11 @@ impl Release {
     /// parents together with its znode.
     pub(crate) const V0_6: Self = Self { major: 0, minor: 6 };
 
+    /// Adds the automatic recovery of a cluster with an anchor.
+    pub(crate) const V0_7: Self = Self { major: 0, minor: 7 };
+
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_6;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_7;
 
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {

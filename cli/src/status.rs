@@ -55,6 +55,7 @@ impl Status {
                 "configured": status.configured.iter().map(|id| id.as_u64()).collect::<Vec<_>>(),
                 "configured_text": configured,
                 "release": status.release.to_string(),
+                "recover_after_seconds": status.recover_after.map(|wait| wait.as_secs()),
                 "members": status.members.len(),
                 "voters": voters,
                 "znodes": status.znodes,
@@ -93,6 +94,9 @@ impl Status {
             ("disk", format!("log {} bytes, snapshots {}", disk.log_bytes, disk.snapshot_bytes)),
         ] {
             print::say(&format!("{name:<12}{value}"))?;
+        }
+        if let Some(wait) = status.recover_after {
+            print::say(&format!("{:<12}automatic, after {} s", "recovery", wait.as_secs()))?;
         }
         for election in elections.iter().rev().take(ELECTIONS_SHOWN).rev() {
             print::say(&format!("{:<12}{}", "election", print::line(&election.summary())))?;

@@ -2,7 +2,7 @@
 #
 # In each case, the instances or paths `bad` and `new` must raise the alert, and the others must not.
 # These cases check the thresholds. tests/operating/test_alerts.py causes the real incidents.
-rule_files: [alerts.yaml]
+rule_files: [alerts.yaml, anchor-alerts.yaml]
 evaluation_interval: 1m
 tests:
   - interval: 1m
@@ -187,3 +187,23 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="QuorateJobsHidden",alertstate="firing"})
         eval_time: 10m
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_waiting_for_anchor{instance="bad"}', values: 1x20 }
+      - { series: 'quorate_waiting_for_anchor{instance="good"}', values: 0x9 1 0x9 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="QuorateAnchorDown",alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_recoveries_total{instance="bad"}', values: 0x25 1x10 }
+      - { series: 'quorate_recoveries_total{instance="new"}', values: _x25 1x10 }
+      - { series: 'quorate_recoveries_total{instance="long ago"}', values: 1x35 }
+      - { series: 'quorate_recoveries_total{instance="good"}', values: 0x35 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="QuorateRecovered",alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{instance="bad"}', value: 1 }
+          - { labels: '{instance="new"}', value: 1 }

@@ -425,6 +425,28 @@ impl Client {
         self.on_node(|node| node.longest_ttl())
     }
 
+    /// Asks the node for the state with which it needs the anchor's record to be renewed.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn request_permit(&self) -> Completion<Option<crate::node::PermitRequest>> {
+        self.on_node(|node| node.request_permit())
+    }
+
+    /// Tells the node that the record has been renewed for `request`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn grant_permit(
+        &self,
+        request: crate::node::PermitRequest,
+        option: Option<crate::config::RecoveryWait>,
+    ) {
+        drop(self.on_node(move |node| node.grant_permit(request, option)));
+    }
+
+    /// Tells the node whether its leader seems to have stopped renewing the record.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_record_stale(&self, is_stale: bool) {
+        drop(self.on_node(move |node| node.set_record_stale(is_stale)));
+    }
+
     /// Sets or clears a conflict with a peer. While one is set and the node is the only voter, it
     /// refuses clients.
     ///

@@ -18,7 +18,7 @@ use prost::{
 use thiserror::Error;
 
 use crate::{
-    config::Parameters,
+    config::{Parameters, RecoveryWait},
     id::{LeaseId, NodeId, Origin, SecretHash, SessionId, StoreId, Zxid},
     op::{Identities, Txn},
     path::Path,
@@ -116,6 +116,9 @@ pub(crate) enum Command {
     },
     /// Lets keep-alives shorten their sessions (docs/design/sessions.md, "Short sessions").
     AllowShortSessions,
+    /// Changes or removes the setting for automatic recovery (docs/design/recovery.md, "The
+    /// rules"). It is the only command of its entry.
+    SetRecovery(Option<RecoveryWait>),
     /// Makes the members compare their state digests at an earlier entry
     /// (docs/design/divergence.md, "Comparing").
     CompareStates {
@@ -306,6 +309,7 @@ impl Command {
             }
             Self::AwaitVoters { count } => Kind::AwaitVoters(proto::AwaitVoters { count: *count }),
             Self::AllowShortSessions => Kind::AllowShortSessions(true),
+            Self::SetRecovery(wait) => Kind::SetRecovery(wait.map_or(0, RecoveryWait::encode)),
             Self::SetLimits { origin, limits } => Kind::SetLimits(proto::SetLimits {
                 origin: Some(origin_to_record(origin)),
                 limits: Some(limits.to_record()),
@@ -367,6 +371,11 @@ impl Command {
             }
             Kind::AwaitVoters(record) => Self::AwaitVoters { count: record.count },
             Kind::AllowShortSessions(_) => Self::AllowShortSessions,
+            Kind::SetRecovery(0) => Self::SetRecovery(None),
+            Kind::SetRecovery(seconds) => {
+                let wait = RecoveryWait::decode(seconds).ok_or(CommandError::Field("recovery"))?;
+                Self::SetRecovery(Some(wait))
+            }
             Kind::SetLimits(record) => Self::SetLimits {
                 origin: origin(record.origin)?,
                 limits: record

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::RecoveryWait;
 use crate::id::{Lineage, Zxid};
 
 /// The identity that the anchor's record has given to a new cluster.
@@ -12,6 +13,10 @@ pub(crate) struct AnchoredStart {
     pub(crate) predecessors: Arc<[Lineage]>,
     /// The least zxid of the new cluster.
     pub(crate) zxid: Zxid,
+    /// The first setting for automatic recovery.
+    pub(crate) recovery: Option<RecoveryWait>,
+    /// The number of leading `predecessors` whose tree the cluster continues.
+    pub(crate) inherited: u32,
 }
 
 #[cfg(feature = "tcp")]

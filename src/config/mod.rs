@@ -5,6 +5,7 @@ mod anchored;
 mod events;
 mod limits;
 mod parameters;
+pub(crate) mod recovery;
 mod retention;
 
 use std::{
@@ -29,6 +30,7 @@ pub(crate) use self::events::tracing_logger as default_logger;
 pub(crate) use self::{
     anchored::{ANCHORED_TTL_MAX, AnchoredStart},
     limits::Parameters,
+    recovery::{RecoverySetting, RecoveryWait},
     retention::{NEW_HISTORY_BYTES, Retention},
 };
 pub use self::{limits::Limits, parameters::OtherParameters};

@@ -5,7 +5,13 @@ use std::{io, path::PathBuf, time::Duration};
 use thiserror::Error;
 
 use super::Unhealthy;
-use crate::{config::ConfigError, driver::HostError, node::Ended, tcp::TcpError, wal::WalError};
+use crate::{
+    config::{ConfigError, RecoveryWait},
+    driver::HostError,
+    node::Ended,
+    tcp::TcpError,
+    wal::WalError,
+};
 
 /// The reason why an instance failed to start, or has stopped.
 #[derive(Debug, Error)]
@@ -132,8 +138,12 @@ pub enum MemberError {
     /// Both an anchor and founders were given. Remove one of them.
     #[error("`anchor` and `founders` exclude each other: remove one of them")]
     AnchorAndFounders,
-    /// The session TTL is too long for a cluster with an anchor. Lower it.
-    #[error("invalid session TTL {ttl:?}: must be at most {max:?} in a cluster with an anchor")]
+    /// The session TTL is too long for a cluster with an anchor, or for its `recover_after`. Lower
+    /// the TTL.
+    #[error(
+        "invalid session TTL {ttl:?}: must be at most {max:?} in a cluster with an anchor, where \
+         the limit is 30s or half of `recover_after`, whichever is less"
+    )]
     #[non_exhaustive]
     TtlTooLong {
         /// The TTL that was given.
@@ -173,5 +183,19 @@ pub enum MemberError {
     NotLeft {
         /// What the instance was waiting for.
         why: String,
+    },
+    /// `recover_after` was set without an anchor. Set an anchor, or remove the option.
+    #[error("`recover_after` needs an anchor: set `anchor`, or remove the option")]
+    RecoveryWithoutAnchor,
+    /// The time of `recover_after` is out of range. Choose one from 20 s to one hour.
+    #[error(
+        "invalid `recover_after` {wait:?}: must be from {:?} to {:?}",
+        RecoveryWait::MIN,
+        RecoveryWait::MAX
+    )]
+    #[non_exhaustive]
+    RecoveryOutOfRange {
+        /// The time that was given.
+        wait: Duration,
     },
 }

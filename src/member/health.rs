@@ -151,7 +151,7 @@ impl Prober {
             self.release_permission_once(id);
         }
         warnings.extend_from_slice(&self.controller.lock().report().warnings);
-        Health::new(ready.err(), warnings)
+        Health::new(ready.err(), warnings, &self.state.has_been_ready)
     }
 
     fn check_ready(&self, status: &Status) -> Result<(), Unhealthy> {

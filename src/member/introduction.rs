@@ -84,6 +84,8 @@ pub(super) struct Anchored {
     pub(super) has_applied: bool,
     /// In a response, whether the caller is among the applicants in the sender's anchor.
     pub(super) lists_caller: bool,
+    /// Whether the sender's latest calls to its anchor have succeeded.
+    pub(super) reaches_anchor: bool,
 }
 
 /// The position of a log entry, ordered as Raft compares logs.
@@ -236,6 +238,7 @@ impl Anchored {
             data_index: log_end.index,
             has_applied: self.has_applied,
             lists_caller: self.lists_caller,
+            reaches_anchor: self.reaches_anchor,
         }
     }
 
@@ -248,6 +251,7 @@ impl Anchored {
             data: lineage.map(|lineage| (lineage, log_end)),
             has_applied: record.has_applied,
             lists_caller: record.lists_caller,
+            reaches_anchor: record.reaches_anchor,
         }
     }
 }
@@ -342,6 +346,7 @@ mod tests {
                 data: Some((lineage(4), LogPosition { term: 1, index: 2 })),
                 has_applied: true,
                 lists_caller: true,
+                reaches_anchor: true,
             }),
         };
         let bytes = introduction.encode();

@@ -24,6 +24,7 @@ use super::{
 use crate::{
     collections::CollectOrdered,
     driver::{HostSequence, SystemClock},
+    node::Node,
     tcp::TcpHandle,
 };
 
@@ -52,13 +53,20 @@ impl Runtime {
         signals: &Receiver<Signal>,
         wake: Sender<Signal>,
     ) -> Result<(), MemberError> {
-        let sleeping = self.wake_on_change(wake);
+        let hurries = Arc::new(AtomicBool::new(false));
+        let sleeping = self.wake_on_change(wake, Arc::clone(&hurries));
         let mut awake_until = Duration::ZERO;
         loop {
             let is_idle = self.clock.now().mono >= awake_until
                 && self.instance.controller.lock().is_idle(None);
             sleeping.store(is_idle, Ordering::Relaxed);
-            let timeout = if is_idle { self.idle_time() } else { INTERVAL };
+            let timeout = if hurries.load(Ordering::Relaxed) {
+                HURRIED_INTERVAL
+            } else if is_idle {
+                self.idle_time()
+            } else {
+                INTERVAL
+            };
             match signals.recv_timeout(timeout) {
                 Ok(Signal::Wake) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(Signal::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
@@ -93,14 +101,20 @@ impl Runtime {
     }
 
     /// Lets the node's thread watch for changes while the returned flag is set. That thread wakes
-    /// for heartbeats anyway.
-    fn wake_on_change(&self, wake: Sender<Signal>) -> Arc<AtomicBool> {
+    /// for heartbeats anyway. It also sets `hurries` while its requests wait for a permit.
+    fn wake_on_change(&self, wake: Sender<Signal>, hurries: Arc<AtomicBool>) -> Arc<AtomicBool> {
         let sleeping = Arc::new(AtomicBool::new(false));
         let is_sleeping = Arc::clone(&sleeping);
         let controller = Arc::clone(&self.instance.controller);
         let clock = self.clock.handle();
         let mut next_check = Duration::ZERO;
         self.hosts.set_observer(move |node| {
+            let expects_permit = node.is_some_and(Node::expects_permit);
+            if !hurries.swap(expects_permit, Ordering::Relaxed) && expects_permit {
+                // A full channel already has a signal.
+                let _ = wake.try_send(Signal::Wake);
+            }
+
             let now = clock.now();
             if node.is_some() && (now < next_check || !is_sleeping.load(Ordering::Relaxed)) {
                 return;
@@ -161,3 +175,6 @@ impl Runtime {
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two turns while a new leader waits for its first permit, for at most a second.
+/// That takes several turns, which at the usual pace would use up the margin of a fast takeover.
+const HURRIED_INTERVAL: Duration = Duration::from_millis(2);

@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     collections::CollectOrdered,
+    config::RecoveryWait,
     id::{ClusterId, NodeId},
 };
 
@@ -41,6 +42,8 @@ pub(crate) struct AnchorSettings {
     pub(crate) ip: IpAddr,
     /// Identifies the machine, if the system can tell.
     pub(crate) machine: Option<u64>,
+    /// The option for automatic recovery. The cluster obeys its replicated setting instead.
+    pub(crate) recover_after: Option<RecoveryWait>,
 }
 
 impl Settings {
@@ -66,6 +69,11 @@ impl Settings {
             && socket.ip().is_loopback()
             && socket.port() == self.listen.port();
         socket == self.listen || is_own_loopback
+    }
+
+    /// Returns the option for automatic recovery.
+    pub(super) fn recover_after(&self) -> Option<RecoveryWait> {
+        self.anchor?.recover_after
     }
 
     /// Returns the founder addresses, followed by the seeds.

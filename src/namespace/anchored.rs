@@ -1,8 +1,9 @@
-//! The initial state of a cluster with an anchor, and its limit on TTLs (docs/design/anchor.md).
+//! The initial state of a cluster with an anchor, its setting for automatic recovery, and its
+//! limits on TTLs (docs/design/anchor.md).
 
-use super::{Ancestry, Namespace, access::Actor, history::History, sessions::Sessions};
+use super::{Ancestry, Frozen, Namespace, access::Actor, history::History, sessions::Sessions};
 use crate::{
-    config::{ANCHORED_TTL_MAX, AnchoredStart},
+    config::{ANCHORED_TTL_MAX, AnchoredStart, Parameters, RecoverySetting, RecoveryWait},
     id::Lineage,
     mutant::Mutant,
     op::{Identities, Op, OpError, Txn, reserved},
@@ -20,22 +21,54 @@ impl Namespace {
     pub(crate) fn into_anchored(mut self, start: &AnchoredStart) -> Result<Self, OpError> {
         let state = &mut self.state;
         assert!(state.sessions.after(None).is_none(), "a new cluster has no sessions");
-        let origin = if state.ancestry.is_restored() { "survivor" } else { "empty" };
+        let has_survivor = state.ancestry.is_restored();
+        let origin = if has_survivor { "survivor" } else { "empty" };
         state.lineage = start.lineage;
         let predecessors = start.predecessors.iter().take(Lineage::PREDECESSORS_MAX);
         state.ancestry = Ancestry {
             predecessors: predecessors.copied().collect(),
             awaited_voters: None,
             is_anchored: true,
+            inherited: if start.recovery.is_some() { Some(start.inherited) } else { None },
+            recovery: None,
         };
-        state.release = state.release.max(Release::V0_6);
+        // A rescue does not finish an upgrade. But members of 0.6 would serve without a permit, so
+        // a cluster with automatic recovery must exclude them.
+        let rules = match (has_survivor, start.recovery) {
+            (false, _) => Release::NEWEST_RULES,
+            (true, Some(_)) => Release::V0_7,
+            (true, None) => Release::V0_6,
+        };
+        state.release = state.release.max(rules);
         state.zxid = state.zxid.max(start.zxid);
         // A client that follows the successor must not find its session id in use.
         state.sessions = Sessions::starting_at(1 + start.zxid.as_u64() / ZXIDS_PER_LEASE_ID);
         self.limit_ttls();
+        self.state.store_recovery(start.recovery);
         let data = format!("{} {origin}", start.lineage).into();
         self.change_initial_state(Op::Put { path: founded(), data })?;
         Ok(Self::thaw(self.state))
+    }
+
+    /// Applies `Command::SetRecovery`.
+    pub(super) fn set_recovery(&mut self, wait: Option<RecoveryWait>) {
+        let state = &mut self.state;
+        if state.ancestry.is_anchored && state.release >= Release::V0_7 {
+            // The zxid in the anchor's record then shows a deposed leader that it is out of date.
+            state.zxid = state.zxid.next();
+            state.store_recovery(wait);
+        }
+    }
+
+    /// Returns the setting for automatic recovery.
+    pub(crate) fn recovery(&self) -> Option<RecoverySetting> {
+        self.state.ancestry.recovery
+    }
+
+    /// Returns the longest TTL that a new session or lease gets.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn ttl_max(&self) -> std::time::Duration {
+        std::time::Duration::from_micros(self.state.lease_parameters().ttl_us_max)
     }
 
     /// Deletes the znode that describes the founding, in a backup that is restored without an
@@ -68,6 +101,30 @@ impl Namespace {
         self.changes.clear();
         self.state.history = History::new(self.state.zxid);
         result.map(drop)
+    }
+}
+
+impl Frozen {
+    /// Returns the parameters for a new session or lease. The stored ones do not include the limit
+    /// of automatic recovery, so that they apply again once that is turned off.
+    pub(super) fn lease_parameters(&self) -> Parameters {
+        let mut parameters = self.parameters;
+        if Mutant::TtlOutlastsRecovery.active() {
+            return parameters;
+        }
+        if let Some(setting) = self.ancestry.recovery {
+            parameters.ttl_us_max = parameters.ttl_us_max.min(as_micros(setting.wait.ttl_max()));
+            parameters.ttl_us_min = parameters.ttl_us_min.min(parameters.ttl_us_max);
+        }
+        parameters
+    }
+
+    fn store_recovery(&mut self, wait: Option<RecoveryWait>) {
+        self.ancestry.recovery = wait.map(|wait| RecoverySetting { wait, zxid: self.zxid });
+        if let Some(wait) = wait {
+            // Otherwise a snapshot with a TTL below the configured minimum would be refused.
+            self.widest.ttl_us_min = self.widest.ttl_us_min.min(as_micros(wait.ttl_max()));
+        }
     }
 }
 

@@ -96,6 +96,14 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     if head.ancestry.is_anchored {
         hash.word(2);
     }
+    if let Some(inherited) = head.ancestry.inherited {
+        hash.word(3);
+        hash.word(inherited.into());
+    }
+    if let Some(setting) = head.ancestry.recovery {
+        hash.word(setting.wait.encode().into());
+        hash.word(setting.zxid.as_u64());
+    }
     let parts = parts.into_iter().map(Sum::value);
     let value = parts.fold(hash.end(), u64::wrapping_add);
     Digest { version: Digest::VERSION, value }

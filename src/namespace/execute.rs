@@ -464,10 +464,11 @@ impl<'a> Run<'a> {
 
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {
         let session = self.actor.session.ok_or(OpError::LeaseWithoutSession)?;
-        let Frozen { sessions, parameters, .. } = &mut *self.state;
+        let parameters = self.state.lease_parameters();
         let base_us = parameters.with_margin(self.at.clock_us);
         let at = (base_us, self.at.zxid);
-        let (lease, ttl_us) = sessions.grant(session, as_micros(ttl), at, parameters)?;
+        let (lease, ttl_us) =
+            self.state.sessions.grant(session, as_micros(ttl), at, &parameters)?;
         self.wrote = true;
         Ok(Outcome::Granted { lease, ttl: Duration::from_micros(ttl_us) })
     }

@@ -258,6 +258,10 @@ impl Namespace {
                 self.state.allows_short_sessions |= self.state.release >= Release::V0_5;
                 Applied::Nothing
             }
+            Command::SetRecovery(wait) => {
+                self.set_recovery(wait);
+                Applied::Nothing
+            }
             Command::CompareStates { .. } => Applied::Nothing,
         }
     }
@@ -543,8 +547,8 @@ impl Namespace {
             }
         }
         let zxid = state.zxid.next();
-        let opened =
-            state.sessions.open(secret, opener, ttl_us, (base_us, zxid), &state.parameters)?;
+        let parameters = state.lease_parameters();
+        let opened = state.sessions.open(secret, opener, ttl_us, (base_us, zxid), &parameters)?;
         state.zxid = zxid;
         Ok((opened, None))
     }

@@ -6,6 +6,7 @@ use super::{
     Namespace, history::History, overflow::Overflow, sessions::Sessions, snapshot::COUNTER_MAX,
 };
 use crate::{
+    config::RecoverySetting,
     id::{LeaseId, Lineage, StoreId, Zxid},
     mutant::Mutant,
     release::Release,
@@ -23,6 +24,12 @@ pub(crate) struct Ancestry {
     pub(crate) awaited_voters: Option<u32>,
     /// Whether the cluster was founded through an anchor. Needs the rules of 0.6.
     pub(crate) is_anchored: bool,
+    /// The number of leading `predecessors` whose tree the cluster continues, if it was founded
+    /// with automatic recovery. The others may come from a copy of another cluster's record.
+    pub(crate) inherited: Option<u32>,
+    /// The setting under which a successor may replace the cluster without an operator. Like
+    /// `inherited`, it needs an anchor and the rules of 0.7.
+    pub(crate) recovery: Option<RecoverySetting>,
 }
 
 /// The reason why a cluster begins with the state of another one.
@@ -79,7 +86,7 @@ impl Namespace {
         state.ancestry = Ancestry {
             predecessors: predecessors.take(Lineage::PREDECESSORS_MAX).collect(),
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
-            is_anchored: false,
+            ..Ancestry::default()
         };
         state.release = state.release.max(Release::V0_3);
         state.sessions = Sessions::starting_at(next_id);

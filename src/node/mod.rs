@@ -72,6 +72,8 @@ pub(crate) use cluster::numbered::is_replacement;
 #[cfg(feature = "zookeeper")]
 pub(crate) use cluster::numbered::observer_marker;
 pub use cluster::peers::StepError;
+#[cfg(feature = "tcp")]
+pub(crate) use replication::permits::PermitRequest;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
 pub(crate) use reporting::certificates::CertificateExpiry;

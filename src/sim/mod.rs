@@ -165,7 +165,7 @@ mod world;
 
 #[cfg(feature = "tcp")]
 #[doc(hidden)]
-pub use anchored::run_anchored;
+pub use anchored::{run_anchored, run_recovery};
 pub use application::{Application, Instance};
 pub use builder::Builder;
 pub use cluster::Cluster;

@@ -65,7 +65,7 @@ impl World {
     };
 
     /// Returns the ideal world, with this round trip on all links.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "tcp"))]
     pub(super) fn apart(round_trip: Duration) -> Self {
         Self { topology: Topology::Uniform(round_trip), ..Self::IDEAL }
     }

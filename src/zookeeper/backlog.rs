@@ -150,7 +150,9 @@ impl Backlog {
             self.charge_writer(id, *zxid, connection, now);
         }
         // A connection whose renewals waited would be closed as if the member were partitioned.
-        if connection.lags() && !matches!(answer, GatewayAnswer::Renewed(_)) {
+        let is_renewal =
+            matches!(answer, GatewayAnswer::Renewed(_) | GatewayAnswer::Replaceable(_));
+        if connection.lags() && !is_renewal {
             self.push(Entry::Answer(id, Box::new(answer)));
         } else {
             connection.answer(answer, watches, now);

@@ -94,6 +94,8 @@ pub struct Connection {
     lags: bool,
     /// Whether the next write waits until the notifications of earlier ones have been queued.
     holds_writes: bool,
+    /// Whether another cluster may replace this one once the session can have expired.
+    is_replaceable: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,6 +162,7 @@ impl Connection {
             listings: Permit::Any,
             lags: false,
             holds_writes: false,
+            is_replaceable: false,
         }
     }
 
@@ -207,6 +210,10 @@ impl Connection {
             }
             (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.handle_detach(cause),
             (_, GatewayAnswer::Renewed(until)) => return self.renewed(until),
+            (_, GatewayAnswer::Replaceable(is_replaceable)) => {
+                self.is_replaceable = is_replaceable;
+                return;
+            }
             (Phase::Serving, GatewayAnswer::Reply { zxid, result }) => {
                 self.answer_write(zxid, result)
             }
@@ -303,6 +310,10 @@ impl Connection {
 
     /// Closes the connection immediately. The session survives until it times out.
     pub fn abort(&mut self) {
+        // The output would otherwise be sent, as soon as the connection has no session.
+        if self.withholds_output() {
+            self.outbox = Outbox::default();
+        }
         let asked = matches!(self.phase, Phase::Opening { .. });
         let session = self.session.take();
         if session.is_some() && self.last_activity > self.last_keep_alive {
@@ -344,9 +355,10 @@ impl Connection {
         }
     }
 
-    /// Returns the next bytes to send, which are empty if nothing is queued.
+    /// Returns the next bytes to send, which are empty if nothing is queued, or if the output
+    /// waits for a renewal of the session.
     pub fn output(&self) -> &[u8] {
-        self.outbox.front()
+        if self.withholds_output() { &[] } else { self.outbox.front() }
     }
 
     /// Returns whether the connection accepts more input. If not, stop reading from the socket.

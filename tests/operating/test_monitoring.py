@@ -13,7 +13,8 @@ from prometheus import FILES, RULES, ScrapedTest
 class Rules(unittest.TestCase):
     def test_the_rules_fire_when_they_should(self) -> None:
         cases = (FILES / "alerts-test.yaml").read_text()
-        for alert in re.findall(r"alert: (\w+)", RULES):
+        rules = RULES + (FILES / "anchor-alerts.yaml").read_text()
+        for alert in re.findall(r"alert: (\w+)", rules):
             self.assertIn(f'alertname="{alert}"', cases)
         command = [program("promtool", "prometheus"), "test", "rules", "alerts-test.yaml"]
         subprocess.run(command, cwd=FILES, check=True)

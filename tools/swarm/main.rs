@@ -7,7 +7,7 @@
 //! value only that seed of it.
 //! `--offender` does the same for a client that overloads the cluster, which runs only on request.
 //! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL,
-//! and `--anchored`, for instances with an anchor.
+//! `--anchored`, for instances with an anchor, and `--recovery`, for their automatic recovery.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use quorate::sim::{
-    run_anchored, run_numbered,
+    run_anchored, run_numbered, run_recovery,
     swarm::{run_obstacles, run_offender, run_schedules},
 };
 
@@ -49,7 +49,7 @@ impl Mode {
     }
 }
 
-pub(super) const MODES: [Mode; 5] = [
+pub(super) const MODES: [Mode; 6] = [
     Mode {
         flag: "--numbered",
         name: "numbered servers",
@@ -70,6 +70,13 @@ pub(super) const MODES: [Mode; 5] = [
         run_seed: run_anchored,
         is_default: false,
         keeps_going: false,
+    },
+    Mode {
+        flag: "--recovery",
+        name: "automatic recovery",
+        run_seed: run_recovery,
+        is_default: false,
+        keeps_going: true,
     },
     Mode {
         flag: "--obstacles",

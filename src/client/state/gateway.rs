@@ -81,6 +81,10 @@ pub enum GatewayAnswer {
     Renewed(Duration),
     /// The client's attachment has ended.
     Over(Detach),
+    /// Whether another cluster may [replace](crate::member::Builder::recover_after) this one once
+    /// the session can have expired. While that is so, send the client nothing that lets it trust
+    /// its session beyond the last [`Renewed`](Self::Renewed). This is `false` until it is sent.
+    Replaceable(bool),
 }
 
 /// An event from a gateway, in the node's order.

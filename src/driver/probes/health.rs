@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use thiserror::Error;
 
 use crate::{
@@ -20,6 +22,10 @@ pub struct Health {
     /// For a readiness probe: the instance can read and write now, and its tree is at most 5 s
     /// behind the leader's. One that replaces a voter also votes. See [`Status::check_ready`].
     pub ready: Result<(), String>,
+    /// For the readiness probe of a service that has work to do without a quorum. This fails as
+    /// `ready` does until a probe has found the instance ready, which paces a rolling update. From
+    /// then on, it fails only if the member has stopped. Alert on `ready`.
+    pub has_been_ready: Result<(), String>,
     /// Problems that need an operator but do not affect the probes, such as another cluster with
     /// the same name, voters that differ from the founders, or a certificate that expires soon.
     /// Each is also logged, if it lasts.
@@ -70,10 +76,21 @@ pub enum Unhealthy {
 }
 
 impl Health {
-    pub(crate) fn new(cause: Option<Unhealthy>, warnings: Vec<String>) -> Self {
-        let mut health = Self { alive: Ok(()), ready: Ok(()), warnings, cause };
+    /// `was_ready` records whether any probe of this member has found it ready.
+    pub(crate) fn new(
+        cause: Option<Unhealthy>,
+        warnings: Vec<String>,
+        was_ready: &AtomicBool,
+    ) -> Self {
+        let has_stopped = matches!(cause, Some(Unhealthy::Stopped(_)));
+        let keeps_passing = was_ready.fetch_or(cause.is_none(), Ordering::SeqCst) && !has_stopped;
+        let mut health =
+            Self { alive: Ok(()), ready: Ok(()), has_been_ready: Ok(()), warnings, cause };
         health.alive = health.check_alive().map_err(|why| why.to_string());
         health.ready = health.check_ready().map_err(|why| why.to_string());
+        if !keeps_passing {
+            health.has_been_ready = health.ready.clone();
+        }
         health
     }
 

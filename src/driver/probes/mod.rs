@@ -13,7 +13,12 @@ pub(crate) mod stopping;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    mem,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -60,6 +65,7 @@ struct Shared {
     permission: Arc<Permission>,
     /// The request for the permission to stop, which concurrent callers share.
     request_to_stop: SharedCheck<Result<(), String>>,
+    has_been_ready: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -103,7 +109,7 @@ impl Probes {
         let state = self.shared.state.lock();
         let ready = self.shared.check_ready(&state);
         let warnings = self.shared.warnings(&state.status);
-        Health::new(ready.err(), warnings)
+        Health::new(ready.err(), warnings, &self.shared.has_been_ready)
     }
 
     /// Checks that the cluster keeps its quorum without this member. For a pre-stop probe.
@@ -196,6 +202,7 @@ impl Probes {
             silence_max,
             permission,
             request_to_stop: SharedCheck::default(),
+            has_been_ready: AtomicBool::new(false),
             state,
         };
         Self { client, shared: Arc::new(shared) }

@@ -69,6 +69,8 @@ struct Client {
     load: Load,
     /// Whether the client is waiting for its first attachment.
     is_opening: bool,
+    /// The last value of [`GatewayAnswer::Replaceable`].
+    is_replaceable: bool,
     /// The attach request in flight, kept for retries.
     attaching: Option<Attaching>,
     /// The number of accepted requests. `answered` counts their responses.
@@ -176,6 +178,7 @@ impl Gateways {
         match routed {
             Routed::Answer(_, output) => self.answer(id, output, node, routes),
             Routed::Renewed { until, .. } => {
+                self.announce_recovery(id, node);
                 self.deliver(id, GatewayAnswer::Renewed(until));
             }
             Routed::Detached { cause, .. } => self.detached(id, cause),
@@ -216,6 +219,7 @@ impl Gateways {
                     client.is_opening = false;
                     client.attachment = Some(attachment);
                 }
+                self.announce_recovery(id, node);
                 GatewayAnswer::Session(Ok(attachment))
             }
             Output::Session { result: Err(error), .. } => {
@@ -237,6 +241,15 @@ impl Gateways {
             if client.answered == client.requested && !client.waiting.is_empty() {
                 self.idle.push(id);
             }
+        }
+    }
+
+    /// Tells a client if automatic recovery was turned on or off since its last renewal.
+    fn announce_recovery(&mut self, id: ConnectionId, node: &Node) {
+        let is_replaceable = node.is_replaceable();
+        let Some(client) = self.client(id) else { return };
+        if mem::replace(&mut client.is_replaceable, is_replaceable) != is_replaceable {
+            self.deliver(id, GatewayAnswer::Replaceable(is_replaceable));
         }
     }
 

@@ -10,7 +10,7 @@ use super::{Call, Record};
 use crate::{
     id::{Lineage, NodeId},
     member::introduction::{Introduction, LogPosition},
-    node::Status,
+    node::{PermitRequest, Status},
 };
 
 /// What the instance knows from other sources than its anchor.
@@ -21,6 +21,8 @@ pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) address: String,
     /// The other instances with an anchor that were heard recently. They may use another anchor.
     pub(in crate::member) peers: Vec<&'a Introduction>,
+    /// The lineages of the peers that have a store, and may not start their nodes yet.
+    pub(in crate::member) restarting: Vec<Lineage>,
     /// A seed at which a member answers. That member has the same cluster name as this instance,
     /// but may have any lineage.
     pub(in crate::member) seed_with_data: Option<&'a str>,
@@ -82,6 +84,8 @@ pub(in crate::member) enum Step {
     Found(Record),
     /// Start a node that joins the cluster with this lineage.
     Join(Lineage),
+    /// Ask the node for a [`PermitRequest`], and pass that to the protocol.
+    RequestPermit,
     /// Stop the instance, which has left.
     Stop,
 }
@@ -92,6 +96,8 @@ pub(in crate::member) struct Decision {
     pub(in crate::member) step: Option<Step>,
     /// The read or the compare-and-set to send to the anchor.
     pub(in crate::member) call: Option<Call>,
+    /// A request of the node for which the record has been renewed.
+    pub(in crate::member) granted: Option<PermitRequest>,
     /// The reason why the instance cannot serve, with the remedy.
     pub(in crate::member) waiting: Option<String>,
     /// A problem that does not keep the instance from serving.

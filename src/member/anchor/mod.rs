@@ -5,6 +5,8 @@
 //! - `register.rs` schedules the reads and writes, and keeps their latest result.
 //! - `protocol.rs` decides whether to join, found, renew or stop. `facts.rs` has its inputs and
 //!   outputs, and `rescue.rs` its handling of an operator's rescue.
+//! - `protocol/renewal.rs` and `protocol/recovery.rs` add the rules of automatic recovery, for the
+//!   leader and for the other instances.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
 

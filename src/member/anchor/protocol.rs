@@ -3,8 +3,12 @@
 //! A read may be stale, so every decision is either a compare-and-set, or follows from a fact that
 //! stays true once any record has stated it.
 
+mod recovery;
+mod renewal;
+
 use std::{iter, time::Duration};
 
+use self::renewal::Renewals;
 use super::{
     facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
     record::{Record, Relation, State},
@@ -12,6 +16,7 @@ use super::{
     rescue::Rescue,
 };
 use crate::{
+    config::RecoveryWait,
     id::Lineage,
     member::{
         introduction::{LogPosition, Stage},
@@ -33,6 +38,13 @@ pub(in crate::member) struct Protocol {
     nonce: u64,
     found_at_once: bool,
     never_found: bool,
+    /// The option for automatic recovery, which this instance applies as a leader or a founder.
+    recover_after: Option<RecoveryWait>,
+    renewals: Renewals,
+    /// The last time at which an instance with better data than this one was heard.
+    better_data_heard_at: Option<Duration>,
+    /// Whether the last attempt to found a cluster has followed an automatic mark.
+    is_recovering: bool,
     /// The data of a cluster that has ended, if the data directory holds any.
     kept: Option<KeptData>,
     /// The cluster that this instance has tried to found. The write may take effect at any time.
@@ -64,6 +76,10 @@ impl Protocol {
             nonce: settings.nonce,
             found_at_once: settings.found_at_once,
             never_found: settings.never_found,
+            recover_after: settings.recover_after(),
+            renewals: Renewals::default(),
+            better_data_heard_at: None,
+            is_recovering: false,
             kept: None,
             intent: None,
             contested_zxid: 0,
@@ -76,6 +92,7 @@ impl Protocol {
 
     /// Handles the reply to the call with this number.
     pub(in crate::member) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
+        self.renewals.receive(number, &reply, now);
         self.register.receive(number, reply, now);
     }
 
@@ -128,6 +145,8 @@ impl Protocol {
         if facts.leader_of(self.register.record().and_then(Record::lineage)).is_some() {
             self.leader_heard_at = facts.now;
         }
+        self.note_better_data(facts);
+        self.follow_leadership(facts);
         self.advance_rescue(facts);
 
         let mut decision = match &facts.standing {
@@ -146,10 +165,16 @@ impl Protocol {
                 *reason = "rescuing: checking that the cluster is dead".to_owned();
             }
         } else if let Some(error) = self.register.error() {
-            decision.warning =
-                Some(format!("new instances may have to wait, because the anchor fails: {error}"));
+            let effect = match &facts.standing {
+                Standing::Member(member) if member.status.recover_after.is_some() => {
+                    "the cluster may have to pause"
+                }
+                _ => "new instances may have to wait",
+            };
+            decision.warning = Some(format!("{effect}, because the anchor fails: {error}"));
         }
 
+        decision.granted = self.renewals.end_turn();
         decision.call = self.register.next_call(self.read_interval(facts), facts.now);
         decision
     }
@@ -202,6 +227,9 @@ impl Protocol {
         let Some(relation) = self.relation(&own.lineages) else { return Decision::default() };
         let has_leader = status.leader.is_some();
         let is_vacant = self.register.record().is_some_and(Record::is_vacant);
+        if let Some(decision) = self.decide_with_recovery(&own, relation, member, facts) {
+            return decision;
+        }
         match relation {
             Relation::Replaced => {
                 if !Mutant::IgnoresSuccessor.active() {
@@ -226,6 +254,7 @@ impl Protocol {
                 self.renew(own, status, facts);
             }
             Relation::Current => {
+                self.mark_if_abandoned(facts);
                 // Members that have all moved can find each other only through the record.
                 self.enter_in_record(false, facts);
                 if member.is_isolated {
@@ -274,7 +303,10 @@ impl Protocol {
         match self.relation(&[lineage]) {
             Some(Relation::Replaced) => Decision::step(Step::Retire),
             _ if facts.leader_of(Some(lineage)).is_some() => Decision::default(),
-            None | Some(Relation::Current) => Decision::wait(self.lost_quorum_message()),
+            None | Some(Relation::Current) => {
+                self.mark_if_abandoned(facts);
+                Decision::wait(self.lost_quorum_message())
+            }
             // This may be the only instance left to found the next cluster.
             Some(_) => Decision::step(Step::Retire),
         }
@@ -315,6 +347,7 @@ impl Protocol {
             return Decision::wait(FOUNDING);
         }
 
+        self.mark_if_abandoned(facts);
         self.enter_in_record(true, facts);
         Decision::wait(self.reason_not_admitted(&record, &reading, facts))
     }
@@ -380,12 +413,15 @@ impl Protocol {
             _ => Lineage::from_bytes(self.register.random_bytes()),
         };
         let vacant_zxid = vacant.zxid;
+        let is_recovery = vacant.is_automatic_mark();
         let record = self.founding_record(lineage, vacant, facts);
 
         let mut decision = Decision::wait(FOUNDING);
         if self.register.replace(record) {
             self.contested_zxid = vacant_zxid;
-            if self.intent != Some(lineage) {
+            self.is_recovering = is_recovery;
+            // With the option, the file must get the form that release 0.6 cannot read.
+            if self.intent != Some(lineage) || self.recover_after.is_some() {
                 self.intent = Some(lineage);
                 decision.step = Some(Step::SaveIntent(lineage));
             }
@@ -405,6 +441,7 @@ impl Protocol {
 
         let lineages = iter::once(lineage).chain(vacant.lineages).collect();
         let mut record = Record::new(State::Founding, lineages, zxid);
+        record.wait = self.recover_after.and_then(RecoveryWait::finite);
         if has_data {
             record.generations = vacant.generations.saturating_add(1);
         }
@@ -420,6 +457,9 @@ impl Protocol {
         reading: &Reading,
         facts: &Facts<'_>,
     ) -> Option<String> {
+        if record.is_automatic_mark() {
+            return self.reason_not_to_recover(record, reading, facts);
+        }
         if let State::Rescuing { allows_empty } = record.state {
             if let Some(reason) = self.reason_not_to_continue(record, allows_empty, facts) {
                 return Some(reason);
@@ -510,7 +550,7 @@ impl Protocol {
     }
 
     /// Replaces the record with `own`, which describes this member's cluster, if that is due.
-    fn renew(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) {
+    fn renew(&mut self, own: Record, status: &Status, facts: &Facts<'_>) {
         let reading = self.register.reading().expect("the record has been read");
         let record = reading.record.as_ref().expect("a missing record is outdated");
         // A learner writes only if the voters do not, so that a live cluster is not rescued.
@@ -519,7 +559,13 @@ impl Protocol {
         if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
             return;
         }
+        self.write_renewal(own, facts);
+    }
 
+    /// Replaces the record with `own`, and keeps what only the record knows. Returns `false` if no
+    /// read has just finished.
+    fn write_renewal(&mut self, mut own: Record, facts: &Facts<'_>) -> bool {
+        let record = self.register.record().expect("a missing record is outdated");
         if record.lineage() == own.lineage() {
             own.generations = record.generations;
         }
@@ -532,7 +578,7 @@ impl Protocol {
                 own.applicants.push(nonce);
             }
         }
-        self.register.replace(own);
+        self.register.replace(own)
     }
 
     /// Adds the address of this instance to the record if it has data, so that its peers and a
@@ -590,6 +636,10 @@ impl Protocol {
         if status.leader == Some(status.id) && (is_behind || self.register.error().is_some()) {
             return POLL_INTERVAL;
         }
+        if status.recovery.is_some() {
+            let is_urgent = self.renewals.lacks_permit() || self.is_marked();
+            return if is_urgent { POLL_INTERVAL } else { renewal::PERMIT_INTERVAL };
+        }
         RENEWAL_INTERVAL
     }
 
@@ -611,6 +661,13 @@ impl Protocol {
     }
 
     fn lost_quorum_message(&self) -> String {
+        if let Some(wait) = self.register.record().and_then(Record::recovery_wait) {
+            return format!(
+                "no leader answers for the cluster in the anchor, whose members were at {}: a \
+                 recovery follows once the record has not been renewed for {wait:?}",
+                self.addresses().join(", ")
+            );
+        }
         format!(
             "no leader answers for the cluster in the anchor, whose members were at {}: if a \
              majority of its voters is gone for good, run `{RESCUE}` on any instance",

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::{
     collections::{CollectOrdered, SmallMap},
-    config::MEMBERS_MAX,
+    config::{MEMBERS_MAX, RecoveryWait},
     id::Lineage,
     tcp::is_address,
 };
@@ -46,7 +46,7 @@ pub(crate) enum State {
     Founding,
     /// The cluster has started, and its voters renew the record.
     Running,
-    /// An operator has declared the cluster dead.
+    /// An operator has declared the cluster dead, or its leader has stopped renewing the record.
     Rescuing { allows_empty: bool },
     /// The last member has stopped in an orderly way.
     Closed,
@@ -118,6 +118,17 @@ impl Record {
             State::Blank | State::Rescuing { .. } | State::Closed => true,
             State::Founding | State::Running => false,
         }
+    }
+
+    /// Returns the wait of a founding or running cluster that may be replaced without an operator.
+    pub(super) fn recovery_wait(&self) -> Option<Duration> {
+        // No release writes a shorter wait, so the cluster would not stop within it.
+        if self.is_vacant() { None } else { self.wait.filter(|wait| *wait >= RecoveryWait::MIN) }
+    }
+
+    /// Returns whether an instance has declared the cluster dead without an operator.
+    pub(super) fn is_automatic_mark(&self) -> bool {
+        matches!(self.state, State::Rescuing { .. }) && self.wait == Some(MARK_WAIT)
     }
 
     /// Returns what the record says about a cluster. `lineages` has the lineage of that cluster,
@@ -270,6 +281,9 @@ fn escape(cluster: &str) -> String {
     cluster.escape_default().take(NAME_BYTES_MAX).collect()
 }
 
+/// The wait of an automatic mark, in which the survivors compare their data and a living leader can
+/// cancel the recovery. It is the last part of the wait of the record that was marked.
+pub(super) const MARK_WAIT: Duration = Duration::from_secs(5);
 const HEADER: &str = "quorate-anchor 1";
 const ENDLESS: &str = "endless";
 const STATES: [(&str, State); 6] = [

@@ -1,8 +1,8 @@
 //! The anchor as a compare-and-set register: the schedule of one instance's reads and writes, and
 //! their latest result. This file does no I/O. It returns each [`Call`], and gets the [`Reply`].
 //!
-//! One call is in flight at a time. A write is sent only in the turn that follows a read, so the
-//! interval of the reads also limits the writes.
+//! One call is in flight at a time. Each read allows one write, so the interval of the reads also
+//! limits the writes.
 
 use std::time::Duration;
 
@@ -77,6 +77,10 @@ pub(super) struct Register {
     write_error: Option<String>,
     /// Whether a read has succeeded since the last turn.
     may_write: bool,
+    /// Whether `may_write` outlasts this turn.
+    is_write_postponed: bool,
+    /// The time at which the last write has failed, unless one has succeeded since.
+    write_failed_at: Option<Duration>,
     /// The highest zxid in any record so far. It outlasts a deletion of the record.
     highest_zxid: u64,
     /// The write that this turn has decided on.
@@ -101,6 +105,8 @@ impl Register {
             read_error: None,
             write_error: None,
             may_write: false,
+            is_write_postponed: false,
+            write_failed_at: None,
             highest_zxid: 0,
             write: None,
             in_flight: None,
@@ -119,10 +125,11 @@ impl Register {
             return;
         };
         match (call.request, reply) {
-            (request, Reply::Failed(why)) => self.fail(&request, why),
+            (request, Reply::Failed(why)) => self.fail(&request, why, now),
             (_, Reply::Read(text)) => self.observe(text, false, now),
             (Request::Replace { new, .. }, Reply::Replaced(true)) => {
                 self.write_error = None;
+                self.write_failed_at = None;
                 self.observe(Some(new), true, now);
             }
             // Another instance has written first, or the outcome is unknown.
@@ -142,7 +149,7 @@ impl Register {
                 "no answer within {CALL_TIMEOUT:?}; check its server, and that the application's \
                  runtime is neither blocked nor shut down"
             );
-            self.fail(&call.request, why);
+            self.fail(&call.request, why, now);
             // The next call cancels the one that hangs.
             self.extra_read_at = now;
         }
@@ -168,6 +175,17 @@ impl Register {
         true
     }
 
+    /// Keeps the right to write for the next turn. Returns `false` if no read has just finished.
+    pub(super) fn postpone_write(&mut self) -> bool {
+        self.is_write_postponed = self.may_write;
+        self.may_write
+    }
+
+    /// Makes a read due at once.
+    pub(super) fn read_now(&mut self) {
+        self.extra_read_at = Duration::ZERO;
+    }
+
     /// Makes a read due at once, or shortly after the previous one.
     pub(super) fn read_soon(&mut self) {
         self.extra_read_at = self.extra_read_at.min(self.last_read_at + READ_GAP_MIN);
@@ -175,6 +193,15 @@ impl Register {
 
     /// Ends a turn. Returns its write, or a read if none has been sent for `interval`.
     pub(super) fn next_call(&mut self, interval: Duration, now: Duration) -> Option<Call> {
+        // At a slow anchor, the next read is due already, and would keep the write from being sent.
+        if std::mem::take(&mut self.is_write_postponed) {
+            if let Some(reading) = &self.reading {
+                if now < reading.received_at + CALL_TIMEOUT {
+                    self.next_turn_at = now;
+                    return None;
+                }
+            }
+        }
         if std::mem::take(&mut self.may_write) {
             // This turn could have written and did not, so a write that has failed is obsolete.
             self.write_error = None;
@@ -221,6 +248,19 @@ impl Register {
         self.read_error.as_deref().or(self.write_error.as_deref())
     }
 
+    /// Returns whether the anchor has just answered, and has not refused a write of late.
+    pub(super) fn is_working(&self, now: Duration) -> bool {
+        let Some(reading) = &self.reading else { return false };
+        self.error().is_none()
+            && now < reading.received_at + CALL_TIMEOUT
+            && self.write_failed_at.is_none_or(|at| now >= at + WRITE_FAILURE_MEMORY)
+    }
+
+    /// Returns the number that the next call gets.
+    pub(super) fn next_number(&self) -> u64 {
+        self.calls + 1
+    }
+
     pub(super) fn highest_zxid(&self) -> u64 {
         if Mutant::ForgetsRecordedZxid.active() { 0 } else { self.highest_zxid }
     }
@@ -260,7 +300,8 @@ impl Register {
             if last.record.as_ref().map(|record| record.renewal) == renewal {
                 reading.since = last.since;
                 // While the anchor may have been down, a living cluster could not renew the record.
-                if self.read_error.is_none() && now <= last.received_at + CALL_TIMEOUT {
+                let is_steady = self.read_error.is_none() && now <= last.received_at + CALL_TIMEOUT;
+                if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
                 }
             }
@@ -272,7 +313,7 @@ impl Register {
     }
 
     /// Records that a call has failed or timed out.
-    fn fail(&mut self, request: &Request, why: String) {
+    fn fail(&mut self, request: &Request, why: String, now: Duration) {
         // The message comes from a server, and ends up in logs and in files of one line per field.
         let why: String = why.chars().take(ERROR_CHARS_MAX).collect();
         let why = why.replace(char::is_control, " ");
@@ -280,6 +321,7 @@ impl Register {
             Request::Read => self.read_error = Some(why),
             Request::Replace { .. } => {
                 self.write_error = Some(why);
+                self.write_failed_at = Some(now);
                 // An anchor that only refuses writes keeps a cluster from renewing the record too.
                 if let Some(reading) = &mut self.reading {
                     reading.watched_since = reading.received_at;
@@ -296,6 +338,9 @@ impl Register {
 /// The time after which a call is given up. The libraries for Kubernetes and PostgreSQL set no
 /// limit of their own.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which a voter whose write has failed does not offer to lead. A follower writes
+/// nothing, so it would not find out that its permission has returned.
+const WRITE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// The shortest time between a read and one that [`Register::read_soon`] asks for.
 const READ_GAP_MIN: Duration = Duration::from_millis(200);
 /// After a write that has lost a race, the next read waits for 1 to `RETRY_SLOTS` times this long.

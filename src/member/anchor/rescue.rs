@@ -85,7 +85,9 @@ impl Rescue {
                 self.is_marked = true;
                 // The existing mark is enough, unless this request newly allows an empty tree or
                 // there is no data to continue from.
-                if mark_allows_empty || (has_survivor && !allows_empty) {
+                // Under `never_found`, an automatic mark allows no empty tree, whatever it says.
+                let is_forbidden = self.never_found && record.is_automatic_mark();
+                if (mark_allows_empty && !is_forbidden) || (has_survivor && !allows_empty) {
                     return Ok(false);
                 }
             }

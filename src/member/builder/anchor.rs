@@ -4,13 +4,14 @@ use std::{
     future::Future,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     pin::Pin,
+    time::Duration,
 };
 
 use sha2::{Digest as _, Sha256};
 
 use super::Builder;
 use crate::{
-    config::ANCHORED_TTL_MAX,
+    config::{ANCHORED_TTL_MAX, RecoveryWait},
     member::{Anchor, MemberError, anchor::UnspawnedTask, settings::AnchorSettings},
     platform::system::boot_id,
 };
@@ -32,11 +33,13 @@ impl Builder {
     ///
     /// - Up to three healthy instances vote, on different machines if possible.
     /// - The first start takes about 17 s, so wait for [`ready`](crate::Service::ready) before
-    ///   other calls. A running cluster does not depend on the anchor.
+    ///   other calls.
+    /// - Without [`recover_after`](Self::recover_after), a running cluster does not depend on the
+    ///   anchor, but needs a rescue after a majority of its voters has crashed.
     /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
-    ///   the vote. Dropping the member counts as a crash, and after a majority of the voters has
-    ///   crashed the cluster needs a rescue. The last instance waits 20 s for a successor, and
-    ///   leaving takes at most 40 s unless you set [`leave_on_stop`](Self::leave_on_stop).
+    ///   the vote. Dropping the member counts as a crash. The last instance waits 20 s for a
+    ///   successor, and leaving takes at most 40 s unless you set
+    ///   [`leave_on_stop`](Self::leave_on_stop).
     /// - The TTL of a session or lease is at most 30 s.
     /// - An instance that listens on all interfaces announces the address of its default route,
     ///   unless you set [`advertise`](Self::advertise).
@@ -65,6 +68,40 @@ impl Builder {
         self.anchor = Some(UnspawnedTask::new(anchor, spawn));
         self
     }
+
+    /// Replaces a cluster that has lost its quorum without an operator, once its leader has not
+    /// renewed the [anchor](Self::anchor)'s record for `wait`. Default: a
+    /// [rescue](crate::Member::rescue) is needed.
+    ///
+    /// **The cluster then depends on the anchor.** It pauses when an outage of the anchor has
+    /// lasted for `wait` less the limit on TTLs, and resumes by itself afterwards. That limit is
+    /// half of `wait`, and at most 30 s.
+    ///
+    /// - With 20 s, jobs run again within 30 s, whichever instances are killed. No lock is held
+    ///   twice and tokens keep growing, even if the old cluster is only cut off or paused.
+    /// - A recovery ends all sessions, and continues from the best survivor. **It can lose
+    ///   acknowledged writes, or the whole tree** if no instance with data answers.
+    /// - Calls such as `lead` and `schedule` continue in the new cluster.
+    /// - The cluster follows the option of its leader, so a rolling update can add, change or
+    ///   remove it. [`Status::recover_after`](crate::status::Status::recover_after) is the value in
+    ///   force.
+    ///
+    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. The start fails
+    /// otherwise, without an anchor, or if [`session_ttl`](Self::session_ttl) exceeds the limit.
+    /// Other TTLs are shortened to it. [The manual](crate::manual::recovery) helps to choose.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate::member::{Anchor, Builder};
+    /// # fn example(builder: Builder, lease: impl Anchor) -> Builder {
+    /// builder.anchor(lease, tokio::spawn).recover_after(Duration::from_secs(20))
+    /// # }
+    /// ```
+    #[doc(alias = "auto_rescue", alias = "lease_duration")]
+    pub fn recover_after(mut self, wait: Duration) -> Self {
+        self.recover_after = Some(wait);
+        self
+    }
 }
 
 impl Builder {
@@ -74,10 +111,19 @@ impl Builder {
             return Err(MemberError::AnchorAndFounders);
         }
         let ttl = self.fast_takeover.unwrap_or(self.session_ttl);
-        if ttl > ANCHORED_TTL_MAX {
-            return Err(MemberError::TtlTooLong { ttl, max: ANCHORED_TTL_MAX });
+        let max = self.recovery_wait()?.map_or(ANCHORED_TTL_MAX, RecoveryWait::ttl_max);
+        if ttl > max {
+            return Err(MemberError::TtlTooLong { ttl, max });
         }
         Ok(())
+    }
+
+    fn recovery_wait(&self) -> Result<Option<RecoveryWait>, MemberError> {
+        let Some(wait) = self.recover_after else { return Ok(None) };
+        match RecoveryWait::new(wait) {
+            Some(checked) => Ok(Some(checked)),
+            None => Err(MemberError::RecoveryOutOfRange { wait }),
+        }
     }
 
     /// Finds the IP address and the machine of this instance, or returns `None` without an anchor.
@@ -96,7 +142,7 @@ impl Builder {
         let machine = boot_id().ok().map(|id| {
             u64::from_le_bytes(Sha256::digest(id)[..8].try_into().expect("the hash has 32 bytes"))
         });
-        Ok(Some(AnchorSettings { ip, machine }))
+        Ok(Some(AnchorSettings { ip, machine, recover_after: self.recovery_wait()? }))
     }
 }
 

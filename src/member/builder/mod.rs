@@ -99,6 +99,7 @@ pub struct Builder {
     founders: BTreeSet<String>,
     seeds: BTreeSet<String>,
     anchor: Option<UnspawnedTask>,
+    recover_after: Option<Duration>,
     found_at_once: bool,
     never_found: bool,
     session_ttl: Duration,
@@ -133,6 +134,7 @@ impl Builder {
             founders: BTreeSet::new(),
             seeds: BTreeSet::new(),
             anchor: None,
+            recover_after: None,
             found_at_once: false,
             never_found: false,
             session_ttl: Service::TTL,
@@ -603,6 +605,9 @@ impl Builder {
         }
         if self.anchor.is_some() {
             return self.check_anchor();
+        }
+        if self.recover_after.is_some() {
+            return Err(MemberError::RecoveryWithoutAnchor);
         }
 
         let count = self.founders.len();

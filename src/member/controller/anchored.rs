@@ -49,6 +49,9 @@ impl Controller {
         if let Some(step) = decision.step {
             self.take_anchor_step(step, actions);
         }
+        if let Some(request) = decision.granted {
+            actions.push(Action::GrantPermit(request));
+        }
         if let Some(call) = decision.call {
             actions.push(Action::Transport(TransportAction::CallAnchor(call)));
         }
@@ -56,6 +59,7 @@ impl Controller {
             self.report.waiting = decision.waiting;
         }
         self.report.warnings.extend(decision.warning);
+        self.report_recovery(now);
 
         let has_role = self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
         if let Some(node) = &mut self.node {
@@ -71,6 +75,7 @@ impl Controller {
             Step::Retire if self.is_verifying() => actions.push(Action::KeepData),
             Step::Retire => self.transition(Event::Superseded),
             Step::Stop => self.stopped(super::HAS_LEFT.to_owned(), true),
+            Step::RequestPermit => actions.push(Action::RequestPermit),
             Step::DiscardData => actions.push(Action::DiscardData),
             Step::SaveIntent(lineage) => actions.push(Action::SaveIntent(lineage)),
             Step::Found(record) => actions.push(Action::Found(record)),
@@ -116,6 +121,7 @@ impl Controller {
             data: anchor.data(with_data),
             has_applied: anchor.lists_applicant(self.settings.nonce),
             lists_caller: false,
+            reaches_anchor: self.report.reaches_anchor,
         })
     }
 
@@ -180,7 +186,15 @@ impl Controller {
         };
         let recent = self.peers.heard_since(now.saturating_sub(RECENT));
         let mut seeds = self.settings.seeds.iter().map(String::as_str);
+        let mut restarting = Vec::new();
+        for peer in self.peers.recent(Stage::Joining, now) {
+            // An instance that checks its store tells only its id and its lineage.
+            if peer.anchored.is_none() {
+                restarting.extend(peer.lineage);
+            }
+        }
         Facts {
+            restarting,
             standing,
             address: self.location().address,
             peers: recent.filter(|peer| peer.anchored.is_some()).collect(),

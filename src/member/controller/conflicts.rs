@@ -56,8 +56,8 @@ impl Controller {
             }
         }
 
-        report.voters_differ = self.voters_warning(status);
-        report.warnings.extend(report.voters_differ.clone());
+        report.transient_warning = self.voters_warning(status);
+        report.warnings.extend(report.transient_warning.clone());
         report.warnings.extend(self.founder_warnings());
         report.warnings.extend(self.sole_voter_warning(status));
         report.warnings.extend(self.copy_warnings(now));

@@ -87,7 +87,9 @@ impl Controller {
         }
 
         let changes = if self.anchor.is_some() {
-            self.anchored_cluster_view(status, leader, now).changes()
+            let mut changes = self.handovers_for_anchor(status, now);
+            changes.extend(self.anchored_cluster_view(status, leader, now).changes());
+            changes
         } else {
             self.membership(status, leader, now).changes()
         };

@@ -91,6 +91,8 @@ impl Controller {
         matches!(self.lifecycle, Lifecycle::Active)
             && status.members.get(&status.id).is_some_and(|member| !member.voter)
             && !seeks_leader
+            // Another learner may have the best data for a recovery.
+            && !self.report.needs_fresh_probes
             // A quarantined member asks each peer in turn for its state.
             && !matches!(status.waiting, Some(Waiting::GoodState))
             // Any member can finish an upgrade, for which it must know the release of all others.

@@ -195,6 +195,9 @@ impl Controller {
     /// Returns the probe interval of `address`. If the address leads to several processes, the
     /// shortest of their intervals applies.
     fn probe_interval(&self, address: &String) -> Duration {
+        if self.report.needs_fresh_probes {
+            return SEARCH_INTERVAL;
+        }
         let is_founder = self.may_be_founder_address(address);
         let status = match self.status() {
             Some(status) if matches!(self.lifecycle, Lifecycle::Active) => status,

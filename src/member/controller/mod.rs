@@ -16,6 +16,7 @@ mod leader;
 mod learner;
 mod links;
 mod quorum;
+mod recovery;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -46,7 +47,7 @@ use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
     node::{
-        Conflict, Status, Waiting,
+        Conflict, PermitRequest, Status, Waiting,
         bootstrap_check::{BootstrapCheck, Permit},
     },
 };
@@ -84,6 +85,10 @@ pub(super) enum Action {
     SaveIntent(Lineage),
     /// Start the first node of the cluster that this record of the anchor describes.
     Found(Record),
+    /// Ask the node for a [`PermitRequest`], and pass that to the protocol. Repeated until then.
+    RequestPermit,
+    /// Tell the node that the record has been renewed for this request.
+    GrantPermit(PermitRequest),
 }
 
 /// The purpose for which a node was started.
@@ -170,13 +175,22 @@ pub(super) struct Report {
     pub(super) waiting: Option<String>,
     /// Problems that need an operator, but do not stop this instance.
     pub(super) warnings: Vec<String>,
-    /// The warning that voters and founders differ, which is also in `warnings`. It is logged only
-    /// if it lasts, because they also differ while the cluster changes its voters.
-    pub(super) voters_differ: Option<String>,
+    /// A warning that is also in `warnings`, and is logged only if it lasts, because an ordinary
+    /// update causes it too: the voters differ from the founders, or the setting for recovery from
+    /// the option.
+    pub(super) transient_warning: Option<String>,
     /// A configured peer whose history is unrelated to this cluster's.
     pub(super) conflict: Option<Conflict>,
     /// Whether the node must not complete the bootstrap that it has begun.
     pub(super) suspends_bootstrap: bool,
+    /// Whether the leader seems to have stopped renewing the anchor's record.
+    pub(super) is_record_stale: bool,
+    /// Whether the instance cannot serve because of its anchor.
+    pub(super) waits_for_anchor: bool,
+    /// Whether the instance could probably renew the record if it led.
+    reaches_anchor: bool,
+    /// Whether a decision about the anchor is near that needs recent answers from all peers.
+    needs_fresh_probes: bool,
     /// Whether nothing is due, so that turns can be skipped until something changes.
     is_idle: bool,
 }
@@ -265,6 +279,7 @@ impl Controller {
         known.term == current.term
             && known.leader == current.leader
             && known.release == current.release
+            && known.recovery == current.recovery
             && known.waiting == current.waiting
             && known.peers == current.peers
             && known.members == current.members

@@ -8,7 +8,9 @@ use slog::warn;
 
 use super::Instance;
 use crate::{
-    config::{ANCHORED_TTL_MAX, AnchoredStart, Config},
+    config::{
+        ANCHORED_TTL_MAX, AnchoredStart, Config, RecoveryWait, recovery::round_up_to_seconds,
+    },
     driver::Host,
     id::{Lineage, NodeId, Zxid},
     member::{
@@ -76,14 +78,19 @@ impl Instance {
     /// Writes the state of `store` to the file `SURVIVOR`, with the record of its cluster.
     fn save_survivor(&self, store: Store, is_closing: bool) -> Result<(), MemberError> {
         let config = (self.configure)(self.config_for(&store)).build()?;
-        let (state, status) = RescuedState::extract(config, store)?;
+        let (state, status, longest_ttl) = RescuedState::extract(config, store)?;
 
         let mut record = running_record(&status);
         if is_closing {
             // The holder of a session that remains still believes in its lease.
             let has_leases = status.sessions > 0 && !Mutant::ClosesUnderLease.active();
             record.state = State::Closed;
-            record.wait = Some(if has_leases { ANCHORED_TTL_MAX } else { Duration::ZERO });
+            // An orderly stop must not delay the next start for longer than a kill would.
+            let lease_time = match status.recovery {
+                Some(_) => round_up_to_seconds(longest_ttl),
+                None => ANCHORED_TTL_MAX,
+            };
+            record.wait = Some(if has_leases { lease_time } else { Duration::ZERO });
         }
 
         let kept = KeptData { record, log_end: LogPosition::end_of(&status) };
@@ -101,7 +108,11 @@ impl Instance {
 
     /// Writes the file `FOUNDING`, by which the instance recognizes its own record after a crash.
     pub(super) fn save_intent(&mut self, lineage: Lineage) -> Result<(), WalError> {
-        self.dir.write(FOUNDING, lineage.to_string().as_bytes())?;
+        let mut text = lineage.to_string();
+        if self.controller.lock().settings().recover_after().is_some() {
+            text.push_str(RECOVERY_SUFFIX);
+        }
+        self.dir.write(FOUNDING, text.as_bytes())?;
         self.has_anchor_files = true;
         Ok(())
     }
@@ -118,6 +129,10 @@ impl Instance {
         let id = self.dir.random_id()?;
         let store = self.dir.create_store(id)?;
 
+        let inherited = if survivor.is_some() { record.generations.saturating_sub(1) } else { 0 };
+        if self.controller.lock().anchor().is_recovering() {
+            self.report_recovery(survivor.as_ref().map(|survivor| &survivor.kept));
+        }
         let config = if let Some(survivor) = survivor {
             warn!(self.logger, "founding a new cluster from the data of this survivor: all \
                 sessions have ended, and the latest writes may be lost"; "lineage" => %lineage);
@@ -133,13 +148,32 @@ impl Instance {
             Config::founding(self.dir.cluster, store.id, [store.id])
         };
 
+        // The option may have changed in a restart, but other instances obey the record.
+        let mut recovery = record.wait.and_then(RecoveryWait::new);
+        if Mutant::FounderUsesOwnOption.active() {
+            recovery = self.controller.lock().settings().recover_after();
+        }
         let start = AnchoredStart {
+            recovery,
+            inherited: inherited.try_into().unwrap_or(u32::MAX),
             lineage,
             predecessors: predecessors.into(),
             zxid: Zxid::new(record.zxid),
         };
         let config = config.checked_by_owner(true).anchored(start);
         self.start_node(store, config, NodeStart::Bootstrap, now)
+    }
+
+    /// Logs and counts an automatic recovery that continues from `kept`, or with an empty tree.
+    fn report_recovery(&self, kept: Option<&KeptData>) {
+        let data = match kept {
+            Some(kept) => format!("the tree up to zxid {}", Zxid::new(kept.record.zxid)),
+            None => "nothing".to_owned(),
+        };
+        warn!(self.logger, "recovering automatically, because the previous cluster has stopped \
+            renewing its record in the anchor"; "kept" => data);
+        #[cfg(feature = "metrics")]
+        self.meter.count_recovery(kept.is_some());
     }
 
     /// Deletes the kept data and the intent, once the instance follows a leader again.
@@ -188,7 +222,8 @@ impl Instance {
 }
 
 fn read_intent(dir: &DataDir) -> Result<Option<Lineage>, WalError> {
-    Ok(dir.read_text(FOUNDING)?.and_then(|text| Lineage::from_hex(&text)))
+    let Some(text) = dir.read_text(FOUNDING)? else { return Ok(None) };
+    Ok(Lineage::from_hex(text.strip_suffix(RECOVERY_SUFFIX).unwrap_or(&text)))
 }
 
 impl Survivor {
@@ -225,3 +260,7 @@ impl Survivor {
         Some(Self { old_id, kept, image: bytes.slice_ref(image) })
     }
 }
+
+/// Makes the file `FOUNDING` unreadable for release 0.6. After a rollback, that release would start
+/// a cluster without a gate under a record with a finite wait.
+const RECOVERY_SUFFIX: &str = " recovers";

@@ -7,6 +7,8 @@
 //! has the files of an instance with an anchor.
 
 mod anchored;
+#[cfg(feature = "metrics")]
+mod meter;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -29,7 +31,7 @@ use crate::{
     client::{Client, Completion},
     config::{Config, ConfigBuilder},
     driver::{Host, HostError, Log},
-    node::{Consistency, Ended, Restored, Status},
+    node::{Consistency, Ended, PermitRequest, Restored, Status},
     op::{Identities, Stat},
     path::Path,
     wal::WalError,
@@ -55,13 +57,15 @@ pub(crate) struct Instance {
     has_anchor: bool,
     /// Whether the file `SURVIVOR` or `FOUNDING` must be deleted once the instance is a member.
     has_anchor_files: bool,
+    #[cfg(feature = "metrics")]
+    meter: meter::AnchorMeter,
     calls: Calls,
     succession: Succession,
     rescue_file: RescueFile,
     /// The last report that was logged and passed to the node.
     published: Report,
-    /// The time at which to log that the voters still differ from the founders.
-    warn_of_voters_at: Option<Duration>,
+    /// The time at which the transient warning of the report is logged, if it has lasted.
+    log_transient_at: Option<Duration>,
     /// The version of the directory that is in the `MEMBERS` file.
     saved_version: u64,
     /// After an error on an auxiliary file, the time of the next attempt.
@@ -75,6 +79,7 @@ struct Calls {
     change: Option<Completion<()>>,
     read: Option<Completion<Option<Stat>>>,
     longest_ttl: Option<Completion<Duration>>,
+    permit: Option<Completion<Option<PermitRequest>>>,
     stop: Option<Completion<()>>,
 }
 
@@ -98,6 +103,8 @@ impl Instance {
         Self {
             has_anchor: controller.settings().anchor.is_some(),
             has_anchor_files: false,
+            #[cfg(feature = "metrics")]
+            meter: meter::AnchorMeter::new(&controller.settings().cluster),
             controller: Arc::new(Mutex::new(controller)),
             waiting: Arc::default(),
             logger,
@@ -110,7 +117,7 @@ impl Instance {
             calls: Calls::default(),
             rescue_file: RescueFile::default(),
             published: Report::default(),
-            warn_of_voters_at: None,
+            log_transient_at: None,
             saved_version: 0,
             retry_files_at: Duration::ZERO,
         }
@@ -226,6 +233,15 @@ impl Instance {
                 let read = self.client.exists(&Path::root(), Consistency::Linearizable);
                 self.calls.read = Some(read);
             }
+            Action::RequestPermit => {
+                if self.calls.permit.is_none() {
+                    self.calls.permit = Some(self.client.request_permit());
+                }
+            }
+            Action::GrantPermit(request) => {
+                let option = self.controller.lock().settings().recover_after();
+                self.client.grant_permit(request, option);
+            }
             Action::MeasureLeases => {
                 if self.calls.longest_ttl.is_none() {
                     self.calls.longest_ttl = Some(self.client.longest_ttl());
@@ -255,6 +271,9 @@ impl Instance {
         }
         if let Some(Ok(ttl)) = finished(&mut self.calls.longest_ttl) {
             controller.set_longest_ttl(ttl);
+        }
+        if let Some(Ok(Some(request))) = finished(&mut self.calls.permit) {
+            controller.anchor().set_permit_request(request);
         }
         finished(&mut self.calls.stop);
         drop(controller);
@@ -302,19 +321,29 @@ impl Instance {
         if report.suspends_bootstrap != self.published.suspends_bootstrap {
             self.client.suspend_bootstrap(report.suspends_bootstrap);
         }
+        if report.is_record_stale != self.published.is_record_stale {
+            self.client.set_record_stale(report.is_record_stale);
+        }
+        if self.published.waits_for_anchor && !report.waits_for_anchor {
+            info!(self.logger, "no longer waiting for the anchor");
+        }
+        #[cfg(feature = "metrics")]
+        if self.has_anchor {
+            self.meter.publish(report.waits_for_anchor);
+        }
         self.published = report;
     }
 
-    /// Logs each new warning once. That voters and founders differ is logged only if it lasts.
+    /// Logs each new warning once. The transient one is logged only if it lasts.
     fn log_warnings(&mut self, report: &Report, now: Duration) {
-        if report.voters_differ != self.published.voters_differ {
+        if report.transient_warning != self.published.transient_warning {
             // The cluster takes up to this long for each step that needs no operator.
-            self.warn_of_voters_at = Some(now.saturating_add(STAND_IN_SILENCE_MAX));
+            self.log_transient_at = Some(now.saturating_add(STAND_IN_SILENCE_MAX));
         }
-        let has_lasted = self.warn_of_voters_at.take_if(|time| *time <= now).is_some();
+        let has_lasted = self.log_transient_at.take_if(|time| *time <= now).is_some();
 
         for warning in &report.warnings {
-            let is_due = if report.voters_differ.as_ref() == Some(warning) {
+            let is_due = if report.transient_warning.as_ref() == Some(warning) {
                 has_lasted
             } else {
                 !self.published.warnings.contains(warning)

@@ -279,7 +279,7 @@ impl Instance {
         let missing = WalError::Missing { file: self.dir.path.join(crate::wal::MANIFEST) };
         let store = self.dir.open_store()?.ok_or(missing)?;
         let config = (self.configure)(self.config_for(&store)).build()?;
-        let (state, _) = RescuedState::extract(config, store)?;
+        let (state, ..) = RescuedState::extract(config, store)?;
         state.save(&self.dir)?;
         self.start_rescued_cluster(state, now)
     }
@@ -364,6 +364,7 @@ impl Instance {
         self.published.conflict = None;
         self.published.warnings.clear();
         self.published.suspends_bootstrap = false;
+        self.published.is_record_stale = false;
         Ok((host, boot))
     }
 }

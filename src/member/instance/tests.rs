@@ -63,7 +63,7 @@ impl Process {
             listen: (ip, 1).into(),
             session_ttl: Duration::from_secs(10),
             nonce,
-            anchor: has_anchor.then_some(AnchorSettings { ip, machine: None }),
+            anchor: has_anchor.then_some(AnchorSettings { ip, machine: None, recover_after: None }),
         };
         let dir = DataDir {
             fs: Arc::new(fs.clone()),
@@ -331,7 +331,7 @@ fn interrupt_rescue(process: Process) -> Process {
     let mut next = process.successor();
     let store = next.instance.dir.open_store().unwrap().unwrap();
     let config = next.instance.config_for(&store).build().unwrap();
-    let (state, _) = RescuedState::extract(config, store).unwrap();
+    let (state, ..) = RescuedState::extract(config, store).unwrap();
     state.save(&next.instance.dir).unwrap();
     next
 }

@@ -119,3 +119,47 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
     let damaged = anchored("1").start().unwrap();
     until("it looks for its cluster", || damaged.waiting().filter(|why| why.contains("127.0.0.1")));
 }
+
+#[test]
+fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
+    let (world, anchor) = (World::new(&[]), InMemory::default());
+    let wait = Duration::from_secs(20);
+    let start = |dir| builder(&world, dir, &anchor).recover_after(wait).start().unwrap();
+    anchor.hangs.store(true, Ordering::SeqCst);
+    let first = start("1");
+    assert!(first.health().has_been_ready.is_err());
+    anchor.hangs.store(false, Ordering::SeqCst);
+    let second = start("2");
+    ready(&[&first, &second]);
+    until("a probe passes", || second.health().has_been_ready.ok());
+    let lock = second.lock("/lock").acquire().wait().unwrap();
+    lock.term().put("/written", "yes").wait().unwrap();
+
+    drop(first);
+    let health = until("the quorum is lost", || {
+        Some(second.health()).filter(|health| health.ready.is_err())
+    });
+    assert_eq!(health.has_been_ready, Ok(()));
+    ready(&[&second]);
+    assert!(!lock.term().is_held());
+    assert!(founded(&second).0.ends_with(" survivor"));
+    assert_eq!(second.get("/written").wait().unwrap().unwrap(), "yes");
+    let remote = Client::connect([second.transport().local_addr()]).start().unwrap();
+    assert_eq!(remote.status().wait().unwrap().recover_after, Some(wait));
+}
+
+#[test]
+fn recovery_needs_an_anchor_a_wait_in_range_and_a_ttl_that_fits() {
+    let (world, anchor) = (World::new(&[]), InMemory::default());
+    let seconds = Duration::from_secs;
+    let with_wait = |wait| builder(&world, "1", &anchor).recover_after(wait);
+    for wait in [Duration::ZERO, Duration::from_millis(19_999), seconds(3_601), Duration::MAX] {
+        let error = with_wait(wait).start().unwrap_err();
+        assert!(error.to_string().contains("must be from 20s to 3600s"), "{error}");
+    }
+    let error = with_wait(seconds(20)).session_ttl(seconds(11)).start().unwrap_err();
+    assert!(matches!(error, MemberError::TtlTooLong { max, .. } if max == seconds(10)), "{error}");
+    let error = Member::standalone().recover_after(seconds(20)).start().unwrap_err();
+    assert!(matches!(error, MemberError::RecoveryWithoutAnchor), "{error}");
+    with_wait(Duration::from_millis(21_001)).session_ttl(seconds(11)).start().unwrap();
+}

@@ -9,7 +9,7 @@ use imbl::OrdSet;
 
 use crate::{
     command::access::{acl_to_bytes, identities_from_bytes, quota_from_record},
-    config::Parameters,
+    config::{Parameters, RecoverySetting, RecoveryWait},
     id::{LeaseId, Lineage, NodeId, SecretHash, SessionId, Zxid},
     mutant::Mutant,
     namespace::{
@@ -93,7 +93,14 @@ impl Body {
             predecessors: predecessors.ok_or("the predecessors are not valid")?.into(),
             awaited_voters: head.awaited_voters,
             is_anchored: head.anchored,
+            inherited: head.inherited,
+            recovery: decode_recovery(&head)?,
         };
+        let uses_recovery = ancestry.recovery.is_some() || ancestry.inherited.is_some();
+        check(
+            !uses_recovery || (head.anchored && release >= Release::V0_7),
+            "automatic recovery needs an anchor, and the rules of release 0.7 or later",
+        )?;
         check(
             !head.anchored || release >= Release::V0_6,
             "a cluster with an anchor must use the rules of release 0.6 or later",
@@ -486,6 +493,15 @@ impl Body {
         check(again.znodes > 0, "the root is missing")?;
         Ok(*record)
     }
+}
+
+fn decode_recovery(head: &proto::SnapshotHead) -> Result<Option<RecoverySetting>, &'static str> {
+    if head.recovery_seconds == 0 && head.recovery_zxid == 0 {
+        return Ok(None);
+    }
+    let wait = RecoveryWait::decode(head.recovery_seconds)
+        .ok_or("the wait before a recovery is not valid")?;
+    Ok(Some(RecoverySetting { wait, zxid: Zxid::new(head.recovery_zxid) }))
 }
 
 /// A znode for which more descendants may follow.

@@ -191,6 +191,9 @@ pub(super) fn encode_head(
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,
         anchored: state.ancestry.is_anchored,
+        inherited: state.ancestry.inherited,
+        recovery_seconds: state.ancestry.recovery.map_or(0, |setting| setting.wait.encode()),
+        recovery_zxid: state.ancestry.recovery.map_or(0, |setting| setting.zxid.as_u64()),
         allows_short_sessions: state.allows_short_sessions,
     };
     let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };

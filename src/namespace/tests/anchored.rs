@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    config::{ANCHORED_TTL_MAX, AnchoredStart},
+    config::{ANCHORED_TTL_MAX, AnchoredStart, RecoveryWait},
     op::{Quota, reserved},
     time::as_micros,
 };
@@ -11,7 +11,13 @@ const LINEAGE: Lineage = Lineage::from_bytes([7; 16]);
 
 fn anchored(ns: Namespace, zxid: u64) -> Fixture {
     let predecessors = [Lineage::from_bytes([6; 16])].into();
-    let start = AnchoredStart { lineage: LINEAGE, predecessors, zxid: Zxid::new(zxid) };
+    let start = AnchoredStart {
+        lineage: LINEAGE,
+        predecessors,
+        zxid: Zxid::new(zxid),
+        recovery: None,
+        inherited: 0,
+    };
     Fixture { ns: ns.into_anchored(&start).unwrap(), ..Fixture::new() }
 }
 
@@ -37,7 +43,7 @@ fn a_successor_repeats_no_zxid_and_no_session_id() {
 fn the_founding_is_recorded_without_an_event_and_survives_a_snapshot() {
     let mut fixture = anchored(Namespace::new(parameters()), 100);
     assert_eq!(founding(&fixture.ns).unwrap(), format!("{LINEAGE} empty"));
-    assert_eq!((fixture.ns.lineage(), fixture.ns.release()), (LINEAGE, Release::V0_6));
+    assert_eq!((fixture.ns.lineage(), fixture.ns.release()), (LINEAGE, Release::NEWEST_RULES));
     assert_eq!(fixture.ns.history_floor(), fixture.ns.zxid());
     assert!(restored(&fixture.ns, 64).ancestry().is_anchored);
     fixture.plain(put("/a", "")).result.unwrap();
@@ -85,5 +91,36 @@ fn only_the_restore_of_an_anchored_backup_deletes_the_record_of_the_founding() {
         let ns = ns.into_restored(kind).unwrap();
         assert_eq!(founding(&ns).is_some(), is_kept, "{kind:?}");
         assert!(!ns.ancestry().is_anchored);
+    }
+}
+
+#[test]
+fn the_setting_for_recovery_limits_new_ttls_while_it_lasts_and_is_part_of_a_snapshot() {
+    let longest_us = as_micros(ANCHORED_TTL_MAX);
+    let limits = Parameters { ttl_us_min: longest_us, ttl_us_max: longest_us, ..parameters() };
+    let mut fixture = anchored(Namespace::new(limits), 1 << 20);
+    let waits = [RecoveryWait::new(RecoveryWait::MIN), Some(RecoveryWait::ENDLESS), None];
+    for (secret, (wait, seconds)) in (1..).zip(waits.into_iter().zip([10, 30, 30])) {
+        let zxid = fixture.ns.zxid().next();
+        fixture.ns.apply(Command::SetRecovery(wait));
+        assert_eq!(fixture.ns.zxid(), zxid);
+        assert_eq!(fixture.ns.recovery().map(|setting| setting.wait), wait);
+        let session = fixture.open(secret, longest_us);
+        assert_eq!(fixture.ns.session_ttl_us(session), Some(seconds * 1_000_000));
+        assert_eq!(restored(&fixture.ns, 64).ancestry(), fixture.ns.ancestry());
+    }
+}
+
+#[test]
+fn the_setting_for_recovery_needs_an_anchor_and_the_rules_of_0_7() {
+    let mut unanchored = Namespace::new(parameters());
+    unanchored.state.release = Release::V0_7;
+    let survivor = Namespace::new(parameters()).into_restored(RestoreKind::Backup).unwrap();
+    let rescued = anchored(survivor, 1 << 20).ns;
+    assert_eq!(rescued.release(), Release::V0_6, "a rescue finishes no upgrade");
+    for mut ns in [unanchored, rescued] {
+        let before = ns.digest();
+        ns.apply(Command::SetRecovery(RecoveryWait::new(RecoveryWait::MIN)));
+        assert_eq!(ns.digest(), before);
     }
 }

@@ -10,6 +10,8 @@ use crate::{
 pub(in crate::node) struct OwnerInput {
     /// The owner's warnings, which the status passes on.
     pub(in crate::node) warnings: Vec<String>,
+    /// Whether the owner has seen no renewal of the anchor's record for as long as a permit lasts.
+    pub(in crate::node) is_record_stale: bool,
     /// The member whose promotion or demotion the owner is about to request.
     announced_role_change: Option<NodeId>,
 }
@@ -18,6 +20,11 @@ impl Node {
     #[cfg(feature = "tcp")]
     pub(crate) fn set_warnings(&mut self, warnings: Vec<String>) {
         self.owner.warnings = warnings;
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_record_stale(&mut self, is_stale: bool) {
+        self.owner.is_record_stale = is_stale;
     }
 
     /// Permits the next request to promote or demote `member`.

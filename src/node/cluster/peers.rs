@@ -359,6 +359,7 @@ impl ForwardedCommands {
                     | Command::ReapNode { .. }
                     | Command::PinStore { .. }
                     | Command::AwaitVoters { .. }
+                    | Command::SetRecovery(_)
                     | Command::CompareStates { .. },
                 ) => return Err("only the leader may create this command".into()),
                 Ok(Command::KeepAlives(items)) => {

@@ -24,6 +24,7 @@ use crate::{
         Node,
         replication::{
             delays::Delays,
+            gate::Gate,
             pace::{self, Pace},
             reaper::Reaper,
         },
@@ -43,6 +44,7 @@ pub(crate) struct Leadership {
     /// Elapsed time that has not been proposed yet.
     pub(crate) unproposed_us: u64,
     delays: Delays,
+    pub(super) gate: Gate,
     /// The time since this leader's first commit in its term, or `None` before that commit.
     since_commit_us: Option<u64>,
     /// Batches of length-prefixed commands for the next entries.
@@ -108,6 +110,14 @@ impl Leadership {
         if committed_in_term {
             self.since_commit_us.get_or_insert(0);
         }
+    }
+
+    /// Drops the time that has passed behind a closed gate, in which no lease could be renewed.
+    /// Afterwards the members get as much time for their keep-alives as under a new leader.
+    pub(super) fn stop_time(&mut self) {
+        self.unproposed_us = 0;
+        self.since_commit_us = None;
+        self.expects_resent = true;
     }
 
     /// Returns an entry without commands, if more time is waiting than one entry can carry.
@@ -305,10 +315,15 @@ impl Node {
         if self.leadership.is_none() {
             return;
         }
+        // Without a permit, another cluster may have replaced this one.
+        let is_open = self.update_gate();
+        if !is_open && !Mutant::ReadsPassGate.active() {
+            return;
+        }
         self.buffer_local_commands();
         self.update_pace();
         // While the disk or the followers lag, commands accumulate into fewer, larger entries.
-        if self.has_room_to_propose() {
+        if is_open && self.has_room_to_propose() {
             self.propose_waiting();
         }
         // Until a leader has committed an entry of its term, its commit index may be stale.

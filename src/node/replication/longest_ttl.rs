@@ -26,8 +26,7 @@ impl Node {
         }
 
         // The state machine grants no more than the limit, whatever was requested.
-        let limit = Duration::from_micros(self.namespace.parameters().ttl_us_max);
-        requested.min(limit).max(self.namespace.longest_ttl())
+        requested.min(self.namespace.ttl_max()).max(self.namespace.longest_ttl())
     }
 }
 

@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::{
     collections::CollectOrdered,
     command::CommandError,
-    config::Limits,
+    config::{Limits, RecoverySetting},
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
         Mistake, Node,
@@ -107,6 +107,11 @@ pub struct Status {
     pub release: Release,
     /// The pending upgrade, if this member supports later rules than those of `release`.
     pub upgrade: Option<Upgrade>,
+    /// The setting of [`recover_after`](crate::member::Builder::recover_after) that is in force in
+    /// the cluster, which may differ from this member's option during an update.
+    pub recover_after: Option<Duration>,
+    /// The setting behind `recover_after`, which also exists while recovery is being turned off.
+    pub(crate) recovery: Option<RecoverySetting>,
     /// The latest losses of a leader, oldest first. Only for the command line.
     #[doc(hidden)]
     pub elections: Vec<Election>,
@@ -508,6 +513,8 @@ impl Node {
             limits: self.namespace.parameters().limits(&self.config.limits),
             release: self.namespace.release(),
             upgrade: self.upgrade(),
+            recover_after: self.namespace.recovery().and_then(|setting| setting.wait.finite()),
+            recovery: self.namespace.recovery(),
             lag: self.lag(),
             promotable: self.promotable(),
             added_as_observers: member_ids
@@ -565,7 +572,10 @@ impl Node {
 
     /// Returns the reason why this member does not serve clients even if it has a leader.
     pub(in crate::node) fn waits_to_serve(&self) -> Option<Waiting> {
-        self.conflict().map(Waiting::Conflict).or_else(|| self.waits_after_restore())
+        self.conflict()
+            .map(Waiting::Conflict)
+            .or_else(|| self.waits_after_restore())
+            .or_else(|| self.waits_for_anchor())
     }
 
     /// Returns the unresponsive voters, if their absence prevents an election.

@@ -77,6 +77,10 @@ pub enum Waiting {
     /// A write to the log is waiting for disk space. The node pauses until space is freed, and the
     /// others may elect another leader.
     DiskFull,
+    /// The leader has not renewed the record in the anchor, which a cluster with
+    /// [`recover_after`](crate::member::Builder::recover_after) needs in order to serve. Restore
+    /// the members' access to the anchor. The cluster then resumes by itself.
+    Anchor,
 }
 
 impl Waiting {
@@ -140,6 +144,10 @@ impl Waiting {
             Self::DiskFull => f.write_str(
                 "the disk is full and the log cannot grow: free space; this member pauses until \
                  then, and resumes by itself",
+            ),
+            Self::Anchor => f.write_str(
+                "the cluster has paused, because its leader cannot renew the record in the anchor: \
+                 restore the members' access to the anchor; the cluster then resumes by itself",
             ),
             Self::CutTail => f.write_str(
                 "a damaged tail was truncated from the log, and there is no leader to catch up \

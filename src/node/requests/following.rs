@@ -58,6 +58,7 @@ impl Node {
         if leader == Some(self.config.id) {
             let has_deadlines = self.namespace.has_deadlines();
             self.leadership = Some(Leadership::begin(self.clock.tick, has_deadlines));
+            self.find_unapplied_setting();
             self.tick_releases();
             // Store ids must be proposed before any other command.
             self.pin_members();

@@ -119,6 +119,7 @@ fn to_record(status: Status) -> proto::StatusRecord {
         free_bytes: status.disk.free_bytes,
         full_disks: encode_ids(&status.full_disks),
         limits: None,
+        recover_after_seconds: status.recover_after.map_or(0, |wait| wait.as_secs()),
         release: status.release.to_u32(),
         upgrade: status.upgrade.as_ref().map_or(0, |upgrade| upgrade.to.to_u32()),
         held_back_by: status
@@ -192,6 +193,11 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         removed_applicants: BTreeSet::new(),
         stopping: None,
         is_late_founder: false,
+        recovery: None,
+        recover_after: match record.recover_after_seconds {
+            0 => None,
+            seconds => Some(Duration::from_secs(seconds)),
+        },
         members,
         peers,
         belongs: record.belongs,

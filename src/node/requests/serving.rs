@@ -13,6 +13,17 @@ impl Node {
         (self.namespace.lineage(), &self.namespace.ancestry().predecessors)
     }
 
+    /// Returns the number of predecessors whose tree the cluster continues, if it was founded with
+    /// automatic recovery.
+    pub(crate) fn inherited_lineages(&self) -> Option<u32> {
+        self.namespace.ancestry().inherited
+    }
+
+    /// Returns whether another cluster may replace this one without an operator.
+    pub(crate) fn is_replaceable(&self) -> bool {
+        self.namespace.recovery().is_some()
+    }
+
     pub(crate) fn cluster_id(&self) -> ClusterId {
         self.config.cluster
     }

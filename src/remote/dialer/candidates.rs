@@ -117,6 +117,11 @@ impl Candidates {
         }
     }
 
+    /// Returns whether the application has given `address`.
+    pub(super) fn is_given(&self, address: &str) -> bool {
+        self.0.get(address).is_some_and(|candidate| candidate.is_given)
+    }
+
     /// Returns the earliest time at which an address is due.
     pub(super) fn next_due(&self) -> Duration {
         self.waiting().map(|(_, _, at)| at).min().unwrap_or(Duration::MAX)

@@ -249,6 +249,7 @@ impl Dialer {
         info!(self.logger, "connected to a member"; "address" => &socket.address);
         self.current = Some(id);
         link.connected();
+        link.set_address_learned(!self.candidates.is_given(&socket.address));
         link.set_dial_time(socket.dial_time?);
         Some(id)
     }

@@ -31,11 +31,17 @@ pub(super) enum ForeignMember {
          lineage {pinned}; correct the addresses, or restart the client to use that cluster"
     )]
     OtherLineage { pinned: Lineage, found: Lineage },
+    #[error(
+        "its cluster has recovered without the tree of this client's cluster, so it may belong to \
+         another environment: the client follows it only at an address that the application gave"
+    )]
+    UnprovenSuccessor,
 }
 
 impl Affinity {
     /// Checks that a member belongs to an acceptable cluster, or has no history yet.
-    pub(super) fn check(self, member: &MemberState) -> Result<(), ForeignMember> {
+    /// `is_learned` is whether the client knows the member's address only from other members.
+    pub(super) fn check(self, member: &MemberState, is_learned: bool) -> Result<(), ForeignMember> {
         match self {
             Self::Any => Ok(()),
             Self::Named(expected) => match member.cluster {
@@ -45,13 +51,19 @@ impl Affinity {
             },
             Self::Pinned(pinned) => {
                 let found = member.lineage;
-                if found == pinned
-                    || found == Lineage::NONE
-                    || member.predecessors.contains(&pinned)
-                {
+                if found == pinned || found == Lineage::NONE {
                     return Ok(());
                 }
-                Err(ForeignMember::OtherLineage { pinned, found })
+                let Some(age) = member.predecessors.iter().position(|old| *old == pinned) else {
+                    return Err(ForeignMember::OtherLineage { pinned, found });
+                };
+                // A copy of the anchor's record recovers as an empty successor, and one of its
+                // instances may have taken the address of a former member.
+                let lacks_tree = member.inherited.is_some_and(|count| age >= count as usize);
+                if lacks_tree && is_learned {
+                    return Err(ForeignMember::UnprovenSuccessor);
+                }
+                Ok(())
             }
         }
     }

@@ -56,9 +56,14 @@ impl Link {
         }
     }
 
+    /// Sets whether the address of the current connection is known only from other members.
+    pub(crate) fn set_address_learned(&mut self, is_learned: bool) {
+        self.is_address_learned = is_learned;
+    }
+
     /// Handles the state that the member reports, and decides whether to use that member.
     pub(super) fn handle_state(&mut self, state: MemberState) {
-        if let Err(foreign) = self.affinity.check(&state) {
+        if let Err(foreign) = self.affinity.check(&state, self.is_address_learned) {
             self.rejection = Some(foreign.to_string());
             self.connection = ConnectionState::Left(LEADERLESS);
             return;

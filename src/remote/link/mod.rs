@@ -147,6 +147,8 @@ pub(crate) struct Link {
     seen_zxid: Zxid,
     rollback_check: Option<RollbackCheck>,
     affinity: Affinity,
+    /// Whether the address of the current connection is known only from other members.
+    is_address_learned: bool,
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
     /// The messages for the member. A request that does not fit into the send window moves from
@@ -255,6 +257,7 @@ impl Link {
             member_version: PROTOCOL_VERSION,
             ttl_min: Duration::MAX,
             admin_requests: BTreeMap::new(),
+            is_address_learned: false,
             stale_images: false,
             watches_to_retry: Vec::new(),
             seen_zxid: Zxid::ZERO,

@@ -136,6 +136,20 @@ fn a_client_accepts_only_its_own_lineage_and_its_successors() {
 }
 
 #[test]
+fn a_successor_without_the_tree_is_followed_only_at_a_given_address() {
+    for is_learned in [false, true] {
+        for (inherited, has_proof) in [(None, true), (Some(2), true), (Some(1), false)] {
+            let mut link = link();
+            assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
+            link.set_address_learned(is_learned);
+            let result =
+                contact(&mut link, MemberState { inherited, ..member("orders", 3, &[2, 1]) });
+            assert_eq!(result.is_ok(), has_proof || !is_learned, "{inherited:?}: {result:?}");
+        }
+    }
+}
+
+#[test]
 fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
     let mut link = link();
     assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));

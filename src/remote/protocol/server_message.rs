@@ -131,6 +131,9 @@ pub(crate) struct MemberState {
     pub(crate) cluster: Option<ClusterId>,
     /// The lineages that `lineage` continues.
     pub(crate) predecessors: Vec<Lineage>,
+    /// If the cluster was founded with automatic recovery, the number of leading `predecessors`
+    /// whose tree it has inherited.
+    pub(crate) inherited: Option<u32>,
     /// The reason why the member refuses clients. If there is one, `has_leader` is `false`.
     pub(crate) refusal: Option<String>,
 }
@@ -354,6 +357,7 @@ fn state_to_record(state: &MemberState) -> proto::MemberState {
             None => Bytes::new(),
         },
         predecessors: Lineage::encode_list(&state.predecessors).into(),
+        inherited: state.inherited,
         refusal: text(state.refusal.as_deref().unwrap_or_default()),
     }
 }
@@ -374,6 +378,7 @@ fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
         voters: usize::try_from(record.voters).ok()?,
         cluster: record.cluster[..].try_into().ok().map(ClusterId::from_bytes),
         predecessors: Lineage::decode_list(&record.predecessors)?,
+        inherited: record.inherited,
         refusal,
     })
 }

@@ -286,6 +286,8 @@ mod tests {
             lineage: Lineage::from_bytes([1; 16]),
             predecessors: Arc::default(),
             zxid: Zxid::new(first),
+            recovery: None,
+            inherited: 0,
         }));
         let ids = Service::new(trio.client(1)).ids("/ids", 10);
         // The source first sees the allotment of another cluster, as if this one had replaced it.

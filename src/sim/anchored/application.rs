@@ -2,14 +2,23 @@
 //! all of them observe.
 
 use std::{
-    cell::RefCell, collections::BTreeSet, future::poll_fn, rc::Rc, task::Poll, time::Duration,
+    cell::RefCell,
+    collections::BTreeSet,
+    future::{pending, poll_fn},
+    rc::Rc,
+    task::Poll,
+    time::Duration,
 };
 
 use futures_lite::future::or;
+use futures_util::future::LocalBoxFuture;
 
 use crate::{
     client::{Client, Error},
+    id::Zxid,
+    op::{Op, reserved},
     path::Path,
+    request::Consistency,
     service::{Service, Term},
     sim::{
         check::{Claim, Holders},
@@ -24,6 +33,10 @@ pub(super) struct Observed {
     ids: BTreeSet<u64>,
     /// The writes that must survive.
     pub(super) acknowledged: Vec<Path>,
+    /// The zxid at which the newest cluster that has answered a request was founded.
+    newest_founding: Option<Zxid>,
+    /// The time since which the record has allowed a recovery, if it does.
+    pub(super) replaceable_since: Option<Duration>,
     pub(super) failure: Option<String>,
 }
 
@@ -36,11 +49,17 @@ pub(super) struct Application {
     /// Whether it keeps the lock for as long as its lease lasts.
     pub(super) keeps_lock: bool,
     pub(super) term: Option<Term>,
+    /// Whether it has yet to ask for the lock.
+    pub(super) is_idle: bool,
+    /// Further work, which runs beside the lock.
+    pub(super) side_work: Option<SideWork>,
     /// Whether it has been told to stop.
     pub(super) is_stopping: bool,
     /// Whether it has closed its service since.
     pub(super) has_stopped: bool,
 }
+
+pub(super) type SideWork = Rc<dyn Fn(Client) -> LocalBoxFuture<'static, ()>>;
 
 impl Application {
     /// Returns the claim on the lock, if the application believes that it holds it.
@@ -55,6 +74,9 @@ pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
     let stop =
         poll_fn(|_| if application.borrow().is_stopping { Poll::Ready(()) } else { Poll::Pending });
     let work = async {
+        while application.borrow().is_idle {
+            sleep(&client, PAUSE).await;
+        }
         loop {
             // Faults explain any error. The scenarios check that the work resumes.
             let _ = work_under_lock(&service, &application).await;
@@ -62,7 +84,14 @@ pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
             sleep(&client, PAUSE).await;
         }
     };
-    or(stop, work).await;
+    let side_work = application.borrow().side_work.clone();
+    let side_work = async {
+        if let Some(start) = side_work {
+            start(client.clone()).await;
+        }
+        pending().await
+    };
+    or(stop, or(work, side_work)).await;
     application.borrow_mut().term = None;
     // Without a quorum, the session remains.
     let _ = service.close().await;
@@ -97,6 +126,32 @@ async fn work_under_lock(
         sleep(service.client(), PAUSE).await;
     }
     lock.release().await
+}
+
+/// Keeps reading and writing, and checks that a cluster answers no request that was sent after it
+/// was replaced, or could have been.
+pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>>) {
+    let founded = Path::new(reserved::FOUNDED).expect("a valid path");
+    let scratch = Path::new("/scratch").expect("a valid path");
+    loop {
+        let newest = observed.borrow().newest_founding;
+        let replaceable_since = observed.borrow().replaceable_since;
+        let mut read = client.get(&founded, Consistency::Linearizable);
+        let mut write = client.txn(Op::Put { path: scratch.clone(), data: "".into() }.into());
+        sleep(&client, 3 * PAUSE).await;
+
+        let founding = read.try_take().and_then(Result::ok).map(|(_, stat)| stat.mzxid);
+        let written = write.try_take().and_then(Result::ok).map(|written| written.zxid);
+        let mut observed = observed.borrow_mut();
+        let is_unrenewed =
+            replaceable_since.is_some() && observed.replaceable_since == replaceable_since;
+        for (kind, zxid) in [("read", founding), ("write", written)] {
+            if zxid.is_some() && (zxid < newest || is_unrenewed) {
+                observed.failure = Some(format!("a cluster answers a {kind} after its wait"));
+            }
+        }
+        observed.newest_founding = observed.newest_founding.max(founding);
+    }
 }
 
 const PAUSE: Duration = Duration::from_secs(1);

@@ -186,7 +186,7 @@ impl Deployment {
         self.scale_to_at_least(VOTERS)
     }
 
-    fn inject_fault(&mut self) {
+    pub(super) fn inject_fault(&mut self) {
         let pods = self.pods_of(PRODUCTION);
         let Some(at) = self.rng.pick(&pods) else {
             self.start(PRODUCTION);
@@ -223,7 +223,7 @@ impl Deployment {
         self.settle(PRODUCTION).map(drop)
     }
 
-    fn scale_to_at_least(&mut self, replicas: usize) -> Result<(), String> {
+    pub(super) fn scale_to_at_least(&mut self, replicas: usize) -> Result<(), String> {
         self.scale_to(self.pods_of(PRODUCTION).len().max(replicas))
     }
 
@@ -242,6 +242,7 @@ impl Deployment {
         at: usize,
         allows_empty: bool,
     ) -> Result<crossbeam_channel::Receiver<Result<(), RescueError>>, String> {
+        assert!(!self.is_unattended, "this run must need no rescue");
         self.wait_until("the pod runs", |world| world.cluster.machines[at].process().is_some())?;
         let machine = &self.cluster.machines[at];
         let words = if allows_empty { [ALLOW_EMPTY.to_owned()].into() } else { BTreeSet::new() };
@@ -300,12 +301,12 @@ impl Deployment {
         Ok(())
     }
 
-    fn run_for_up_to(&mut self, most: Duration) -> Result<(), String> {
+    pub(super) fn run_for_up_to(&mut self, most: Duration) -> Result<(), String> {
         let time = self.rng.between(Duration::ZERO, most);
         self.run_for(time)
     }
 
-    fn any_of(&mut self, pods: &[usize]) -> usize {
+    pub(super) fn any_of(&mut self, pods: &[usize]) -> usize {
         self.rng.pick(pods).expect("a healthy cluster has pods")
     }
 }

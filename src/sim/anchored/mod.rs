@@ -3,6 +3,7 @@
 
 mod application;
 mod events;
+mod recovery;
 mod register;
 mod scenarios;
 
@@ -14,12 +15,13 @@ use std::{
     time::Duration,
 };
 
-pub use self::scenarios::run_anchored;
 use self::{
     application::{Application, Observed},
     register::Register,
 };
+pub use self::{recovery::run_recovery, scenarios::run_anchored};
 use crate::{
+    config::RecoveryWait,
     id::{Lineage, NodeId},
     member::anchor::{self, LEAVE_TIMEOUT, VOTERS},
     sim::{
@@ -40,6 +42,10 @@ struct Deployment {
     applications: Rc<RefCell<BTreeMap<NodeId, Rc<RefCell<Application>>>>>,
     /// The number of physical machines, which several pods may share.
     machines: u64,
+    /// The option of the pods that start from now on.
+    recover_after: Option<RecoveryWait>,
+    /// Whether the run must do without a rescue.
+    is_unattended: bool,
     /// The addresses of former pods.
     free_ips: Vec<Ipv4Addr>,
     /// The members that have run in former pods.
@@ -95,6 +101,8 @@ impl Deployment {
             pods: BTreeMap::new(),
             environments,
             applications,
+            recover_after: None,
+            is_unattended: false,
             free_ips: Vec::new(),
             former_members: BTreeSet::new(),
         }
@@ -115,6 +123,7 @@ impl Deployment {
         settings.ip = ip;
         settings.founders.clear();
         settings.never_found = false;
+        settings.recover_after = self.recover_after;
         settings.anchored_on = Some(self.rng.below(self.machines));
         let application = Rc::new(RefCell::new(Application {
             pod: at,
@@ -122,6 +131,12 @@ impl Deployment {
             ttl: Duration::from_secs([6, 10, 30][self.rng.below(3) as usize]),
             ..Application::default()
         }));
+        if self.is_unattended {
+            let observed = Rc::clone(&self.environments[environment].observed);
+            application.borrow_mut().side_work = Some(Rc::new(move |client| {
+                Box::pin(application::check_answers(client, Rc::clone(&observed)))
+            }));
+        }
         self.applications.borrow_mut().insert(machine.id, Rc::clone(&application));
         self.pods
             .insert(at, Pod { environment, application, patience: LEAVE_TIMEOUT, killed_at: None });
@@ -161,6 +176,8 @@ impl Deployment {
     fn heal(&mut self) {
         self.cluster.network.heal(self.cluster.now);
         self.anchor().is_down = false;
+        self.anchor().refuses_writes = false;
+        self.anchor().write_delay = Duration::ZERO;
         self.anchor().unreachable_from.clear();
     }
 
@@ -250,9 +267,15 @@ impl Deployment {
             if let Some(failure) = environment.observed.borrow_mut().failure.take() {
                 return Err(failure);
             }
+            let replaceable_since = environment.anchor.replaceable_since(self.cluster.now);
+            environment.observed.borrow_mut().replaceable_since = replaceable_since;
             let mut rivals = Vec::new();
             for at in self.pods_of(number) {
                 if let Some(claim) = self.claim(at) {
+                    // This finds a lease that is too long even if no successor is quick enough.
+                    if let Some(since) = replaceable_since {
+                        return Err(format!("{claim} outlasts the record's wait, at {since:?}"));
+                    }
                     environment.observed.borrow().holders.check_overlap(&claim, &rivals)?;
                     rivals.push(claim);
                 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, mem, time::Duration};
 
 use crate::{
-    member::anchor::{Call, Record, Reply, Request},
+    member::anchor::{Call, Record, Reply, Request, State},
     sim::{Rng, builder::CLUSTER},
 };
 
@@ -21,6 +21,11 @@ pub(super) struct Register {
     /// The probability of each fault of a single call.
     pub(super) fault_ppm: u32,
     pub(super) is_down: bool,
+    pub(super) refuses_writes: bool,
+    /// The time by which the reply to each write is late.
+    pub(super) write_delay: Duration,
+    /// The time from which the record allows an instance to replace the cluster by itself.
+    replaceable_at: Option<Duration>,
     /// The pods that cannot reach the anchor.
     pub(super) unreachable_from: BTreeSet<usize>,
     pub(super) calls: u64,
@@ -35,6 +40,9 @@ impl Register {
             replies: Vec::new(),
             fault_ppm: 0,
             is_down: false,
+            refuses_writes: false,
+            write_delay: Duration::ZERO,
+            replaceable_at: None,
             unreachable_from: BTreeSet::new(),
             calls: 0,
         }
@@ -53,7 +61,10 @@ impl Register {
             if arrives_at > now {
                 self.requests.push((arrives_at, caller, call));
             } else if let Some(reply) = self.execute(caller, call.request, now) {
-                let arrives_at = now + self.delay();
+                let mut arrives_at = now + self.delay();
+                if matches!(reply, Reply::Replaced(_)) {
+                    arrives_at += self.write_delay;
+                }
                 self.replies.push((arrives_at, caller, call.number, reply));
             }
         }
@@ -70,7 +81,26 @@ impl Register {
 
     /// Overwrites or deletes the record, as an operator does.
     pub(super) fn set(&mut self, text: Option<String>, now: Duration) {
+        let renewal = self.record().map(|record| record.renewal);
         self.values.push((now, text));
+        match self.record() {
+            Some(record) if Some(record.renewal) == renewal => {}
+            // The marker may have a fast clock, which the founder's spare second makes up for.
+            Some(Record { state: State::Rescuing { .. }, wait: Some(wait), .. }) => {
+                let end = now + wait + Duration::from_secs(1);
+                self.replaceable_at = self.replaceable_at.map(|at| at.min(end));
+            }
+            // The leader may have a slow clock.
+            Some(Record { state: State::Founding | State::Running, wait: Some(wait), .. }) => {
+                self.replaceable_at = Some(now + wait + wait / 50);
+            }
+            _ => self.replaceable_at = None,
+        }
+    }
+
+    /// Returns the time since which a recovery could have founded another cluster, if it has come.
+    pub(super) fn replaceable_since(&self, now: Duration) -> Option<Duration> {
+        self.replaceable_at.filter(|at| *at <= now)
     }
 
     pub(super) fn text(&self) -> Option<String> {
@@ -93,6 +123,7 @@ impl Register {
                 Reply::Read(self.text_at(now.saturating_sub(age)))
             }
             Request::Read => Reply::Read(self.text()),
+            Request::Replace { .. } if self.refuses_writes => return Some(failure),
             Request::Replace { old, new } if old == self.text() => {
                 self.set(Some(new), now);
                 // A library that retries by itself finds its own write, and reports a conflict.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A name, and the steps that it stands for.
-type Script = (&'static str, fn(&mut Deployment) -> Result<(), String>);
+pub(super) type Script = (&'static str, fn(&mut Deployment) -> Result<(), String>);
 
 macro_rules! scripts {
     ($($list:ident: $($name:ident)*;)*) => {
@@ -84,14 +84,7 @@ pub fn run_anchored(seed: u64) -> Result<(), String> {
     if let Some(script) = EVENTS.iter().chain(DIRECTED).nth(position) {
         return run_alone(*script, seed);
     }
-    let interval = Duration::from_secs(40);
-    let faults = Faults::none()
-        .every(FaultKind::Drift, interval)
-        .every(FaultKind::WallJump, interval)
-        .every(FaultKind::Loss, interval)
-        .every(FaultKind::Reordering, interval)
-        .outage_max(Duration::from_secs(2));
-    let mut world = Deployment::new(Conditions::draw(seed), faults, seed);
+    let mut world = Deployment::new(Conditions::draw(seed), background_faults(), seed);
     let fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
     world.anchor().fault_ppm = fault_ppm;
     world.play(("the first start", Deployment::scale))?;
@@ -104,6 +97,17 @@ pub fn run_anchored(seed: u64) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the faults of clocks and of the network that accompany the random events.
+pub(super) fn background_faults() -> Faults {
+    let interval = Duration::from_secs(40);
+    Faults::none()
+        .every(FaultKind::Drift, interval)
+        .every(FaultKind::WallJump, interval)
+        .every(FaultKind::Loss, interval)
+        .every(FaultKind::Reordering, interval)
+        .outage_max(Duration::from_secs(2))
+}
+
 /// Runs one script on three pods.
 fn run_alone(script: Script, seed: u64) -> Result<(), String> {
     let mut world = Deployment::new(Conditions::IDEAL, Faults::none(), seed);
@@ -113,7 +117,7 @@ fn run_alone(script: Script, seed: u64) -> Result<(), String> {
 
 impl Deployment {
     /// Runs a script, and checks that the cluster then recovers.
-    fn play(&mut self, (name, script): Script) -> Result<(), String> {
+    pub(super) fn play(&mut self, (name, script): Script) -> Result<(), String> {
         let result = script(self).and_then(|()| {
             self.heal();
             self.settle(PRODUCTION).map(drop)
@@ -359,7 +363,7 @@ impl Deployment {
         self.scale_to(1)
     }
 
-    fn wait_for_state(&mut self, state: State) -> Result<(), String> {
+    pub(super) fn wait_for_state(&mut self, state: State) -> Result<(), String> {
         self.wait_until(&format!("the record is {state:?}"), |world| {
             world.anchor().record().is_some_and(|record| record.state == state)
         })

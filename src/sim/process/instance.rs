@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::{Failure, HostLoop, Line, Process};
 use crate::{
-    config::{Config, ConfigBuilder},
+    config::{Config, ConfigBuilder, RecoveryWait},
     driver::{Host, HostContext, HostError, Inbox, Log, PlaceholderEndpoint},
     id::NodeId,
     member::{
@@ -43,6 +43,7 @@ pub(in crate::sim) struct InstanceSettings {
     pub(in crate::sim) advertises: bool,
     /// If the instance has an anchor, the physical machine that it shares with other instances.
     pub(in crate::sim) anchored_on: Option<u64>,
+    pub(in crate::sim) recover_after: Option<RecoveryWait>,
 }
 
 pub(in crate::sim) struct InstanceLoop {
@@ -90,6 +91,7 @@ impl InstanceSettings {
             never_found: false,
             advertises: false,
             anchored_on: None,
+            recover_after: None,
         }
     }
 
@@ -164,9 +166,11 @@ impl Machine {
             listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             session_ttl: Duration::from_secs(4),
             nonce: rng.next(),
-            anchor: own
-                .anchored_on
-                .map(|machine| AnchorSettings { ip: own.ip.into(), machine: Some(machine) }),
+            anchor: own.anchored_on.map(|machine| AnchorSettings {
+                ip: own.ip.into(),
+                machine: Some(machine),
+                recover_after: own.recover_after,
+            }),
         };
         let mut random = Rng::new(rng.next());
         let dir = DataDir {

@@ -122,6 +122,16 @@ impl Connection {
         is_overdue && expires_soon
     }
 
+    /// Returns whether the output must wait for the next renewal (docs/design/recovery.md,
+    /// "ZooKeeper clients").
+    ///
+    /// A client trusts its session for two thirds of the timeout after each packet. If this process
+    /// then pauses, it cannot close the connection before another cluster grants the same locks.
+    pub(super) fn withholds_output(&self) -> bool {
+        let Some(session) = &self.session else { return false };
+        self.is_replaceable && self.now.saturating_add(session.ttl / 3 * 2) > session.until
+    }
+
     /// Handles a session that has ended or moved to another connection.
     pub(super) fn handle_detach(&mut self, cause: Detach) {
         self.session = None;

@@ -6,7 +6,7 @@ use quorate::{
     mutant::Mutant,
     sim::{
         Cluster, FaultKind, Faults, Plan, Violation, run_anchored, run_deployment, run_instances,
-        run_numbered,
+        run_numbered, run_recovery,
         swarm::{MachineKind, Swarm, run_offender, run_schedules},
     },
 };
@@ -31,6 +31,7 @@ pub(super) enum Scenario {
     Offender,
     Schedules,
     Anchored,
+    Recovery,
     Directed(Directed),
 }
 
@@ -97,6 +98,7 @@ impl Scenario {
             | Mutant::TrustsRestarts => return Self::Instances,
             _ if mutant.source() == "flow-control" => return Self::Offender,
             _ if mutant.source() == "anchor" => return Self::Anchored,
+            _ if mutant.source() == "recovery" => return Self::Recovery,
             _ if mutant.source() == "schedules" => return Self::Schedules,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
             _ if mutant.source() == "membership" => return Self::Instances,
@@ -139,6 +141,7 @@ impl Scenario {
             }
             Self::Instances => Some(failed("instances", run_instances(seed).err()?)),
             Self::Anchored => Some(failed("anchored", run_anchored(seed).err()?)),
+            Self::Recovery => Some(failed("recovery", run_recovery(seed).err()?)),
             Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
             Self::Deployments => Some(failed("deployments", run_deployment(seed).err()?)),
             Self::Directed(directed) => Some(failed("directed", directed.run(seed).err()?)),

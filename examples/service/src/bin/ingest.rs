@@ -165,7 +165,7 @@ async fn route(State(app): State<Arc<App>>, Path(partition): Path<u32>) -> Respo
 async fn probe(State(app): State<Arc<App>>, Path(probe): Path<String>) -> Response {
     match probe.as_str() {
         "alive" => respond(app.member.health_async().await.alive),
-        "ready" => respond(app.member.health_async().await.ready),
+        "ready" => respond(app.member.health_async().await.has_been_ready),
         _ => StatusCode::NOT_FOUND.into_response(),
     }
 }

@@ -150,6 +150,7 @@ impl RemoteServer {
             voters: list.voters,
             cluster: Some(node.cluster_id()),
             predecessors: predecessors.to_vec(),
+            inherited: node.inherited_lineages(),
             refusal,
         })
     }

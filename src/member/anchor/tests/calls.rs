@@ -54,7 +54,14 @@ fn the_protocol_reports_an_anchor_that_does_not_answer() {
     let mut turn = |now| {
         let standing = Standing::Outside { former: None };
         let address = String::new();
-        protocol.turn(&Facts { standing, address, peers: Vec::new(), seed_with_data: None, now })
+        protocol.turn(&Facts {
+            standing,
+            address,
+            peers: Vec::new(),
+            restarting: Vec::new(),
+            seed_with_data: None,
+            now,
+        })
     };
     assert!(turn(at(0)).call.is_some());
     let decision = turn(at(5));

@@ -154,6 +154,7 @@ impl Instance {
             standing,
             address: "own:1".to_owned(),
             peers: self.peer.iter().collect(),
+            restarting: Vec::new(),
             seed_with_data: None,
             now: self.now,
         });

@@ -132,7 +132,11 @@ impl Harness {
 
 /// Returns the settings of an instance with an anchor, whose address is `10.0.0.1:1`.
 pub(super) fn anchored_settings() -> Settings {
-    let anchor = Some(AnchorSettings { ip: IpAddr::from([10, 0, 0, 1]), machine: None });
+    let anchor = Some(AnchorSettings {
+        ip: IpAddr::from([10, 0, 0, 1]),
+        machine: None,
+        recover_after: None,
+    });
     Settings { founders: BTreeSet::new(), anchor, ..settings() }
 }
 

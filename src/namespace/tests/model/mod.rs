@@ -211,7 +211,9 @@ impl Model {
             }
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { path, czxid } => self.reap(path, czxid),
-            Command::AwaitVoters { .. } | Command::AllowShortSessions => Applied::Nothing,
+            Command::AwaitVoters { .. } | Command::AllowShortSessions | Command::SetRecovery(_) => {
+                Applied::Nothing
+            }
             Command::SetLimits { origin, limits } => {
                 self.parameters = limits.with_intervals_of(&self.parameters);
                 Applied::Administered { origin }

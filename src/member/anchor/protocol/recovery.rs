@@ -1,0 +1,171 @@
+//! The replacement of a cluster whose leader has stopped renewing the record
+//! (docs/design/recovery.md, "The rules").
+//!
+//! Any instance may mark such a record, and the one with the best data then founds the next
+//! cluster. Both steps obey the wait in the record, whatever the option of the instance is.
+
+use std::time::Duration;
+
+use super::{Protocol, RESCUE};
+use crate::{
+    config::RecoveryWait,
+    member::{
+        anchor::{
+            facts::{Decision, Facts, MemberFacts, Rank, Step},
+            record::{MARK_WAIT, Record, Relation, State},
+            register::Reading,
+        },
+        introduction::LogPosition,
+        rescue::with_drift,
+    },
+    mutant::Mutant,
+};
+
+impl Protocol {
+    /// Returns whether an automatic recovery has begun, so that the survivors must compare their
+    /// data.
+    pub(in crate::member) fn is_marked(&self) -> bool {
+        self.register.record().is_some_and(Record::is_automatic_mark)
+    }
+
+    /// Returns whether this process has tried to found a cluster as an automatic recovery.
+    pub(in crate::member) fn is_recovering(&self) -> bool {
+        self.is_recovering
+    }
+
+    /// Decides for a member whose cluster `own` has a setting, or is about to get one. Returns
+    /// `None` where the rules for all clusters with an anchor apply.
+    pub(super) fn decide_with_recovery(
+        &mut self,
+        own: &Record,
+        relation: Relation,
+        member: &MemberFacts<'_>,
+        facts: &Facts<'_>,
+    ) -> Option<Decision> {
+        let status = member.status;
+        let leads = self.renewals.is_active();
+        match relation {
+            Relation::Current | Relation::Rescuing if leads => {
+                Some(self.renew_for_permit(own.clone(), facts))
+            }
+            _ if status.recovery.is_none() => None,
+            // A renewal by a follower would keep a cluster alive whose leader cannot serve.
+            Relation::Current if status.leader.is_some() => {
+                self.mark_if_abandoned(facts);
+                Some(Decision::default())
+            }
+            Relation::Rescuing => Some(self.try_to_found(facts)),
+            Relation::Unrelated if !Mutant::OverwritesUnrelated.active() => {
+                Some(self.decide_beside_unrelated_record(own, member, facts))
+            }
+            Relation::Current | Relation::Outdated | Relation::Replaced | Relation::Unrelated => {
+                None
+            }
+        }
+    }
+
+    /// Marks the record if its cluster has not renewed it for all but the last part of its wait.
+    pub(super) fn mark_if_abandoned(&mut self, facts: &Facts<'_>) {
+        let Some(reading) = self.register.reading() else { return };
+        let Some(record) = &reading.record else { return };
+        let Some(mut wait) = record.recovery_wait() else { return };
+        if Mutant::MarksByOwnOption.active() {
+            wait = self.recover_after.and_then(RecoveryWait::finite).unwrap_or(wait);
+        }
+        let silence = wait - MARK_WAIT;
+        if reading.abandoned_for() < silence + silence / 50 {
+            return;
+        }
+        // This instance could not found beside that leader. If the record is a copy from another
+        // environment, it must also stay as it is, so that the instance can name that cause.
+        if self.own_rank(record, facts).is_none() && facts.leader_of(record.lineage()).is_some() {
+            return;
+        }
+
+        let state = State::Rescuing { allows_empty: !self.never_found };
+        self.register.replace(Record { state, wait: Some(MARK_WAIT), ..record.clone() });
+    }
+
+    /// Notes whether an instance answers from which a recovery should continue instead.
+    pub(super) fn note_better_data(&mut self, facts: &Facts<'_>) {
+        let Some(record) = self.register.record() else { return };
+        let mut best = facts.best_peer(record).map(|(rank, _)| rank);
+        for &lineage in &facts.restarting {
+            // Such a peer does not tell how long its log is, so it may have every write.
+            let longest = LogPosition { term: u64::MAX, index: u64::MAX };
+            best = best.max(Rank::of(record, (lineage, longest)));
+        }
+        if best > self.own_rank(record, facts) {
+            self.better_data_heard_at = Some(facts.now);
+        }
+    }
+
+    /// Returns the reason why this instance may not replace the automatic mark `record` yet.
+    ///
+    /// A leader that is still heard does not count, because its permit has run out.
+    pub(super) fn reason_not_to_recover(
+        &self,
+        record: &Record,
+        reading: &Reading,
+        facts: &Facts<'_>,
+    ) -> Option<String> {
+        let has_data = self.own_rank(record, facts).is_some();
+        let wait = with_drift(MARK_WAIT);
+        // Only time in which the anchor has worked counts. After an outage, the leader and the best
+        // survivor would otherwise lose a race against whichever instance reconnects first.
+        let marked_for = reading.abandoned_for();
+
+        // The probes are out of date after a short pause of this process, hence the earlier turns.
+        let hears_better_data = self.better_data_heard_at.is_some_and(|at| facts.now < at + wait);
+        let defers = if has_data || Mutant::EmptyStopsDeferring.active() {
+            let is_patient = marked_for < wait + DEFERENCE || Mutant::DefersForever.active();
+            hears_better_data && is_patient && !Mutant::NeverDefers.active()
+        } else {
+            hears_better_data
+        };
+        if defers {
+            return Some(
+                "recovering: an instance with more recent data starts the new cluster; if this \
+                 persists, restore its access to the anchor, or stop it to give up its data"
+                    .to_owned(),
+            );
+        }
+        if !has_data && self.never_found && !Mutant::RecoversDespiteNeverFound.active() {
+            return Some(format!(
+                "recovering: no instance with data answers, and `never_found` forbids an empty \
+                 tree; if none will return, run `{RESCUE} --allow-empty`"
+            ));
+        }
+        if marked_for < wait {
+            return Some(
+                "recovering: waiting for the leases of the previous cluster to expire".to_owned(),
+            );
+        }
+        None
+    }
+
+    /// Decides for a member under a setting whose anchor names an unrelated cluster. That may be a
+    /// distant successor, because a record lists only the latest predecessors.
+    fn decide_beside_unrelated_record(
+        &mut self,
+        own: &Record,
+        member: &MemberFacts<'_>,
+        facts: &Facts<'_>,
+    ) -> Decision {
+        // Every founding raises the zxid, so a lower one may come from a stale read.
+        if self.register.record().is_some_and(|record| record.zxid > own.zxid) {
+            return Decision::step(Step::Retire);
+        }
+        if member.is_isolated {
+            if self.joinable_cluster(None, facts).is_some() {
+                return Decision::step(Step::Retire);
+            }
+            self.enter_in_record(true, facts);
+        }
+        Decision { warning: Some(self.split_brain_message()), ..Decision::default() }
+    }
+}
+
+/// The time for which a survivor leaves the founding to one with better data, which may be unable
+/// to use the anchor. It covers a read and a write at their timeouts.
+const DEFERENCE: Duration = Duration::from_secs(10);

@@ -1,0 +1,81 @@
+//! The controller's side of automatic recovery: its reports, and the handover by a leader that
+//! cannot use the anchor (docs/design/recovery.md).
+
+use std::time::Duration;
+
+use super::Controller;
+use crate::{
+    config::RecoveryWait,
+    member::reconcile::Change,
+    node::{Status, Waiting},
+    release::Release,
+};
+
+impl Controller {
+    /// Completes the report, after the turn of the anchor's protocol.
+    pub(super) fn report_recovery(&mut self, now: Duration) {
+        let Some(anchor) = &self.anchor else { return };
+        self.report.reaches_anchor = anchor.reaches_anchor(now);
+        self.report.needs_fresh_probes =
+            anchor.is_marked() || anchor.hands_over_since(now).is_some();
+
+        let Some(status) = self.member_status() else {
+            self.report.waits_for_anchor = anchor.has_error();
+            return;
+        };
+        let is_record_stale = anchor.is_record_stale(status, now);
+        let is_paused = status.waiting == Some(Waiting::Anchor);
+        let cannot_recover =
+            status.recovery.is_some() && status.leader.is_none() && anchor.has_error();
+        let difference = self.setting_warning(status);
+
+        self.report.is_record_stale = is_record_stale;
+        self.report.waits_for_anchor = is_paused || cannot_recover;
+        if is_paused {
+            self.report.warnings.push(Waiting::Anchor.to_string());
+        }
+        self.report.warnings.extend(difference.clone());
+        self.report.transient_warning = difference;
+    }
+
+    /// Returns the handovers to the voters that can use the anchor, if this leader cannot. Without
+    /// one, a recovery would end all sessions.
+    pub(super) fn handovers_for_anchor(&self, status: &Status, now: Duration) -> Vec<Change> {
+        let mut changes = Vec::new();
+        let Some(since) = self.anchor.as_ref().and_then(|anchor| anchor.hands_over_since(now))
+        else {
+            return changes;
+        };
+        // An earlier answer may predate an outage of the anchor itself.
+        for peer in self.peers.heard_since(since) {
+            let (Some(id), Some(anchored)) = (peer.id, &peer.anchored) else { continue };
+            let is_voter = status.members.get(&id).is_some_and(|member| member.voter);
+            if is_voter && status.synced.contains(&id) && anchored.reaches_anchor {
+                changes.push(Change::HandOver(id));
+            }
+        }
+        changes
+    }
+
+    /// Returns a warning if the cluster's setting differs from this instance's option.
+    fn setting_warning(&self, status: &Status) -> Option<String> {
+        let option = self.settings.recover_after().and_then(RecoveryWait::finite);
+        if option == status.recover_after {
+            return None;
+        }
+        let describe = |wait: Option<Duration>| match wait {
+            Some(wait) => format!("{wait:?}"),
+            None => "off".to_owned(),
+        };
+        let remedy = if status.release < Release::V0_7 {
+            "it takes effect once the upgrade of the cluster is finished"
+        } else {
+            "the cluster follows its leader, so give all instances the same option"
+        };
+        Some(format!(
+            "`recover_after` is {} on this instance, but {} in the cluster: {remedy}",
+            describe(option),
+            describe(status.recover_after)
+        ))
+    }
+}

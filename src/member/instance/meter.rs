@@ -1,0 +1,48 @@
+//! The metrics of an instance with an anchor.
+//!
+//! They carry the name of the cluster instead of a member id, which changes in each recovery.
+
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+
+/// A publisher of these metrics. Dropping it clears the gauge, so that no alert keeps firing.
+#[derive(Debug)]
+pub(super) struct AnchorMeter {
+    cluster: String,
+    waiting: Gauge,
+}
+
+impl AnchorMeter {
+    pub(super) fn new(cluster: &str) -> Self {
+        Self { cluster: cluster.to_owned(), waiting: Gauge::noop() }
+    }
+
+    /// Registers all series anew, because the exporter may have been installed since the last call.
+    pub(super) fn publish(&mut self, waits_for_anchor: bool) {
+        describe_gauge!(WAITING, Unit::Count, "1 while the anchor keeps the instance from serving");
+        describe_counter!(RECOVERIES, Unit::Count, "automatic recoveries that this instance led");
+        self.waiting = gauge!(WAITING, "cluster" => self.cluster.clone());
+        self.waiting.set(u8::from(waits_for_anchor));
+        // A rate would miss the recovery that creates its series.
+        for keeps_tree in [false, true] {
+            self.recoveries(keeps_tree).increment(0);
+        }
+    }
+
+    pub(super) fn count_recovery(&self, keeps_tree: bool) {
+        self.recoveries(keeps_tree).increment(1);
+    }
+
+    fn recoveries(&self, keeps_tree: bool) -> Counter {
+        let origin = if keeps_tree { "survivor" } else { "empty" };
+        counter!(RECOVERIES, "cluster" => self.cluster.clone(), "origin" => origin)
+    }
+}
+
+impl Drop for AnchorMeter {
+    fn drop(&mut self) {
+        self.waiting.set(0);
+    }
+}
+
+const WAITING: &str = "quorate_waiting_for_anchor";
+const RECOVERIES: &str = "quorate_recoveries_total";

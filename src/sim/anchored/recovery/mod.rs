@@ -1,0 +1,240 @@
+//! Deployments with `recover_after`, which never get a rescue (docs/design/recovery.md, "Tests").
+//!
+//! `events.rs` has the ordinary events, each with the time in which work must resume. `traps.rs`
+//! has the sequences that break a guarantee if one rule is missing.
+
+mod events;
+#[cfg(test)]
+mod tests;
+mod traps;
+
+use std::time::Duration;
+
+use super::{
+    Conditions, Deployment, PRODUCTION, ensure,
+    scenarios::{Script, background_faults},
+};
+use crate::{
+    config::RecoveryWait,
+    id::Lineage,
+    sim::{Faults, runner::Runner as _},
+};
+
+macro_rules! scripts {
+    ($($name:ident)*) => { &[$((stringify!($name), Deployment::$name)),*] };
+}
+
+/// Simulates instances that recover without an operator.
+///
+/// The first seeds each play one trap. After those, the odd seeds play one event with one, two,
+/// three or five replicas, and check its bound. The even ones mix all faults, on any network.
+///
+/// # Errors
+///
+/// Returns the guarantee that was violated, and the state of each instance.
+pub fn run_recovery(seed: u64) -> Result<(), String> {
+    let position = usize::try_from(seed).unwrap_or(usize::MAX);
+    if let Some(trap) = TRAPS.get(position) {
+        return Deployment::unattended(Conditions::IDEAL, Faults::none(), seed).play(*trap);
+    }
+    if seed % 2 == 1 {
+        let round = position / 2 / EVENTS.len();
+        return run_event(
+            EVENTS[position / 2 % EVENTS.len()],
+            REPLICAS[round % REPLICAS.len()],
+            seed,
+        );
+    }
+
+    let mut world = Deployment::unattended(Conditions::draw(seed), background_faults(), seed);
+    world.anchor().fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
+    world.play(("the first start", Deployment::scale))?;
+    world.play(("storm", Deployment::unattended_storm))
+}
+
+fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
+    let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), seed);
+    world.scale_to(replicas)?;
+    // The event may come at any point between two renewals.
+    world.run_for_up_to(seconds(4))?;
+    world.play(event).map_err(|why| format!("{replicas} replicas, {why}"))
+}
+
+impl Deployment {
+    fn unattended(conditions: Conditions, faults: Faults, seed: u64) -> Self {
+        Self {
+            recover_after: short_wait(),
+            is_unattended: true,
+            ..Self::new(conditions, faults, seed)
+        }
+    }
+
+    /// Mixes all faults, for long enough that recoveries overlap with them, and two options.
+    fn unattended_storm(&mut self) -> Result<(), String> {
+        let lineage = self.lineage();
+        let mixes_options = self.rng.chance(300_000);
+        for _ in 0..4 + self.rng.below(10) {
+            let is_long = mixes_options && self.rng.chance(500_000);
+            self.recover_after = if is_long { long_wait() } else { short_wait() };
+            match (self.rng.below(8), self.leader(PRODUCTION)) {
+                (0, Some(leader)) => self.cut_off(leader),
+                (1, Some(leader)) => self.pause(leader, seconds(30)),
+                (2, Some(leader)) => self.replace(&[leader]),
+                _ => self.inject_fault(),
+            }
+            let longest = if self.rng.chance(300_000) { 35 } else { 3 };
+            self.run_for_up_to(seconds(longest))?;
+        }
+        self.heal();
+        // A dead voter stays until a learner can replace it.
+        while self.pods.values().filter(|pod| !pod.application.borrow().is_stopping).count() < 3 {
+            self.start(PRODUCTION);
+        }
+        // An anchor that keeps failing can cause further recoveries.
+        self.anchor().fault_ppm = 0;
+        self.wait_until("the storm is over", |world| {
+            let is_paused =
+                |at: &usize| world.cluster.machines[*at].paused_until > world.cluster.now;
+            !world.pods.keys().any(is_paused) && world.is_healthy(PRODUCTION)
+        })?;
+        if self.lineage() != lineage {
+            self.forget_writes(PRODUCTION);
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster that the record names.
+    fn lineage(&mut self) -> Option<Lineage> {
+        self.anchor().record()?.lineage()
+    }
+
+    /// Kills these pods, and starts as many.
+    fn replace(&mut self, pods: &[usize]) {
+        for &at in pods {
+            self.kill(at);
+            self.start(PRODUCTION);
+        }
+    }
+
+    /// Cuts a pod off from the other pods and from the anchor.
+    fn cut_off(&mut self, at: usize) {
+        self.isolate(at);
+        self.anchor().unreachable_from.insert(at);
+    }
+
+    fn pause(&mut self, at: usize, time: Duration) {
+        self.cluster.suspend(self.cluster.machines[at].id, time);
+    }
+
+    /// Restarts the process of a pod with another option.
+    fn restart_with(&mut self, at: usize, option: Option<RecoveryWait>) {
+        self.crash(at, Duration::ZERO);
+        self.cluster.machines[at].settings_mut().recover_after = option;
+    }
+
+    /// Checks that another cluster than the present one grants the lock within `bound`.
+    fn expect_recovery(&mut self, bound: Duration) -> Result<(), String> {
+        let zxid = self.anchor().record().ok_or("there is no record")?.zxid;
+        self.expect_token_above(zxid + crate::namespace::RESTORE_JUMP, bound)
+    }
+
+    /// Checks that the lock is granted again within `bound`.
+    fn expect_grant(&mut self, bound: Duration) -> Result<(), String> {
+        // A grant may be on its way.
+        self.run_for(seconds(1))?;
+        self.expect_token_above(self.newest_token(), bound - seconds(1))
+    }
+
+    fn expect_token_above(&mut self, token: u64, bound: Duration) -> Result<(), String> {
+        let granted =
+            self.run_until(bound, |world| (world.newest_token() > token).then_some(()))?;
+        granted.ok_or_else(|| format!("the work has not resumed within {bound:?}"))
+    }
+
+    fn newest_token(&self) -> u64 {
+        let observed = self.environments[PRODUCTION].observed.borrow();
+        observed.holders.newest_token().map_or(0, |token| token.as_u64())
+    }
+
+    /// Runs `steps`, ends their faults, and checks that the same cluster is then healthy.
+    fn without_recovery(
+        &mut self,
+        steps: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let lineage = self.lineage();
+        steps(self)?;
+        self.heal();
+        ensure(Some(self.settle(PRODUCTION)?) == lineage, "a living cluster was replaced")
+    }
+
+    /// Waits until a pod holds the lock, makes it keep the lock during `steps`, and returns whether
+    /// it still has the same token then.
+    fn with_lock_kept(
+        &mut self,
+        steps: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<bool, String> {
+        let holder = self.wait("a pod has the lock", |world| {
+            world.pods_of(PRODUCTION).into_iter().find(|at| world.claim(*at).is_some())
+        })?;
+        let application = self.pods[&holder].application.clone();
+        application.borrow_mut().keeps_lock = true;
+        let token = self.newest_token();
+        steps(self)?;
+        application.borrow_mut().keeps_lock = false;
+        Ok(application.borrow().claim().is_some() && self.newest_token() == token)
+    }
+}
+
+fn short_wait() -> Option<RecoveryWait> {
+    RecoveryWait::new(seconds(20))
+}
+
+fn long_wait() -> Option<RecoveryWait> {
+    RecoveryWait::new(seconds(70))
+}
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+const EVENTS: &[Script] = scripts! {
+    kill_one_voter
+    kill_most_voters
+    kill_every_pod
+    kill_the_founder_too
+    cut_off_most_voters
+    pause_most_voters
+    take_the_anchor_from_the_leader
+    leave_the_anchor_to_a_newcomer
+    have_a_short_outage
+    have_a_long_outage
+    refuse_writes
+    delete_the_record_and_then_kill
+    change_the_option_in_updates
+    stop_on_short_notice
+    fix_a_crash_loop
+    clone_the_environment
+};
+const TRAPS: &[Script] = scripts! {
+    delay_the_last_reply
+    turn_on_beside_a_long_session
+    lose_the_anchor_while_turning_off
+    lose_the_anchor_while_raising_the_wait
+    wake_a_deposed_leader
+    elect_a_follower_that_has_not_applied_the_setting
+    restart_the_founder_without_the_option
+    return_after_being_forgotten
+    start_a_newcomer_with_a_shorter_option
+    reconnect_the_leader_last
+    reconnect_the_best_survivor_last
+    take_the_anchor_from_the_best_survivor
+    take_the_anchor_from_the_only_survivor
+    restart_the_only_survivor_without_the_anchor
+    recover_under_never_found
+    close_beside_an_open_session
+    hang_the_disk_of_the_leader
+    slow_down_the_anchor
+};
+const REPLICAS: [usize; 4] = [1, 2, 3, 5];
+/// The time in which work resumes after any kill.
+const BOUND: Duration = seconds(30);

@@ -1,0 +1,259 @@
+//! The scripts as tests, and the guarantees for each kind of client and of call.
+
+use std::{cell::RefCell, collections::BTreeMap, net::Ipv4Addr, rc::Rc, sync::Arc};
+
+use futures_lite::future::or;
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+
+use super::*;
+use crate::{
+    client::{Client, GatewayEvent},
+    id::Secret,
+    service::{Schedule, Service, Term},
+    sim::{clients::ClientKind, sleep},
+    zookeeper::{
+        Connection, ConnectionOptions, Watches,
+        proto::{ConnectRequest, Request},
+    },
+};
+
+#[test]
+fn one_of_two_voters_recovers_with_every_write() {
+    run_event(("kill", Deployment::kill_one_voter), 2, 0).unwrap();
+}
+
+#[test]
+fn a_cluster_that_is_cut_off_stops_before_its_successor_starts() {
+    run_event(("cut", Deployment::cut_off_most_voters), 1, 0).unwrap();
+}
+
+#[test]
+fn an_outage_of_the_anchor_is_named_and_ends_by_itself() {
+    run_event(("outage", Deployment::have_a_long_outage), 2, 0).unwrap();
+}
+
+#[test]
+fn a_leader_without_the_anchor_hands_over() {
+    run_event(("handover", Deployment::take_the_anchor_from_the_leader), 2, 0).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_trap_breaks_a_guarantee() {
+    for seed in 0..TRAPS.len() as u64 {
+        run_recovery(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    }
+}
+
+/// The time until which each kind of holder trusts its lease, on the clock of its pod.
+type Trust = Rc<RefCell<BTreeMap<&'static str, Duration>>>;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    None,
+    /// The process pauses so many seconds after it has lost the anchor.
+    Pause(u64),
+    HungDisk(u64),
+}
+
+#[test]
+fn no_kind_of_client_trusts_a_lease_beyond_the_wait() {
+    use Fault::{HungDisk, Pause};
+    for clients in [ClientKind::Local, ClientKind::Remote] {
+        // With the pauses at 14 and 17 s, the port cannot close the connection after its last ping.
+        for fault in [Fault::None, Pause(3), Pause(14), Pause(17), HungDisk(3), HungDisk(9)] {
+            lose_the_anchor_with(clients, fault)
+                .unwrap_or_else(|why| panic!("{clients:?}, {fault:?}: {why}"));
+        }
+    }
+}
+
+fn lose_the_anchor_with(clients: ClientKind, fault: Fault) -> Result<(), String> {
+    let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 1);
+    world.cluster.clients = clients;
+    let pod = world.start(PRODUCTION);
+    let trust = Trust::default();
+    let shared = Rc::clone(&trust);
+    let mut application = world.pods[&pod].application.borrow_mut();
+    let check_answers = application.side_work.take().unwrap();
+    application.keeps_lock = true;
+    application.side_work = Some(Rc::new(move |client| {
+        let work = or(check_answers(client.clone()), hold_leases(client.clone(), shared.clone()));
+        match clients {
+            ClientKind::Local => or(work, ping_zookeeper(client, shared.clone())).boxed_local(),
+            _ => work.boxed_local(),
+        }
+    }));
+    drop(application);
+    let now = |world: &Deployment| world.cluster.machines[pod].clock.at(world.cluster.now);
+
+    let kinds = if clients == ClientKind::Local { 3 } else { 2 };
+    world.wait_until("all have a lease", |_| trust.borrow().len() == kinds)?;
+    world.run_for(seconds(11))?;
+    assert!(trust.borrow().values().all(|until| *until > now(&world)), "{trust:?}");
+
+    let before = world.anchor().text();
+    world.wait_until("the record is renewed", |world| world.anchor().text() != before)?;
+    world.anchor().is_down = true;
+    let end_of_wait = now(&world) + seconds(20);
+    match fault {
+        Fault::None => {}
+        Fault::Pause(after) => {
+            world.run_for(seconds(after))?;
+            world.pause(pod, seconds(20));
+        }
+        Fault::HungDisk(after) => {
+            world.run_for(seconds(after))?;
+            world.cluster.machines[pod].disk.slow_down(Duration::ZERO, seconds(20));
+            world.run_for(seconds(1))?;
+            world.cluster.machines[pod].disk.slow_down(Duration::ZERO, Duration::ZERO);
+        }
+    }
+    world.run_for(BOUND)?;
+    ensure(
+        trust.borrow().values().all(|until| *until <= end_of_wait),
+        &format!("{trust:?} exceeds {end_of_wait:?}"),
+    )
+}
+
+/// Keeps a session and an additional lease, for both of which it asks for too long a TTL.
+async fn hold_leases(client: Client, trust: Trust) {
+    Service::new(client.clone()).ready().await.unwrap();
+    let session = client.open_session(seconds(30)).await.unwrap();
+    let lease = session.grant_lease(seconds(30)).await.unwrap();
+    assert_eq!([session.ttl(), lease.ttl()], [seconds(10); 2]);
+    loop {
+        for (kind, until) in [("session", session.until()), ("lease", lease.until())] {
+            let mut trust = trust.borrow_mut();
+            let latest = trust.entry(kind).or_default();
+            *latest = until.max(*latest);
+        }
+        sleep(&client, POLL).await;
+    }
+}
+
+/// Runs a ZooKeeper port with one client, which trusts its session for two thirds of the timeout
+/// after each packet.
+async fn ping_zookeeper(client: Client, trust: Trust) {
+    Service::new(client.clone()).ready().await.unwrap();
+    let gateway = client.gateway(|| {});
+    let options = Arc::new(ConnectionOptions::default());
+    let peer = (1, Ipv4Addr::LOCALHOST.into());
+    let mut connection = Connection::new(options, peer, Secret::from_bytes([1; 16]), client.now());
+    let mut watches = Watches::default();
+    let mut packet = Vec::new();
+    let handshake = ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: 0,
+        timeout: 30_000,
+        session: 0,
+        password: Some(&[0; 16]),
+        read_only: Some(false),
+    };
+    handshake.encode(&mut packet);
+    loop {
+        let now = client.now();
+        if connection.wants_input() {
+            let length = (packet.len() as u32).to_be_bytes();
+            connection.receive(&[&length[..], &packet].concat(), &mut watches, now);
+            packet.clear();
+            Request::Ping.encode(-2, &mut packet);
+        }
+        let mut events = Vec::new();
+        gateway.take(&mut events);
+        for event in events {
+            if let GatewayEvent::Guest(_, answer) = event {
+                connection.answer(answer, &mut watches, now);
+            }
+        }
+        connection.tick(now);
+        while !connection.output().is_empty() {
+            trust.borrow_mut().insert("zookeeper", now + seconds(10) * 2 / 3);
+            connection.sent(connection.output().len(), &mut watches, now);
+        }
+        connection.take_asks(|ask| gateway.send(vec![(1, ask)]));
+        sleep(&client, POLL).await;
+    }
+}
+
+/// The highest token or zxid that each kind of call has shown.
+type Progress = Arc<Mutex<BTreeMap<&'static str, u64>>>;
+
+#[test]
+fn every_call_continues_in_the_next_cluster() {
+    for clients in [ClientKind::Local, ClientKind::Remote] {
+        for keeps_tree in [true, false] {
+            continue_calls(clients, keeps_tree)
+                .unwrap_or_else(|why| panic!("{clients:?}, with the tree: {keeps_tree}: {why}"));
+        }
+    }
+}
+
+fn continue_calls(clients: ClientKind, keeps_tree: bool) -> Result<(), String> {
+    let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 2);
+    world.cluster.clients = clients;
+    let pod = world.start(PRODUCTION);
+    let progress = Progress::default();
+    let shared = Arc::clone(&progress);
+    world.pods[&pod].application.borrow_mut().side_work =
+        Some(Rc::new(move |client| make_every_call(client, shared.clone()).boxed_local()));
+    world.wait_until("all calls work", |_| progress.lock().len() == 5)?;
+
+    if keeps_tree {
+        world.scale_to(2)?;
+        world.kill(1);
+    } else {
+        world.cut_off(pod);
+        world.start(PRODUCTION);
+    }
+    world.wait_for_state(crate::member::anchor::State::Founding)?;
+    let first_zxid = world.anchor().record().unwrap().zxid;
+    world.heal();
+    // Without the tree, the pod first has to notice the successor, and to join it.
+    let bound = seconds(if keeps_tree { 5 } else { 15 });
+    let resumed = world.run_until(bound, |_| {
+        progress.lock().values().all(|zxid| *zxid > first_zxid).then_some(())
+    })?;
+    resumed.ok_or_else(|| format!("not all of {progress:?} exceed {first_zxid}"))
+}
+
+async fn make_every_call(client: Client, progress: Progress) {
+    let service = Service::new(client.clone());
+    service.ready().await.unwrap();
+    let note = move |kind, zxid: crate::Zxid| {
+        progress.lock().insert(kind, zxid.as_u64());
+    };
+    let note = &note;
+    let work = move |kind, term: Term| async move {
+        note(kind, term.token());
+        term.stopping().await;
+    };
+    let lead = service.lead("/leader", |term| work("lead", term));
+    let partitions = service.partitions("/partitions", 1, move |_, term| work("partition", term));
+    let schedule =
+        service.schedule("/schedule", Schedule::every(seconds(2)), move |_, term| async move {
+            note("schedule", term.token());
+        });
+    let handles = async {
+        let candidate = service.join_election("/election", "").await.unwrap();
+        let _registration = service.register("/instances", "here").await.unwrap();
+        let instances = service.follow_tree("/instances").await.unwrap();
+        loop {
+            if let Some(term) = candidate.term() {
+                note("candidate", term.token());
+            }
+            // The name of a registration differs in each session.
+            for path in instances.get().keys().filter(|path| path.as_str() != "/instances") {
+                if let Ok(Some(stat)) = client.exists(path, crate::Consistency::Local).await {
+                    note("followed registration", stat.czxid);
+                }
+            }
+            sleep(&client, POLL).await;
+        }
+    };
+    let ended = or(or(lead, partitions), or(schedule, handles)).await;
+    panic!("a call has ended with {ended:?}");
+}
+
+const POLL: Duration = Duration::from_millis(200);
