@@ -515,7 +515,8 @@ fn the_index_names_tests_that_exist() {
             let text = fs::read_to_string(root.join(file))
                 .unwrap_or_else(|error| panic!("{file}: {error}"));
             let declared = format!("#[test]\nfn {name}()");
-            assert!(text.replace("    ", "").contains(&declared), "{file} has no test {name}");
+            let text = text.replace("    ", "").replace("#[ignore = \"slow\"]\n", "");
+            assert!(text.contains(&declared), "{file} has no test {name}");
         }
     }
 }
