@@ -531,7 +531,7 @@ impl Client {
         self.shared.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    #[cfg(feature = "zookeeper")]
+    #[cfg(any(feature = "tcp", feature = "zookeeper"))]
     pub(crate) fn mailbox(&self) -> &mailbox::Mailbox {
         &self.shared.mailbox
     }

@@ -27,7 +27,7 @@ use crate::{
     },
     id::NodeId,
     mutant::Mutant,
-    node::{NotReady, Status},
+    node::{NotReady, Status, Waiting},
     tcp::TcpHandle,
 };
 
@@ -193,13 +193,19 @@ impl Prober {
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
     }
 
-    /// Returns the node's status, or the reason why the member is not alive.
+    /// Returns the node's status, or the reason why there is none.
     fn status(&self) -> Result<Status, Unhealthy> {
         let result =
             self.client.status().wait_timeout(RESPONSE_TIMEOUT).ok_or(Unhealthy::Unresponsive)?;
         result.map_err(|error| {
-            let waiting = self.controller.lock().waiting().map(str::to_owned);
-            Unhealthy::Stopped(waiting.unwrap_or_else(|| error.to_string()))
+            let controller = self.controller.lock();
+            let message = controller.waiting().map_or_else(|| error.to_string(), str::to_owned);
+            if self.client.mailbox().is_closed() || controller.has_left().is_some() {
+                return Unhealthy::Stopped(message);
+            }
+            // The member is replacing its node. A failed probe would restart the process, or take
+            // it out of its load balancer, in the middle of a recovery.
+            Unhealthy::Waiting { cause: Waiting::Cluster(message.clone()), message }
         })
     }
 }

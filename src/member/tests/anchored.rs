@@ -140,6 +140,13 @@ fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
         Some(second.health()).filter(|health| health.ready.is_err())
     });
     assert_eq!(health.has_been_ready, Ok(()));
+    // The member has no node for a moment, which one probe in each round would miss.
+    until("it has recovered", || {
+        for _ in 0..100 {
+            assert_eq!(second.health().has_been_ready, Ok(()));
+        }
+        second.health().ready.ok()
+    });
     ready(&[&second]);
     assert!(!lock.term().is_held());
     assert!(founded(&second).0.ends_with(" survivor"));
