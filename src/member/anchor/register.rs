@@ -46,7 +46,8 @@ pub(super) struct Reading {
     received_at: Duration,
     /// The time at which this renewal of the record was first received.
     pub(super) since: Duration,
-    /// The time since which this renewal has been observed without a failed call or a gap.
+    /// The time since which this renewal has been observed, moved forward by each period in which
+    /// the anchor has failed.
     watched_since: Duration,
 }
 
@@ -300,9 +301,15 @@ impl Register {
             if last.record.as_ref().map(|record| record.renewal) == renewal {
                 reading.since = last.since;
                 // While the anchor may have been down, a living cluster could not renew the record.
-                let is_steady = self.read_error.is_none() && now <= last.received_at + CALL_TIMEOUT;
+                let gap = now.saturating_sub(last.received_at);
+                let is_steady = self.read_error.is_none() && gap <= CALL_TIMEOUT;
                 if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
+                } else if last.record.as_ref().is_some_and(|it| it.recovery_wait().is_some()) {
+                    // If each failure restarted the count, an anchor that fails a call now and then
+                    // would prevent every recovery.
+                    let setback = if gap <= CALL_TIMEOUT { gap } else { gap + RECONNECTION };
+                    reading.watched_since = (last.watched_since + setback).min(now);
                 }
             }
         }
@@ -347,3 +354,6 @@ const READ_GAP_MIN: Duration = Duration::from_millis(200);
 const RETRY_SLOT: Duration = Duration::from_millis(100);
 const RETRY_SLOTS: u64 = 8;
 const ERROR_CHARS_MAX: usize = 1000;
+/// The time that a leader or a better survivor gets to use the anchor again after an outage: a call
+/// that still hangs, a read and a write.
+const RECONNECTION: Duration = CALL_TIMEOUT.saturating_mul(3);

@@ -21,6 +21,7 @@ pub(super) struct Register {
     /// The probability of each fault of a single call.
     pub(super) fault_ppm: u32,
     pub(super) is_down: bool,
+    pub(super) refuses_reads: bool,
     pub(super) refuses_writes: bool,
     /// The time by which the reply to each write is late.
     pub(super) write_delay: Duration,
@@ -40,6 +41,7 @@ impl Register {
             replies: Vec::new(),
             fault_ppm: 0,
             is_down: false,
+            refuses_reads: false,
             refuses_writes: false,
             write_delay: Duration::ZERO,
             replaceable_at: None,
@@ -118,6 +120,7 @@ impl Register {
             return if self.rng.chance(500_000) { Some(failure) } else { None };
         }
         let reply = match request {
+            Request::Read if self.refuses_reads => return Some(failure),
             Request::Read if self.rng.chance(self.fault_ppm) => {
                 let age = self.rng.between(Duration::ZERO, LATENESS_MAX);
                 Reply::Read(self.text_at(now.saturating_sub(age)))

@@ -136,7 +136,8 @@ impl Protocol {
                  tree; if none will return, run `{RESCUE} --allow-empty`"
             ));
         }
-        if marked_for < wait {
+        let head_start = if has_data { Duration::ZERO } else { HEAD_START };
+        if marked_for < wait + head_start {
             return Some(
                 "recovering: waiting for the leases of the previous cluster to expire".to_owned(),
             );
@@ -169,3 +170,6 @@ impl Protocol {
 /// The time for which a survivor leaves the founding to one with better data, which may be unable
 /// to use the anchor. It covers a read and a write at their timeouts.
 const DEFERENCE: Duration = Duration::from_secs(10);
+/// The time for which an instance without data leaves the founding to a survivor that it cannot
+/// hear, for example because of a wrong network policy. It covers the interval between two reads.
+const HEAD_START: Duration = Duration::from_secs(2);

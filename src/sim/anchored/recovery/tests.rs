@@ -34,6 +34,40 @@ fn an_outage_of_the_anchor_is_named_and_ends_by_itself() {
 }
 
 #[test]
+fn brief_failures_of_the_anchor_do_not_prevent_a_recovery() {
+    fn script(world: &mut Deployment) -> Result<(), String> {
+        world.replace(&world.pods_of(PRODUCTION));
+        world.forget_writes(PRODUCTION);
+        let token = world.newest_token();
+        for _ in 0..4 {
+            world.run_for(seconds(11))?;
+            world.anchor().refuses_reads = true;
+            world.run_for(seconds(2))?;
+            world.anchor().refuses_reads = false;
+        }
+        assert!(world.newest_token() > token, "the work has not resumed");
+        Ok(())
+    }
+    run_event(("failures", script), 1, 0).unwrap();
+}
+
+#[test]
+fn a_survivor_founds_before_an_empty_pod_that_cannot_hear_it() {
+    fn script(world: &mut Deployment) -> Result<(), String> {
+        let stray = world.start(PRODUCTION);
+        world.isolate(stray);
+        world.run_for_up_to(seconds(3))?;
+        world.replace(&[0]);
+        world.expect_recovery(BOUND)?;
+        world.heal();
+        world.check_origin("survivor")
+    }
+    for seed in 0..4 {
+        run_event(("stray", script), 2, seed).unwrap();
+    }
+}
+
+#[test]
 fn a_leader_without_the_anchor_hands_over() {
     run_event(("handover", Deployment::take_the_anchor_from_the_leader), 2, 0).unwrap();
 }
