@@ -305,7 +305,7 @@ impl Register {
                 let is_steady = self.read_error.is_none() && gap <= CALL_TIMEOUT;
                 if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
-                } else if last.record.as_ref().is_some_and(|it| it.recovery_wait().is_some()) {
+                } else if last.record.as_ref().is_some_and(|old| old.recovery_wait().is_some()) {
                     // If each failure restarted the count, an anchor that fails a call now and then
                     // would prevent every recovery.
                     let setback = if gap <= CALL_TIMEOUT { gap } else { gap + RECONNECTION };
