@@ -11,7 +11,10 @@ import org.apache.curator.retry.RetryNTimes;
  * The measurements of load.rs for Curator's mutex. Prints three lines: the nanoseconds of each lock
  * with a used name, those with a new name, and the handovers per second.
  *
- * <pre>Locks ADDRESS,.. WINDOW_MS</pre>
+ * <p>With HANDLERS, it makes the measurement of handlers.rs instead. It prints a line at the start
+ * and at the end, and then the nanoseconds of each lock.
+ *
+ * <pre>Locks ADDRESS,.. WINDOW_MS [HANDLERS]</pre>
  */
 final class Locks {
     private static final String USED = "/locks/used";
@@ -27,6 +30,16 @@ final class Locks {
                 throw new IllegalStateException("no server at " + address);
             }
             clients.add(client);
+        }
+        if (arguments.length > 2) {
+            int count = Integer.parseInt(arguments[2]);
+            // The compilers of four virtual machines share the cores with the load.
+            handlers(clients, count, "/warm-up/", 2 * windowNs);
+            System.out.println("start");
+            List<String> samples = handlers(clients, count, "/locks/", windowNs);
+            System.out.println("end");
+            System.out.println(String.join(" ", samples));
+            System.exit(0);
         }
         // This lets both sides compile their code.
         handovers(clients, 3 * windowNs);
@@ -49,6 +62,31 @@ final class Locks {
             }
         }
         return String.join(" ", used) + "\n" + String.join(" ", fresh);
+    }
+
+    private static List<String> handlers(
+            List<CuratorFramework> clients, int count, String parent, long windowNs)
+            throws Exception {
+        long start = System.nanoTime();
+        List<FutureTask<List<String>>> handlers = new ArrayList<>();
+        for (int number = 0; number < count; number++) {
+            CuratorFramework client = clients.get(number % clients.size());
+            String prefix = parent + number + "-";
+            FutureTask<List<String>> handler = new FutureTask<>(() -> {
+                List<String> samples = new ArrayList<>();
+                while (System.nanoTime() - start < windowNs) {
+                    samples.add(Long.toString(lock(client, prefix + samples.size())));
+                }
+                return samples;
+            });
+            new Thread(handler).start();
+            handlers.add(handler);
+        }
+        List<String> samples = new ArrayList<>();
+        for (FutureTask<List<String>> handler : handlers) {
+            samples.addAll(handler.get());
+        }
+        return samples;
     }
 
     private static double handovers(List<CuratorFramework> clients, long windowNs)

@@ -1,7 +1,7 @@
 //! Measures a lock of a `Member` beside those of etcd, ZooKeeper and PostgreSQL, and a member at
 //! rest. benches/README.md, "Locks", describes the method.
 //!
-//! `cargo bench --bench locks -- [--quick] [--only SCENARIO,..] [--dir DIR]`
+//! `cargo bench --bench locks -- [--quick] [--only SCENARIO,..] [--handlers N,..] [--dir DIR]`
 
 #![expect(
     clippy::disallowed_methods,
@@ -14,28 +14,43 @@ mod ensemble;
 #[expect(dead_code, reason = "the differential test uses the rest")]
 #[path = "../../tests/etcd/etcd.rs"]
 mod etcd;
+mod handlers;
 mod idle;
 mod load;
 mod postgresql;
 mod systems;
+mod tasks;
 
 use std::{
+    collections::BTreeMap,
     env,
     error::Error,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
 
-use crate::load::Figures;
+use crate::{
+    handlers::{Load, Throughput},
+    load::Figures,
+};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
-/// Starts a system in a directory, and measures each figure for the given time.
-type Measure = fn(&Path, Duration) -> Outcome<Figures>;
+
+/// The measurements of one system. Each starts the system in the given directory.
+struct System {
+    name: &'static str,
+    /// Measures each figure of a single caller for the given time.
+    single: fn(&Path, Duration) -> Outcome<Figures>,
+    concurrent: fn(&Path, Load) -> Outcome<Throughput>,
+}
 
 struct Arguments {
     window: Duration,
+    container_grace: Duration,
     only: Vec<String>,
+    handlers: Vec<usize>,
     dir: PathBuf,
 }
 
@@ -57,26 +72,75 @@ fn benchmark() -> Outcome {
     if arguments.includes("idle") {
         idle::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 2 * arguments.window)?;
     }
+    for &handlers in &arguments.handlers {
+        if handlers == 1 {
+            measure_single(&arguments)?;
+        } else {
+            measure_concurrent(&arguments, handlers)?;
+        }
+        println!();
+    }
+    Ok(())
+}
+
+fn measure_single(arguments: &Arguments) -> Outcome {
     Figures::print_head();
-    for (name, measure) in SYSTEMS {
+    for System { name, single, .. } in SYSTEMS {
         if arguments.includes(name) {
             let dir = tempfile::tempdir_in(&arguments.dir)?;
-            let figures = measure(dir.path(), arguments.window);
+            let figures = single(dir.path(), arguments.window);
             figures.map_err(|error| format!("{name}: {error}"))?.print(name);
         }
     }
     Ok(())
 }
 
+fn measure_concurrent(arguments: &Arguments, handlers: usize) -> Outcome {
+    let container_grace = arguments.container_grace;
+    let load = Load { handlers, window: 5 * arguments.window, container_grace };
+    let mut rates = BTreeMap::new();
+    Throughput::print_head();
+    for System { name, concurrent, .. } in SYSTEMS {
+        if arguments.includes(name) {
+            let dir = tempfile::tempdir_in(&arguments.dir)?;
+            let figures =
+                concurrent(dir.path(), load).map_err(|error| format!("{name}: {error}"))?;
+            rates.insert(name, figures.per_second());
+            figures.print(name, handlers);
+        }
+    }
+    if let [Some(ours), Some(etcd), Some(curator)] =
+        ["quorate", "etcd", "zookeeper"].map(|name| rates.get(name))
+    {
+        let ratio = ours / etcd.max(*curator);
+        println!("\nquorate has {ratio:.1} times the rate of the faster of etcd and Curator");
+    }
+    Ok(())
+}
+
 impl Arguments {
     fn parse() -> Outcome<Self> {
-        let dir = env!("CARGO_TARGET_TMPDIR").into();
-        let mut arguments = Self { window: Duration::from_secs(3), only: Vec::new(), dir };
+        let mut arguments = Self {
+            window: Duration::from_secs(3),
+            container_grace: Duration::from_secs(60),
+            only: Vec::new(),
+            handlers: vec![1, 16, 256],
+            dir: env!("CARGO_TARGET_TMPDIR").into(),
+        };
         let mut words = env::args().skip(1);
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--bench" => {}
-                "--quick" => arguments.window = Duration::from_secs(1),
+                "--quick" => {
+                    arguments.window = Duration::from_secs(1);
+                    arguments.container_grace = Duration::from_secs(3);
+                }
+                "--handlers" => {
+                    let counts = words.next().ok_or(USAGE)?;
+                    let counts =
+                        counts.split(',').map(|count| count.parse().map(NonZeroUsize::get));
+                    arguments.handlers = counts.collect::<Result<_, _>>().map_err(|_| USAGE)?;
+                }
                 "--dir" => arguments.dir = words.next().ok_or(USAGE)?.into(),
                 "--only" => {
                     arguments.only.extend(words.next().ok_or(USAGE)?.split(',').map(String::from));
@@ -85,7 +149,7 @@ impl Arguments {
             }
         }
         for name in &arguments.only {
-            if name != "idle" && !SYSTEMS.iter().any(|(system, _)| system == name) {
+            if name != "idle" && !SYSTEMS.iter().any(|system| system.name == name) {
                 return Err(format!("unknown scenario {name}; {USAGE}").into());
             }
         }
@@ -97,10 +161,11 @@ impl Arguments {
     }
 }
 
-const SYSTEMS: [(&str, Measure); 4] = [
-    ("quorate", systems::quorate),
-    ("etcd", systems::etcd),
-    ("zookeeper", systems::zookeeper),
-    ("postgresql", postgresql::measure),
+const SYSTEMS: [System; 4] = [
+    System { name: "quorate", single: systems::quorate, concurrent: tasks::measure },
+    System { name: "etcd", single: systems::etcd, concurrent: systems::etcd_handlers },
+    System { name: "zookeeper", single: systems::zookeeper, concurrent: systems::curator_handlers },
+    System { name: "postgresql", single: postgresql::measure, concurrent: postgresql::handlers },
 ];
-const USAGE: &str = "usage: [--quick] [--only idle,quorate,etcd,zookeeper,postgresql] [--dir DIR]";
+const USAGE: &str = "usage: [--quick] [--only idle,quorate,etcd,zookeeper,postgresql] \
+    [--handlers 1,16,256] [--dir DIR]";

@@ -9,7 +9,11 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::{Outcome, load::Figures};
+use crate::{
+    Outcome,
+    handlers::{Load, Stopwatch, Throughput},
+    load::Figures,
+};
 
 /// A server, which is stopped when this is dropped.
 struct Server {
@@ -21,16 +25,20 @@ struct Server {
 }
 
 pub(crate) fn measure(dir: &Path, window: Duration) -> Outcome<Figures> {
-    let server = Server::start()?;
+    let server = Server::start(3)?;
     Ok(Figures {
-        used_ns: server.lock(dir, "0", 1, window)?,
-        new_ns: server.lock(dir, "random(1, 1000000000000)", 1, window)?,
-        handovers: server.lock(dir, "0", 3, window)?.len() as f64 / window.as_secs_f64(),
+        used_ns: server.lock(dir, "0", 1, window)?.samples_ns,
+        new_ns: server.lock(dir, NEW_KEY, 1, window)?.samples_ns,
+        handovers: server.lock(dir, "0", 3, window)?.per_second(),
     })
 }
 
+pub(crate) fn handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
+    Server::start(load.handlers)?.lock(dir, NEW_KEY, load.handlers, load.window)
+}
+
 impl Server {
-    fn start() -> Outcome<Self> {
+    fn start(clients: usize) -> Outcome<Self> {
         let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let newest = versions.map(|version| version.path()).max();
         let server = Self {
@@ -43,7 +51,9 @@ impl Server {
             run(Command::new("chown").arg("postgres").arg(server.data.path()))?;
         }
         run(server.admin("initdb").args(["--no-sync", "-A", "trust", "-U", "postgres"]))?;
-        let options = format!("-h 127.0.0.1 -p {} -k ''", server.port);
+        // A lock occupies its connection, and the default allows only 100 of those.
+        let connections = (clients + 10).max(100);
+        let options = format!("-h 127.0.0.1 -p {} -k '' -N {connections}", server.port);
         run(server.admin("pg_ctl").args(["start", "-l", "log", "-o", &options]))?;
         Ok(server)
     }
@@ -60,12 +70,13 @@ impl Server {
         command
     }
 
-    /// Returns the nanoseconds of each acquisition and release. `key` is an expression of pgbench.
-    fn lock(&self, dir: &Path, key: &str, clients: u32, window: Duration) -> Outcome<Vec<u64>> {
+    /// Measures each acquisition and release. `key` is an expression of pgbench.
+    fn lock(&self, dir: &Path, key: &str, clients: usize, window: Duration) -> Outcome<Throughput> {
         let script = dir.join("lock.sql");
         let statements = "select pg_advisory_lock(:key);\nselect pg_advisory_unlock(:key);";
         fs::write(&script, format!("\\set key {key}\n{statements}\n"))?;
         let logs = tempfile::tempdir_in(dir)?;
+        let stopwatch = Stopwatch::start()?;
         run(Command::new(self.programs.join("pgbench"))
             .args(["-h", "127.0.0.1", "-p", &self.port, "-U", "postgres"])
             .env("PGDATABASE", "postgres")
@@ -73,6 +84,7 @@ impl Server {
             .args([format!("--client={clients}"), format!("--time={}", window.as_secs())])
             .arg(format!("--log-prefix={}/log", logs.path().display()))
             .arg(format!("--file={}", script.display())))?;
+        let elapsed = stopwatch.stop()?;
         let mut samples = Vec::new();
         for log in fs::read_dir(logs.path())? {
             for line in fs::read_to_string(log?.path())?.lines() {
@@ -80,7 +92,7 @@ impl Server {
                 samples.push(micros.parse::<u64>()? * 1_000);
             }
         }
-        Ok(samples)
+        Ok(Throughput { elapsed, samples_ns: samples })
     }
 }
 
@@ -99,3 +111,5 @@ fn run(command: &mut Command) -> Outcome<String> {
     }
     Ok(String::from_utf8(output.stdout)?)
 }
+
+const NEW_KEY: &str = "random(1, 1000000000000)";

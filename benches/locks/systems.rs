@@ -1,6 +1,12 @@
-//! The replicated systems. Each has three members, and one client on each member.
+//! The replicated systems. Each has three members, among which its clients are divided.
 
-use std::{fs, path::Path, process::Stdio, time::Duration};
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::Path,
+    process::{Command, Stdio},
+    time::Duration,
+};
 
 use quorate::Member;
 
@@ -8,6 +14,7 @@ use crate::{
     Outcome,
     ensemble::Ensemble,
     etcd::{Etcd, Message},
+    handlers::{Load, Stopwatch, Throughput},
     load::Figures,
 };
 
@@ -31,11 +38,25 @@ pub(crate) fn ready_members(dir: &Path) -> Outcome<Vec<Member>> {
     Ok(members)
 }
 
-/// Uses etcd's lock service, which needs one request to acquire and one to release.
 pub(crate) fn etcd(dir: &Path, window: Duration) -> Outcome<Figures> {
     let members = Etcd::cluster(3, dir)?;
+    Figures::measure(&mut etcd_clients(&members, 3)?, window)
+}
+
+pub(crate) fn etcd_handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
+    let members = Etcd::cluster(3, dir)?;
+    let mut clients = etcd_clients(&members, load.handlers)?;
+    Throughput::of_threads(&mut clients, "/warm-up/", load.window / 5)?;
+    Throughput::of_threads(&mut clients, "/locks/", load.window)
+}
+
+/// Returns clients of etcd's lock service, which needs one request to acquire and one to release.
+fn etcd_clients(
+    members: &[Etcd],
+    count: usize,
+) -> Outcome<Vec<impl FnMut(&str) -> Outcome + Send + use<>>> {
     let mut clients = Vec::new();
-    for member in &members {
+    for member in members.iter().cycle().take(count) {
         let mut connection = member.connect()?;
         let ttl_seconds = Message::new().number(1, 600);
         let lease = connection.call("Lease/LeaseGrant", &ttl_seconds)?.number(2);
@@ -46,21 +67,46 @@ pub(crate) fn etcd(dir: &Path, window: Duration) -> Outcome<Figures> {
             Ok(())
         });
     }
-    Figures::measure(&mut clients, window)
+    Ok(clients)
 }
 
 pub(crate) fn zookeeper(dir: &Path, window: Duration) -> Outcome<Figures> {
+    let (_ensemble, mut program) = curator(dir, window)?;
+    let output = program.output()?;
+    let text = String::from_utf8(output.stdout)?;
+    let [used, new, handovers] = text.lines().collect::<Vec<_>>()[..] else {
+        return Err(format!("Curator failed: {}", output.status).into());
+    };
+    Ok(Figures { used_ns: samples(used)?, new_ns: samples(new)?, handovers: handovers.parse()? })
+}
+
+pub(crate) fn curator_handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
+    let (_ensemble, mut program) = curator(dir, load.window)?;
+    let mut program = program.arg(load.handlers.to_string()).stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(program.stdout.take().ok_or("no pipe")?).lines();
+    let mut next_line = || -> Outcome<String> { Ok(lines.next().ok_or("Curator failed")??) };
+    // The program marks the start and the end of its measurement with a line each.
+    next_line()?;
+    let stopwatch = Stopwatch::start()?;
+    next_line()?;
+    let elapsed = stopwatch.stop()?;
+    let samples_ns = samples(&next_line()?)?;
+    program.wait()?;
+    Ok(Throughput { elapsed, samples_ns })
+}
+
+/// Starts ZooKeeper, and returns the command that runs `Locks.java` against it.
+fn curator(dir: &Path, window: Duration) -> Outcome<(Ensemble, Command)> {
     let ports = [(); 9].map(|()| testkit::ports::port());
     let ensemble = Ensemble::start(dir, &ports)?
         .ok_or("install Debian's zookeeper and libcurator-recipes-java, and a JDK")?;
     let source = dir.join("Locks.java");
     fs::write(&source, include_str!("Locks.java"))?;
     let mut program = ensemble.program(&source);
-    let output = program.arg(window.as_millis().to_string()).stderr(Stdio::inherit()).output()?;
-    let text = String::from_utf8(output.stdout)?;
-    let [used, new, handovers] = text.lines().collect::<Vec<_>>()[..] else {
-        return Err(format!("Curator failed: {}", output.status).into());
-    };
-    let samples = |line: &str| line.split(' ').map(str::parse).collect::<Result<Vec<u64>, _>>();
-    Ok(Figures { used_ns: samples(used)?, new_ns: samples(new)?, handovers: handovers.parse()? })
+    program.arg(window.as_millis().to_string()).stderr(Stdio::inherit());
+    Ok((ensemble, program))
+}
+
+fn samples(line: &str) -> Outcome<Vec<u64>> {
+    Ok(line.split(' ').map(str::parse).collect::<Result<_, _>>()?)
 }
