@@ -49,7 +49,7 @@ use self::{
     liveness::Liveness,
     requests::Pending,
     rollback::RollbackCheck,
-    sessions::{Attempt, LinkSession},
+    sessions::{Attempt, LinkSession, Reattachment, Takeover},
     watches::LinkWatch,
     windows::{ReceiveWindow, SendWindow},
 };
@@ -113,11 +113,11 @@ pub(crate) struct Link {
     throttles: BTreeMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
     attempts: BTreeMap<u64, Attempt>,
-    /// The highest epoch with which the link has tried to attach each of its sessions again.
-    attempted_epochs: BTreeMap<SessionId, u64>,
-    /// The highest epoch with which a call has tried to take over each session, until the result is
-    /// known. It belongs to a new holder, so it outlives an attachment that the link already has.
-    takeover_epochs: BTreeMap<SessionId, u64>,
+    /// The link's latest attempt to attach each of its sessions again.
+    reattachments: BTreeMap<SessionId, Reattachment>,
+    /// The latest attempt of a call to take over each session, until the result is known. It belongs
+    /// to a new holder, so it outlives an attachment that the link already has.
+    takeovers: BTreeMap<SessionId, Takeover>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
     watches: BTreeMap<u64, LinkWatch>,
@@ -244,8 +244,8 @@ impl Link {
             sessions: BTreeMap::new(),
             throttles: BTreeMap::new(),
             attempts: BTreeMap::new(),
-            attempted_epochs: BTreeMap::new(),
-            takeover_epochs: BTreeMap::new(),
+            reattachments: BTreeMap::new(),
+            takeovers: BTreeMap::new(),
             renewals: BTreeMap::new(),
             watches: BTreeMap::new(),
             session_watches: BTreeSet::new(),
@@ -424,6 +424,7 @@ impl Link {
         self.retry_refused_watches();
         self.maintain_leases();
         self.time_out_attempts();
+        self.forget_old_takeovers();
     }
 
     /// Returns the time until the next tick is needed.

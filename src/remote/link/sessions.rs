@@ -49,6 +49,22 @@ pub(super) struct Attempt {
     requested_at: Duration,
 }
 
+/// An attempt to move a session to the current member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reattachment {
+    epoch: u64,
+    /// The number of the request. A session has at most one such request in flight.
+    number: u64,
+}
+
+/// An attempt to become the holder of a session. It is remembered after its call has timed out, so
+/// that a repeated call does not take this attempt for that of another client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Takeover {
+    epoch: u64,
+    tried_at: Duration,
+}
+
 /// The reason for an [`Attempt`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Purpose {
@@ -114,7 +130,7 @@ impl Link {
         let Some(state) = self.sessions.get(&session) else { return };
         let secret = state.secret;
         let epoch = state.epoch;
-        let attempted = self.attempted_epochs.get(&session).copied().unwrap_or(0);
+        let attempted = self.reattachments.get(&session).map_or(0, |latest| latest.epoch);
         let mut next = epoch.max(attempted) + 1;
         // The link has used up its epochs, and the next one could supersede another holder's.
         if holder(next) != holder(epoch) {
@@ -124,7 +140,8 @@ impl Link {
             next += 1 << 40;
         }
         let number = self.next_number();
-        self.attempted_epochs.insert(session, next);
+        self.forget_reattachment(session);
+        self.reattachments.insert(session, Reattachment { epoch: next, number });
         self.begin_attempt(number, Purpose::AttachAgain(session), secret);
         self.attach(number, session, secret, next);
     }
@@ -138,7 +155,7 @@ impl Link {
         epoch: u64,
     ) {
         if let Some(tried) = self.takeover_epoch(session, epoch) {
-            self.takeover_epochs.insert(session, tried + 1);
+            self.record_takeover(session, tried + 1);
             self.begin_attempt(number, Purpose::TakeOver(session), secret);
             self.attach(number, session, secret, tried + 1);
         } else {
@@ -151,7 +168,8 @@ impl Link {
 
     /// Returns the latest epoch of a takeover of `session`, if its holder follows that of `epoch`.
     fn takeover_epoch(&self, session: SessionId, epoch: u64) -> Option<u64> {
-        self.takeover_epochs.get(&session).copied().filter(|tried| holder(*tried) > holder(epoch))
+        let tried = self.takeovers.get(&session)?.epoch;
+        (holder(tried) > holder(epoch)).then_some(tried)
     }
 
     /// Sends the call `number` again, with a holder that follows that of `epoch`.
@@ -168,7 +186,7 @@ impl Link {
             if next > holder(u64::MAX) {
                 return self.fail(number, OpError::Moved { session, epoch }.into());
             }
-            self.takeover_epochs.insert(session, first_epoch_of(next));
+            self.record_takeover(session, first_epoch_of(next));
         }
         self.put_back(number);
         self.send_request(number);
@@ -235,7 +253,7 @@ impl Link {
             };
             let epoch = state.reported_epoch();
             self.sessions.insert(session, state);
-            self.takeover_epochs.remove(&session);
+            self.takeovers.remove(&session);
             self.ttl_min = self.ttl_min.min(ttl);
             let attachment =
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
@@ -254,7 +272,7 @@ impl Link {
         match (attempt.purpose, error) {
             (Purpose::Open, _) | (_, None) => self.leave("it sent an unexpected response"),
             (Purpose::AttachAgain(session), Some(RequestError::Op(error))) => {
-                self.reattachment_failed(session, &error);
+                self.reattachment_failed(number, session, &error);
             }
             (Purpose::CheckKey { session, epoch }, Some(RequestError::Op(error))) => {
                 self.key_checked(number, session, epoch, error);
@@ -267,12 +285,13 @@ impl Link {
     }
 
     /// Attaches a session again if only this link's own attempt was in the way, or else ends it.
-    fn reattachment_failed(&mut self, session: SessionId, error: &OpError) {
-        let tried = self.attempted_epochs.get(&session).copied().unwrap_or(0);
+    fn reattachment_failed(&mut self, number: u64, session: SessionId, error: &OpError) {
+        let tried = self.reattachments.get(&session).map_or(0, |latest| latest.epoch);
         match *error {
             OpError::Moved { epoch, .. } if holder(epoch) == holder(tried) => {
                 // An earlier attempt of this link succeeded, but its response was lost.
-                self.attempted_epochs.insert(session, epoch.max(tried));
+                self.reattachments
+                    .insert(session, Reattachment { epoch: epoch.max(tried), number });
                 self.attach_again(session);
             }
             OpError::SessionEnded { .. } => self.session_over(session, Detach::Expired),
@@ -300,10 +319,10 @@ impl Link {
         if !self.pending.contains_key(&number) {
             return;
         }
-        match (self.takeover_epochs.remove(&session), &error) {
+        match (self.takeovers.remove(&session).map(|takeover| takeover.epoch), &error) {
             (Some(tried), &OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
                 // An earlier attempt of this link succeeded, but its response was lost.
-                self.takeover_epochs.insert(session, epoch.max(tried));
+                self.record_takeover(session, epoch.max(tried));
                 self.put_back(number);
                 self.send_request(number);
             }
@@ -376,8 +395,20 @@ impl Link {
     /// Forgets the attempts to attach `session` again, so that their responses cannot affect a
     /// later handle of that session.
     fn forget_reattachment(&mut self, session: SessionId) {
-        self.attempted_epochs.remove(&session);
-        self.attempts.retain(|_, attempt| attempt.purpose != Purpose::AttachAgain(session));
+        if let Some(Reattachment { number, .. }) = self.reattachments.remove(&session) {
+            self.attempts.remove(&number);
+        }
+    }
+
+    fn record_takeover(&mut self, session: SessionId, epoch: u64) {
+        self.takeovers.insert(session, Takeover { epoch, tried_at: self.now });
+    }
+
+    /// Forgets the takeovers that have timed out, and that no call has repeated.
+    pub(super) fn forget_old_takeovers(&mut self) {
+        // A call may still be pending for the request timeout, and needs its entry until then.
+        let age_max = self.options.request_timeout + TAKEOVER_MEMORY;
+        self.takeovers.retain(|_, takeover| self.now.saturating_sub(takeover.tried_at) < age_max);
     }
 
     /// Abandons a member that does not attach or open a session (rule 3).
@@ -397,3 +428,6 @@ impl Link {
 
 /// The time that a member gets to open or attach a session, before any slack.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a takeover that has timed out can be repeated. It is the longest TTL that a
+/// cluster grants by default, and nothing renews the session meanwhile.
+const TAKEOVER_MEMORY: Duration = Duration::from_secs(3_600);
