@@ -15,12 +15,25 @@ pub(crate) struct WriteLatency {
     latest_us: AtomicU64,
     /// The time at which that write was answered.
     answered_at_us: AtomicU64,
+    /// The latencies of two recent writes that were never in flight together, the newer one first.
+    /// One interruption delays all writes that are in flight, but cannot have delayed both of these.
+    samples_us: [AtomicU64; 2],
+    /// The time at which the newer of those writes was answered.
+    sampled_at_us: AtomicU64,
 }
 
 impl WriteLatency {
     pub(crate) fn record(&self, latency: Duration, now: Duration) {
+        let latency_us = as_micros(latency.min(LATENCY_MAX));
         self.answered_at_us.store(as_micros(now), Ordering::Relaxed);
-        self.latest_us.store(as_micros(latency.min(LATENCY_MAX)), Ordering::Relaxed);
+        self.latest_us.store(latency_us, Ordering::Relaxed);
+
+        let submitted_at_us = as_micros(now.saturating_sub(latency));
+        if submitted_at_us >= self.sampled_at_us.load(Ordering::Relaxed) {
+            let [newer, older] = &self.samples_us;
+            older.store(newer.swap(latency_us, Ordering::Relaxed), Ordering::Relaxed);
+            self.sampled_at_us.store(as_micros(now), Ordering::Relaxed);
+        }
     }
 
     /// Returns whether a write has succeeded so recently that there is no sign of an outage.
@@ -34,8 +47,34 @@ impl WriteLatency {
     pub(crate) fn allowance(&self, writes: u32) -> Duration {
         Duration::from_micros(self.latest_us.load(Ordering::Relaxed)) * 2 * writes
     }
+
+    /// Like [`allowance`](Self::allowance), but only if consecutive writes have been that slow. Use
+    /// this for a wait that runs its full length even if the cluster is fast again.
+    pub(crate) fn sustained_allowance(&self, writes: u32) -> Duration {
+        let [newer, older] = self.samples_us.each_ref().map(|us| us.load(Ordering::Relaxed));
+        (Duration::from_micros(newer.min(older)) * 2 * writes).min(self.allowance(writes))
+    }
 }
 
 /// The longest write at the supported round trip and commit latency. A slower one has waited for an
 /// election or in a queue, which says nothing about the next.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_writes_of_one_interruption_do_not_count_as_sustained() {
+        let millis = Duration::from_millis;
+        let latency = WriteLatency::default();
+        latency.record(millis(5), millis(100));
+        latency.record(millis(5), millis(200));
+        for submitted_at in [198, 300, 400, 500] {
+            latency.record(millis(1_500 - submitted_at), millis(1_500));
+            assert_eq!(latency.sustained_allowance(3), millis(30));
+        }
+        latency.record(millis(700), millis(2_200));
+        assert_eq!(latency.sustained_allowance(1), millis(1_400));
+    }
+}

@@ -113,7 +113,7 @@ async fn requests_time_out(client: &Client) {
 ///
 /// Periods are powers of two in wall-clock time, so that those of different instances coincide.
 fn delay_to_batch(service: &Service) -> Duration {
-    let wanted = service.client().shared().write_latency.allowance(2);
+    let wanted = service.client().shared().write_latency.sustained_allowance(2);
     let mut period = BATCH_PERIOD_MIN;
     while period < wanted {
         period *= 2;

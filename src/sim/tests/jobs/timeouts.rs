@@ -40,6 +40,23 @@ fn waiters_give_up_in_batches_unless_their_timeout_is_zero() {
 }
 
 #[test]
+fn a_write_that_a_cut_has_delayed_does_not_set_the_period_of_the_batches() {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let service = fleet.service(0);
+    let _guard = fleet.wait(service.lock("/lock").acquire()).unwrap();
+    // The rounds end at different phases of a long period.
+    for _ in 0..3 {
+        fleet.wait(service.put("/value", "")).unwrap();
+        fleet.isolate(0);
+        let call = fleet.spawn(service.lock("/lock").timeout(100 * MS).acquire());
+        fleet.run_for(1_500 * MS);
+        fleet.cluster.heal();
+        fleet.expect(Duration::ZERO..=SECOND, || call.is_finished());
+        assert!(matches!(call.take(), Err(Error::NotAcquired { .. })));
+    }
+}
+
+#[test]
 fn a_timeout_that_is_shorter_than_two_writes_is_still_awaited() {
     let (mut fleet, service, _guard) = held_on_a_slow_disk();
     let call = fleet.spawn(service.write_lock("/lock").timeout(80 * MS).acquire());
