@@ -8,8 +8,12 @@
 
 mod waits;
 mod wakeups;
+mod warnings;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicU32},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -39,6 +43,8 @@ struct Job {
     is_lock: bool,
     /// The recent errors of the job's requests.
     streak: Mutex<Option<ErrorStreak>>,
+    /// The number of warnings that have named the job.
+    warnings: AtomicU32,
 }
 
 /// A series of errors with no long gap between them.
@@ -70,7 +76,12 @@ impl Recovery {
     /// Creates the handler for a job whose claim has this `role` and `path`.
     pub(super) fn new(service: &Service, role: Role, path: &Path) -> Self {
         let is_lock = matches!(role, Role::Lock(_));
-        let job = Job { path: role.root(path), is_lock, streak: Mutex::new(None) };
+        let job = Job {
+            path: role.root(path),
+            is_lock,
+            streak: Mutex::new(None),
+            warnings: AtomicU32::new(0),
+        };
         Self {
             service: Arc::clone(&service.inner),
             job: Arc::new(job),
@@ -92,7 +103,7 @@ impl Recovery {
         let now = client.now();
         let streak = self.job.record(&error, now);
         if cause == Cause::Shortage || now.saturating_sub(streak.began_at) >= WARN_AFTER {
-            self.service.waits.warn(client, &self.job.path, cause, &error);
+            self.service.waits.warn(client, &self.job, cause, &error);
         }
 
         if cause == Cause::Transient {
@@ -110,7 +121,7 @@ impl Recovery {
     pub(super) fn report(&self, error: &Error) {
         let cause = Cause::of(error);
         if cause == Cause::Permanent {
-            self.service.waits.warn(&self.service.client, &self.job.path, cause, error);
+            self.service.waits.warn(&self.service.client, &self.job, cause, error);
         }
     }
 

@@ -3,14 +3,26 @@
 //! Contenders and claims repeat refused requests without a timeout, so their calls see no error.
 //! The periodic check of the service finds such calls, which therefore need no timer each.
 
-use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::poll_fn,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use slog::warn;
 
-use super::{Cause, Job, WARN_AFTER, wakeups::Wakeups};
+use super::{
+    Cause, Job, WARN_AFTER,
+    wakeups::Wakeups,
+    warnings::{Warning, Warnings},
+};
 use crate::{
     client::Client,
+    collections,
     path::Path,
     service::{fitness::Monitored, inner::Inner},
 };
@@ -19,9 +31,7 @@ use crate::{
 #[derive(Default)]
 pub(in crate::service) struct Waits {
     waiting: Mutex<BTreeMap<u64, Waiting>>,
-    /// The time of each warning of the last [`WARNING_INTERVAL`]. Many calls can share a path, and
-    /// then also share its warnings.
-    warned_at: Mutex<BTreeMap<(Path, Cause), Duration>>,
+    warnings: Mutex<Warnings>,
     /// The time since which the lease of the session has been suspended.
     suspended_since: Mutex<Option<Duration>>,
 }
@@ -48,7 +58,6 @@ impl Waits {
     /// call may wait for another holder for any time.
     pub(in crate::service) fn check(&self, service: &Inner) {
         let now = service.client.now();
-        self.warned_at.lock().retain(|_, at| now.saturating_sub(*at) < WARNING_INTERVAL);
         let suspended_since = self.track_suspension(service.session.is_suspended(), now);
 
         let mut overdue = Vec::new();
@@ -67,21 +76,18 @@ impl Waits {
             // An ordinary start of the member is no reason for a warning.
             let delayed_since = service.client.shared().start.counts_from(since);
             if now.saturating_sub(delayed_since) >= WARN_AFTER {
-                overdue.push((Arc::clone(job), since));
+                overdue.push((job.warnings.load(Ordering::Relaxed), Arc::clone(job), since));
             }
         }
 
+        // If there are more jobs than the log may name, they take turns.
+        collections::sort_by_key(&mut overdue, |(warnings, ..)| *warnings);
         // A logger may block, which must not keep calls from beginning or ending.
-        for (job, since) in overdue {
+        for (_, job, since) in overdue {
             self.warn_with_cause(service, &job, since);
         }
         for job in unpolled {
-            self.warn(
-                &service.client,
-                &job.path,
-                Cause::NotPolled,
-                &"its call is not being polled",
-            );
+            self.warn(&service.client, &job, Cause::NotPolled, &"its call is not being polled");
         }
     }
 
@@ -109,25 +115,28 @@ impl Waits {
         self.waiting.lock().values().any(|call| call.wakeups.check(now) >= WARN_AFTER)
     }
 
-    /// Logs that the job at `path` cannot run, unless that was logged recently.
-    pub(super) fn warn(&self, client: &Client, path: &Path, cause: Cause, why: &dyn fmt::Display) {
-        let now = client.now();
-        let key = (path.clone(), cause);
-        let mut warned_at = self.warned_at.lock();
-        if warned_at.get(&key).is_some_and(|at| now.saturating_sub(*at) < WARNING_INTERVAL) {
-            return;
-        }
-        warned_at.insert(key, now);
-        drop(warned_at);
-
+    /// Logs that `job` cannot run, unless that was logged recently of it or of many others.
+    pub(super) fn warn(&self, client: &Client, job: &Job, cause: Cause, why: &dyn fmt::Display) {
+        let Some(warning) = self.warnings.lock().admit(job, cause, client.now()) else { return };
         let remedy = match cause {
             Cause::Transient => "check the cluster's quorum, its disks and the network",
             Cause::Shortage => "free some room, or raise the limit",
             Cause::Permanent => "check its permissions",
             Cause::NotPolled => "await or drop the call, and do not block its executor",
         };
-        warn!(client.shared().logger(), "a job cannot run on this instance, which keeps trying: \
-            {remedy}"; "path" => %path, "why" => %why);
+        let logger = client.shared().logger();
+        match warning {
+            Warning::OfJob => {
+                job.warnings.fetch_add(1, Ordering::Relaxed);
+                warn!(logger, "a job cannot run on this instance, which keeps trying: {remedy}";
+                    "path" => %job.path, "why" => %why);
+            }
+            Warning::OfMany => {
+                let waiting = self.waiting.lock().len();
+                warn!(logger, "more jobs cannot run on this instance than the log names: {remedy}";
+                    "waiting_calls" => waiting, "why" => %why);
+            }
+        }
     }
 
     /// Warns with the most specific cause that is known of a wait that began at `since`.
@@ -137,13 +146,13 @@ impl Waits {
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
         let obstacle = if job.is_lock { None } else { service.fitness.obstacle(&job.path) };
         if let Some(obstacle) = obstacle {
-            self.warn(client, &job.path, Cause::Transient, &obstacle);
+            self.warn(client, job, Cause::Transient, &obstacle);
         } else if let Some(error) = error {
-            self.warn(client, &job.path, Cause::of(&error), &error);
+            self.warn(client, job, Cause::of(&error), &error);
         } else if service.session.is_suspended() {
-            self.warn(client, &job.path, Cause::Transient, &"the session is not being renewed");
+            self.warn(client, job, Cause::Transient, &"the session is not being renewed");
         } else {
-            self.warn(client, &job.path, Cause::Transient, &"its requests are not being answered");
+            self.warn(client, job, Cause::Transient, &"its requests are not being answered");
         }
     }
 }
@@ -189,6 +198,3 @@ impl Drop for Wait {
         self.service.waits.waiting.lock().remove(&self.id);
     }
 }
-
-/// The time after which a warning is repeated.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,0 +1,57 @@
+//! Limits the warnings about jobs that cannot run.
+//!
+//! A service may lock another path in each request. A warning for each would bury the few records
+//! that name the cause of an outage.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{Cause, Job};
+use crate::path::Path;
+
+/// The warnings of the last [`INTERVAL`], by their cause and by whether they were about a lock.
+/// Each kind has its own limit, so that a flood of one does not hide another.
+#[derive(Default)]
+pub(super) struct Warnings(BTreeMap<(Cause, bool), Recent>);
+
+#[derive(Default)]
+struct Recent {
+    /// The paths that were named, each with the time. Calls that share a path share its warnings.
+    named: Vec<(Path, Duration)>,
+    /// The time at which the log last said that it omits further paths.
+    summarized_at: Option<Duration>,
+}
+
+/// The record to log for a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Warning {
+    /// The warning that names the job.
+    OfJob,
+    /// The warning that more jobs are affected than the log names.
+    OfMany,
+}
+
+impl Warnings {
+    /// Returns the warning that may be logged now, and counts it.
+    pub(super) fn admit(&mut self, job: &Job, cause: Cause, now: Duration) -> Option<Warning> {
+        let is_recent = |at: Duration| now.saturating_sub(at) < INTERVAL;
+        let recent = self.0.entry((cause, job.is_lock)).or_default();
+        recent.named.retain(|(_, at)| is_recent(*at));
+        if recent.named.iter().any(|(path, _)| *path == job.path) {
+            return None;
+        }
+        if recent.named.len() < PATHS_MAX {
+            recent.named.push((job.path.clone(), now));
+            return Some(Warning::OfJob);
+        }
+        if recent.summarized_at.is_some_and(is_recent) {
+            return None;
+        }
+        recent.summarized_at = Some(now);
+        Some(Warning::OfMany)
+    }
+}
+
+/// The time after which a warning is repeated.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The most paths that warnings of one kind name in an interval.
+const PATHS_MAX: usize = 10;
