@@ -546,6 +546,9 @@ impl Cursor {
         self.fired = self.watch.once;
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         self.watch.credit = self.watch.credit.saturating_sub(count);
+        // The host routes each output in the same turn. For a small write under many watches, that
+        // takes much longer than building the events.
+        cost::count(Unit::Change, 1);
         out.push(sharing.output(id, zxid, events));
     }
 

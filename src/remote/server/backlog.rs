@@ -303,6 +303,8 @@ impl Backlog {
         self.ordered_sent += 1;
 
         if let ServerPayload::Events { zxid, events } = &what {
+            // A small message takes several times as long as its events and bytes alone.
+            cost::count(Unit::Change, 1);
             self.discharge(*zxid, bytes);
             if let Some(what) = self.edits.encode(number, events) {
                 return Some(ServerMessage { number, what });

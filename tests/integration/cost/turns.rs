@@ -22,3 +22,26 @@ fn a_value_for_many_workers_is_sent_over_several_turns() {
     // The budget of a turn is enough to encode and copy 11.4 MB.
     assert!(largest < 12_000_000, "one turn has sent {largest} bytes");
 }
+
+#[test]
+fn many_small_writes_for_many_workers_are_applied_and_sent_over_several_turns() {
+    const WRITES: usize = 1_000;
+    let mut world = World::new();
+    let services = Vec::from_iter((0..length::pick(40, 300)).map(|_| world.worker()));
+    let loads = Vec::from_iter(services.iter().map(|service| service.follow_tree("/routes")));
+    let followers = Vec::from_iter(loads.into_iter().map(|load| world.wait(load).unwrap()));
+    let writer = world.local();
+    world.wait(writer.put("/routes", "")).unwrap();
+    let writes = Vec::from_iter((0..WRITES).map(|key| writer.put(format!("/routes/{key}"), "up")));
+
+    let built = || followers.len() * writes.iter().filter(|write| write.is_done()).count();
+    let sent = || followers.iter().map(|follower| follower.latest().len()).sum::<usize>();
+    for _ in 0..50 {
+        let before = [built(), sent()];
+        world.step();
+        // Each of the two takes more than a microsecond for an event, and has a budget of 16 ms.
+        let events = [built() - before[0], sent() - before[1]];
+        assert!(events.iter().all(|count| *count < 16_000), "one turn has handled {events:?}");
+    }
+    assert_eq!(sent(), followers.len() * (WRITES + 1));
+}
