@@ -40,14 +40,18 @@ impl Namespace {
                     return Err(error);
                 }
                 let run = |namespace: &mut Self| Run::new(namespace, actor, txn).one(step);
-                let may_fail_midway = match &step.op {
-                    Op::PutLeased { .. } | Op::PutWithTtl { .. } => true,
-                    Op::Create { path, .. } => {
-                        txn.creates_parents() && self.state.tree.get(path.parent_str()).is_none()
+                return match &step.op {
+                    Op::PutLeased { .. } | Op::PutWithTtl { .. } => self.atomically(run),
+                    // A create can fail after it has made parents, but not after it has changed its
+                    // session. Saving the sessions would make each new lock copy its own.
+                    Op::Create { path, .. }
+                        if txn.creates_parents()
+                            && self.state.tree.get(path.parent_str()).is_none() =>
+                    {
+                        self.atomically_in_tree(run)
                     }
-                    _ => false,
+                    _ => run(self),
                 };
-                return if may_fail_midway { self.atomically(run) } else { run(self) };
             }
             Body::Many { then, otherwise } => (then, otherwise),
         };
@@ -69,8 +73,20 @@ impl Namespace {
         &mut self,
         run: impl FnOnce(&mut Self) -> Result<Outcome, OpError>,
     ) -> Result<Outcome, OpError> {
-        let indexes = self.state.tree.indexes();
         let sessions = self.state.sessions.clone();
+        let result = self.atomically_in_tree(run);
+        if result.is_err() && !Mutant::RefusedStays.active() {
+            self.state.sessions = sessions;
+        }
+        result
+    }
+
+    /// Like [`atomically`](Self::atomically), but undoes only the changes of the tree.
+    fn atomically_in_tree(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<Outcome, OpError>,
+    ) -> Result<Outcome, OpError> {
+        let indexes = self.state.tree.indexes();
         let result = run(self);
         if result.is_err() && !Mutant::RefusedStays.active() {
             // Undo instead of keeping a copy of the tree, which would make each change copy on
@@ -79,7 +95,6 @@ impl Namespace {
                 self.state.tree.undo(&change);
             }
             self.state.tree.put_back(indexes);
-            self.state.sessions = sessions;
         }
         result
     }

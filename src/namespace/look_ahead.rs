@@ -6,19 +6,15 @@ impl Namespace {
     /// Prefetches the memory that these commands will need, without changing anything. The CPU
     /// overlaps independent loads, whereas applying the commands would stall on each in turn.
     pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
-        let ops = commands.filter_map(|command| match command {
-            Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => Some(txn.ops()),
-            _ => None,
-        });
-        let paths = ops.flatten().filter_map(|op| match op {
-            Op::Set { path, .. }
-            | Op::Put { path, .. }
-            | Op::PutLeased { path, .. }
-            | Op::PutWithTtl { path, .. }
-            | Op::Delete { path, .. }
-            | Op::DeleteIfPresent { path } => Some(path.as_str()),
-            Op::Create { path, .. } => Some(path.as_str()),
-            _ => None,
+        let paths = commands.flat_map(|command| {
+            let (txn, reaped) = match command {
+                Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => {
+                    (Some(txn), None)
+                }
+                Command::ReapNode { path, .. } => (None, Some(path.as_str())),
+                _ => (None, None),
+            };
+            txn.into_iter().flat_map(|txn| txn.ops()).filter_map(first_lookup).chain(reaped)
         });
         // More would be evicted from the CPU cache before they are used.
         let mut ahead = [""; PATHS_AHEAD];
@@ -31,6 +27,22 @@ impl Namespace {
             self.state.tree.look_ahead(&ahead[..count]);
             self.state.history.look_ahead(count);
         }
+    }
+}
+
+/// Returns the path whose lookup is the most likely to miss the cache when `op` is applied.
+fn first_lookup(op: &Op) -> Option<&str> {
+    match op {
+        Op::Set { path, .. }
+        | Op::Put { path, .. }
+        | Op::PutLeased { path, .. }
+        | Op::PutWithTtl { path, .. }
+        | Op::Delete { path, .. }
+        | Op::DeleteIfPresent { path } => Some(path.as_str()),
+        // The name of the new znode depends on its parent.
+        Op::Create { path, mode, .. } if mode.is_sequential() => Some(path.parent_str()),
+        Op::Create { path, .. } => Some(path.as_str()),
+        _ => None,
     }
 }
 

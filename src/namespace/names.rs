@@ -116,6 +116,10 @@ impl Names {
 
     /// Returns the run in which `name` belongs, and its key unless it is the first run.
     fn home(&self, name: &str) -> (Option<&Arc<str>>, &Arc<str>) {
+        // Most parents have one run, and even the search of an empty map builds an iterator.
+        if self.rest.is_empty() {
+            return (None, &self.first);
+        }
         match self.rest.get_prev(name) {
             Some((key, run)) => (Some(key), run),
             None => (None, &self.first),

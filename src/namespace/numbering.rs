@@ -2,7 +2,7 @@
 //!
 //! Invariant: the counter only increases, so no number repeats until its low 32 bits wrap.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use crate::{
     namespace::{limit, tree::Tree, znode::Znode},
@@ -57,7 +57,10 @@ impl Tree {
 }
 
 fn numbered(prefix: &PathPrefix, sequence: impl fmt::Display) -> Result<Path, OpError> {
-    checked(&format!("{}{sequence:010}", prefix.as_str()))
+    // With room for the longest number, the text is allocated only once.
+    let mut text = String::with_capacity(prefix.as_str().len() + 20);
+    write!(text, "{}{sequence:010}", prefix.as_str()).expect("writing to a String cannot fail");
+    checked(&text)
 }
 
 /// Validates a path. The codec has checked the prefix, so the only possible error is that the

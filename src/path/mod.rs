@@ -282,6 +282,18 @@ pub enum PathError {
     },
 }
 
+/// Returns whether all components are printable ASCII, and start with neither a dot nor a slash.
+/// Most paths pass this test, whose loop has no early exit and is therefore vectorized.
+fn is_plain(path: &[u8]) -> bool {
+    // The compiler does not vectorize the same loop on a `bool`.
+    let mut unusual = 0_u8;
+    for (&previous, &byte) in path.iter().zip(&path[1..]) {
+        unusual |= u8::from(previous == b'/') & u8::from(matches!(byte, b'.' | b'/'));
+        unusual |= u8::from(!(0x20..0x7f).contains(&byte));
+    }
+    unusual == 0
+}
+
 fn above(text: &str) -> Option<&str> {
     match text.rfind('/') {
         _ if text.len() == 1 => None,
@@ -305,6 +317,9 @@ fn check(text: &str) -> Result<(), PathError> {
     }
     if text.ends_with('/') {
         return Err(PathError::TrailingSlash);
+    }
+    if is_plain(text.as_bytes()) {
+        return Ok(());
     }
     let mut at = 1;
     for component in text.as_bytes()[1..].split(|&byte| byte == b'/') {
@@ -338,6 +353,14 @@ fn check_characters(component: &str, start: usize) -> Result<(), PathError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_fast_check_passes_no_path_that_the_full_one_refuses() {
+        for text in ["//a", "/a//b", "/.", "/a/..", "/a/./b", "/\u{1f}", "/a\u{7f}", "/a\u{9f}b"] {
+            assert!(!is_plain(text.as_bytes()) && check(text).is_err(), "{text:?}");
+        }
+        assert!(is_plain(b"/a.b/ c./~"));
+    }
 
     /// Uses the test vectors of ZooKeeper's `PathUtilsTest`.
     #[test]
