@@ -1584,18 +1584,18 @@ pub struct PlaceRecord {
 }
 /// A client request. A frame contains several, each with a length prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AskRecord {
+pub struct ClientMessageRecord {
     /// The request id, which the response repeats. Also identifies a watch or a keep-alive.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(
-        oneof = "ask_record::Kind",
+        oneof = "client_message_record::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
-    pub kind: ::core::option::Option<ask_record::Kind>,
+    pub kind: ::core::option::Option<client_message_record::Kind>,
 }
-/// Nested message and enum types in `AskRecord`.
-pub mod ask_record {
+/// Nested message and enum types in `ClientMessageRecord`.
+pub mod client_message_record {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "2")]
@@ -1807,18 +1807,18 @@ pub struct MemberAsk {
 }
 /// A response or notification to a client. A frame contains several, each with a length prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TellRecord {
+pub struct ServerMessageRecord {
     /// The id of the request, watch or keep-alive.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(
-        oneof = "tell_record::Kind",
+        oneof = "server_message_record::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
-    pub kind: ::core::option::Option<tell_record::Kind>,
+    pub kind: ::core::option::Option<server_message_record::Kind>,
 }
-/// Nested message and enum types in `TellRecord`.
-pub mod tell_record {
+/// Nested message and enum types in `ServerMessageRecord`.
+pub mod server_message_record {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         /// The result of a transaction, a close, or a read of the tree.
@@ -2046,7 +2046,7 @@ pub struct ArmedRecord {
 pub struct ContentRecord {
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
-    /// Length-delimited PlacedRecord.
+    /// Length-delimited ZnodeEntryRecord.
     #[prost(bytes = "bytes", tag = "2")]
     pub nodes: ::prost::bytes::Bytes,
     #[prost(bool, tag = "3")]
@@ -2275,7 +2275,7 @@ pub struct NodeDigest {
     pub digest: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PlacedRecord {
+pub struct ZnodeEntryRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub path: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]

@@ -418,7 +418,7 @@ impl Client {
     #[cfg(feature = "tcp")]
     pub(crate) fn succeed(&self, id: NodeId) -> Completion<Duration> {
         self.on_node(move |node| {
-            node.succeeded(id);
+            node.end_as_replaced(id);
             node.longest_ttl()
         })
     }

@@ -183,6 +183,12 @@ pub struct Node {
     fragments: Fragments,
     /// Frames that are held back until an earlier one from their sender has arrived.
     order: Order,
+    /// Whether a `Host` drives the node, instead of the application's own loop. A host:
+    ///
+    /// - reports when its input has arrived, so more than one tick of a gap counts against leases;
+    /// - takes shared lists of events and late refusals, for which a bare node has no interface;
+    /// - withholds credit and acknowledgements on behalf of slow clients, which is no [`Mistake`].
+    is_hosted: bool,
     mistakes: Mistakes,
     /// Decides which peers are accepted, and whether a cluster may be bootstrapped or joined.
     admission: Admission,
@@ -290,7 +296,7 @@ impl Node {
             leadership.tick(has_committed);
         }
 
-        if !self.admission.takes_part() || self.is_out() {
+        if !self.admission.takes_part() || self.is_stopped_or_quarantined() {
             return;
         }
         let has_campaigned =
@@ -312,7 +318,7 @@ impl Node {
 
     /// Reports that a peer is unreachable. This is only a hint, which avoids needless messages.
     pub fn unreachable(&mut self, peer: NodeId) {
-        if self.check_no_write().is_ok() && !self.is_out() {
+        if self.check_no_write().is_ok() && !self.is_stopped_or_quarantined() {
             self.drain.is_due = true;
             self.consensus.unreachable(peer);
             if let Some(leadership) = &mut self.leadership {
@@ -329,7 +335,7 @@ impl Node {
     /// on a minority does not depose the leader.
     #[doc(alias("ForgetLeader", "forget_leader"))]
     pub fn disconnected(&mut self, peer: NodeId) {
-        if !self.is_out() {
+        if !self.is_stopped_or_quarantined() {
             self.drain.is_due = true;
             self.note_likely_cause(peer, Cause::Disconnected);
             self.consensus.suspect(peer);
@@ -580,7 +586,10 @@ impl Node {
 
     /// Starts an election without waiting for the election timeout, if this node is eligible.
     pub fn campaign(&mut self) {
-        if self.check_no_write().is_ok() && !self.is_out() && self.admission.takes_part() {
+        if self.check_no_write().is_ok()
+            && !self.is_stopped_or_quarantined()
+            && self.admission.takes_part()
+        {
             self.drain.is_due = true;
             let _ = self.consensus.campaign();
         }
@@ -698,8 +707,13 @@ impl Node {
         }
     }
 
-    /// Returns `true` if the node has stopped or is quarantined.
-    fn is_out(&self) -> bool {
+    /// Records that a `Host` drives this node.
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_hosted(&mut self) {
+        self.is_hosted = true;
+    }
+
+    fn is_stopped_or_quarantined(&self) -> bool {
         self.ended.is_some() || self.is_quarantined()
     }
 

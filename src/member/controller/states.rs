@@ -1,5 +1,15 @@
 //! The work of a turn that depends on the [`Lifecycle`] state: the transitions that follow from the
 //! status and the probes, and the actions of each state (docs/design/instances.md, "Lifecycle").
+//!
+//! With founders, the probes of peers drive these transitions. With an anchor, its record does, and
+//! `anchored.rs` takes over in these states:
+//!
+//! | state | with founders | with an anchor |
+//! |---|---|---|
+//! | `Verifying` | resumes unless the store is a copy | also waits for the record |
+//! | `Discovering` | joins or bootstraps, as the peers allow | does what the record says |
+//! | `Bootstrapping`, `Joining` | ends if peers show another cluster | ends if the record does |
+//! | `Active` | retires if it is isolated beside a successor | retires if the record has one |
 
 use std::time::Duration;
 

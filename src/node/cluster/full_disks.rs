@@ -77,7 +77,7 @@ impl Node {
         self.full_disks.was_full = is_full;
         // A report expires on the peers, so it is repeated once per election timeout.
         let is_repeat_due = is_full && self.clock.tick % u64::from(self.config.election_ticks) == 0;
-        if self.is_out() || !(has_changed || is_repeat_due) {
+        if self.is_stopped_or_quarantined() || !(has_changed || is_repeat_due) {
             return;
         }
 

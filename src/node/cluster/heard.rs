@@ -48,7 +48,8 @@ impl Node {
     pub(crate) fn partial_frame(&mut self, peer: NodeId) {
         // Without a limit, a leader whose link barely moves could never be replaced.
         let ticks_max = u64::from(self.config.election_ticks) * PARTIAL_FRAME_ELECTIONS;
-        if self.is_out() || !self.heard.within(peer, self.clock.tick, ticks_max) {
+        if self.is_stopped_or_quarantined() || !self.heard.within(peer, self.clock.tick, ticks_max)
+        {
             return;
         }
         self.consensus.note_alive(peer);

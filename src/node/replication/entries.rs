@@ -152,7 +152,7 @@ impl Node {
         }
         // The caller of a bare node gets its own copy of each event, and applying waits until the
         // queued lists have been copied.
-        let is_backed_up = !self.mistakes.is_hosted && self.watches.sharing.has_queued();
+        let is_backed_up = !self.is_hosted && self.watches.sharing.has_queued();
         // After a snapshot, the events of its changes must precede the responses to later commands.
         if is_backed_up || self.watches.is_resuming() {
             return false;

@@ -111,7 +111,7 @@ impl Node {
     /// drain.
     fn leads_now(&self) -> bool {
         self.leadership.is_some()
-            && !self.is_out()
+            && !self.is_stopped_or_quarantined()
             && self.consensus.leader() == Some(self.config.id)
             && self.consensus.term() == self.following.term
     }

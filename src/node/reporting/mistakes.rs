@@ -22,8 +22,6 @@ pub enum Mistake {
 /// The evidence of mistakes.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Mistakes {
-    /// Whether the library's own loop drives the node.
-    pub(in crate::node) is_hosted: bool,
     /// The time of the first tick that was refused since the last accepted one.
     refused_since: Option<Duration>,
     /// The tick until which [`Mistake::TicksRefused`] is reported.
@@ -33,13 +31,6 @@ pub(in crate::node) struct Mistakes {
 }
 
 impl Node {
-    /// Turns off the detection of mistakes. A host withholds credit and acknowledgements on behalf
-    /// of slow clients.
-    #[cfg(feature = "driver")]
-    pub(crate) fn set_hosted(&mut self) {
-        self.mistakes.is_hosted = true;
-    }
-
     /// Records a tick that was refused because the node was not drained.
     pub(in crate::node) fn tick_refused(&mut self, now: Duration) {
         self.mistakes.refused_since.get_or_insert(now);
@@ -48,7 +39,7 @@ impl Node {
 
     /// Reports a refused tick that the caller has not repeated promptly.
     fn check_for_lost_tick(&mut self, now: Duration) {
-        if self.mistakes.is_hosted {
+        if self.is_hosted {
             return;
         }
         let Some(refused_since) = self.mistakes.refused_since else {
@@ -93,7 +84,7 @@ impl Node {
     }
 
     fn lack_of_credit(&self) -> Option<Mistake> {
-        if self.mistakes.is_hosted {
+        if self.is_hosted {
             return None;
         }
         self.watches.first_without_credit().map(Mistake::NoCredit)

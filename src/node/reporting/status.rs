@@ -477,7 +477,7 @@ impl Node {
             incarnation: self.admission.incarnation(),
             role: self.role(),
             term: self.consensus.term(),
-            leader: if self.is_out() { None } else { self.consensus.leader() },
+            leader: if self.is_stopped_or_quarantined() { None } else { self.consensus.leader() },
             commit: self.consensus.commit(),
             applied: self.log.applied,
             last_index: self.consensus.last_index(),

@@ -25,7 +25,7 @@ impl Node {
     /// Like [`answer_reads`](Self::answer_reads), but also answers the reads that must precede the
     /// next write of the session `writer`, even if the budget is used up.
     pub(in crate::node) fn answer_reads_before(&mut self, writer: Option<SessionId>) {
-        if self.is_out() || self.reads.len() == 0 {
+        if self.is_stopped_or_quarantined() || self.reads.len() == 0 {
             return;
         }
         let zxid = self.namespace.zxid();

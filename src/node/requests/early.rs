@@ -102,7 +102,7 @@ impl Node {
         self.source = current;
 
         let Err(error) = submitted else { return };
-        if self.mistakes.is_hosted {
+        if self.is_hosted {
             self.early.refused.push((ticket, error));
         } else {
             // No `Output` can carry a `SubmitError`. The caller gets the error when it retries.
@@ -131,7 +131,7 @@ impl Node {
         // until that is done.
         self.early.waiting.front().is_some_and(|first| self.is_decidable(&first.request))
             && self.pending.last_ticket_before_snapshot.is_none()
-            && !self.is_out()
+            && !self.is_stopped_or_quarantined()
     }
 
     /// Returns whether the applied state is good enough to accept or refuse `request`: either the
@@ -161,7 +161,7 @@ impl Node {
     /// up since it started. A bare node always refuses at once, because no `Output` can carry a
     /// later refusal.
     fn defers_limit_checks(&self) -> bool {
-        self.mistakes.is_hosted && !self.freshness.has_been_current()
+        self.is_hosted && !self.freshness.has_been_current()
     }
 
     fn fail_early(&mut self, ticket: Ticket) {

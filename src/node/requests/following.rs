@@ -76,7 +76,9 @@ impl Node {
     /// Logs a warning, once, if there has been no leader for a long time.
     pub(in crate::node) fn tick_leaderless(&mut self) {
         let timeout_ticks = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
-        if self.clock.tick - self.following.leader_known_tick != timeout_ticks || self.is_out() {
+        if self.clock.tick - self.following.leader_known_tick != timeout_ticks
+            || self.is_stopped_or_quarantined()
+        {
             return;
         }
         let why = match self.waiting() {

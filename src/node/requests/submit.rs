@@ -206,7 +206,7 @@ impl Node {
         // If the caller of a bare node has taken all replies and acknowledged none, a retry can
         // never succeed. That is reported as a mistake instead of as a temporary overload.
         let window = self.namespace.parameters().window_count_max;
-        let has_all_replies = !self.mistakes.is_hosted && self.drain.outputs.is_empty();
+        let has_all_replies = !self.is_hosted && self.drain.outputs.is_empty();
         if has_all_replies && queue.lacks_acknowledgement(&seq, window) {
             return Err(Misuse::NotAcknowledged.into());
         }

@@ -73,7 +73,7 @@ impl Node {
 
         // The caller of a bare node does not report when its input has arrived. A renewal may have
         // arrived at the very end of a long gap, so counting all of the gap would end it early.
-        let counts_all = self.mistakes.is_hosted && !Mutant::CountsOneTick.active();
+        let counts_all = self.is_hosted && !Mutant::CountsOneTick.active();
         let counted_max =
             if counts_all { self.config.turn_time_max() } else { self.config.tick_interval };
         let counted = passed.min(counted_max);

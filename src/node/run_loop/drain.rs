@@ -99,7 +99,7 @@ impl Node {
     /// Moves the pending requests on: proposes them on the leader, and forwards them elsewhere.
     fn process_requests(&mut self) {
         self.release_early();
-        if self.is_out() {
+        if self.is_stopped_or_quarantined() {
             return;
         }
         self.answer_from_snapshot();
@@ -115,13 +115,13 @@ impl Node {
         self.freshness.applied(self.log.applied);
         // After a snapshot was installed, a read must not show a change before the watches have
         // delivered its event.
-        if self.watches.is_resuming() && !self.is_out() {
+        if self.watches.is_resuming() && !self.is_stopped_or_quarantined() {
             self.catch_up_watches();
         }
         if !self.watches.is_resuming() {
             self.answer_reads();
         }
-        if !self.is_out() {
+        if !self.is_stopped_or_quarantined() {
             self.catch_up_watches();
             self.continue_snapshot();
         }
@@ -136,12 +136,13 @@ impl Node {
     /// A list of events that several watches share is expanded into outputs for each watch, except
     /// under a host, which takes such lists itself.
     fn take_outputs(&mut self) -> Vec<Output> {
-        if self.mistakes.is_hosted || !self.watches.sharing.has_queued() {
+        if self.is_hosted || !self.watches.sharing.has_queued() {
             return mem::take(&mut self.drain.outputs);
         }
         // A stopped or quarantined node does not request another drain, so it must deliver all
         // events now, whatever the budget.
-        let budget = if self.is_out() { None } else { Some(&mut self.drain.budget) };
+        let budget =
+            if self.is_stopped_or_quarantined() { None } else { Some(&mut self.drain.budget) };
         self.watches.sharing.unshare(&mut self.drain.outputs, budget)
     }
 
@@ -246,7 +247,7 @@ impl Node {
 
     /// Stops the node because a rescued cluster has replaced its cluster.
     #[cfg(feature = "tcp")]
-    pub(crate) fn succeeded(&mut self, id: NodeId) {
+    pub(crate) fn end_as_replaced(&mut self, id: NodeId) {
         // The call may have been meant for a previous node with another id.
         if id == self.config.id {
             self.end(Ended::Succeeded);
@@ -315,19 +316,19 @@ impl Node {
             || self.watches.wants_catch_up()
             || self.watches.sharing.has_queued()
             || self.reads.has_deferred();
-        has_work && !self.is_out() && !self.is_blocked()
+        has_work && !self.is_stopped_or_quarantined() && !self.is_blocked()
     }
 
     /// Processes one Raft batch: queues its messages, applies its committed entries, and returns
     /// the state to persist.
     fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
-        if self.is_out() || !self.admission.takes_part() {
+        if self.is_stopped_or_quarantined() || !self.admission.takes_part() {
             return None;
         }
         let Some(mut batch) = self.consensus.drain() else {
             self.check_consensus();
             // An earlier drain may have left committed entries because its budget ran out.
-            if !self.is_out() {
+            if !self.is_stopped_or_quarantined() {
                 self.apply_committed();
             }
             return None;

@@ -14,7 +14,7 @@ impl Node {
             && self.pending.len() + self.reads.len() + self.disk.writes_in_flight() == 0
             && self.transfers.is_empty()
             && self.admission.takes_part()
-            && !self.is_out();
+            && !self.is_stopped_or_quarantined();
         if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }
     }
 

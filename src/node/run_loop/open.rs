@@ -270,6 +270,7 @@ impl Node {
             fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce),
             addressing: Addressing::new(&config),
             order: Order::default(),
+            is_hosted: false,
             mistakes: Mistakes::default(),
             heard: PeerActivity::default(),
             owner: OwnerInput::default(),

@@ -64,7 +64,7 @@ impl Node {
         let mut result = Ok(());
         backlog.read(&mut |entries| {
             self.log.schedule.growth.add(&entries);
-            if self.is_out() || !self.admission.takes_part() {
+            if self.is_stopped_or_quarantined() || !self.admission.takes_part() {
                 loaded.extend(entries);
             } else if result.is_ok() {
                 result = self.replay_piece(entries, &mut log);

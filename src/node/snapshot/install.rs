@@ -97,7 +97,7 @@ impl Node {
     pub(in crate::node) fn may_answer_from_snapshot(&self) -> bool {
         // The events of a transaction must be delivered before its response.
         self.pending.last_ticket_before_snapshot.is_some()
-            && !self.is_out()
+            && !self.is_stopped_or_quarantined()
             && !self.watches.wants_catch_up()
     }
 

@@ -84,7 +84,10 @@ impl Node {
     /// Evaluates the pending comparisons, and answers deferred digest requests.
     pub(in crate::node) fn compare_digests(&mut self) {
         // A snapshot that Raft has accepted replaces the state anyway.
-        if self.is_out() || self.consensus.is_installing() || Mutant::DigestNotCompared.active() {
+        if self.is_stopped_or_quarantined()
+            || self.consensus.is_installing()
+            || Mutant::DigestNotCompared.active()
+        {
             return;
         }
         for (to, index, digest) in self.integrity.digests.take_answers() {
@@ -125,7 +128,7 @@ impl Node {
             }
             return;
         }
-        if self.is_out() {
+        if self.is_stopped_or_quarantined() {
             return;
         }
 

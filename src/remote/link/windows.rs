@@ -334,10 +334,15 @@ fn is_barrier(what: &ClientPayload) -> bool {
 
 /// The first version of the protocol in which a member observes a window.
 const WINDOW_VERSION: u32 = 4;
-/// The most requests in flight. The member must go on reading keep-alives and pings.
-const COUNT_MAX: usize = UNANSWERED_MAX - 32;
+/// The most requests in flight.
+const COUNT_MAX: usize = UNANSWERED_MAX - URGENT_RESERVE;
+/// The room for the requests that bypass the window, such as pings and attachments. A member stops
+/// reading at `UNANSWERED_MAX`, and would then miss keep-alives.
+const URGENT_RESERVE: usize = 32;
 /// The number of requests in flight from which only light flows may add to them.
-const SHARED_COUNT_MAX: usize = COUNT_MAX - 96;
+const SHARED_COUNT_MAX: usize = COUNT_MAX - LIGHT_FLOWS * LIGHT_COUNT_MAX;
+/// The number of light flows that find room while busy ones fill the rest of the window.
+const LIGHT_FLOWS: usize = 24;
 /// A flow is light while it has fewer than this many requests in flight, and its next request has
 /// at most `LIGHT_BYTES_MAX` bytes.
 const LIGHT_COUNT_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! Messages from a client to a member, and their conversion to and from an `AskRecord`.
+//! Messages from a client to a member, and their conversion to and from an `ClientMessageRecord`.
 //!
 //! A function that decodes a record returns `None` if the record is invalid. The member then closes
 //! the connection.
@@ -17,7 +17,7 @@ use crate::{
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     op::{Detail, EventKind, Filter, Identities, Op, Step},
     path::Path,
-    proto::{self, ask_record, op_record, read_ask},
+    proto::{self, client_message_record, op_record, read_ask},
     record::put_delimited,
     remote::Password,
     request::{
@@ -86,7 +86,7 @@ impl ClientMessage {
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
-        put_delimited(out, &proto::AskRecord { number: self.number, kind });
+        put_delimited(out, &proto::ClientMessageRecord { number: self.number, kind });
     }
 
     /// Decodes the messages in a frame.
@@ -96,7 +96,7 @@ impl ClientMessage {
 
     /// Decodes the first message of `bytes`, and advances past it.
     fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
-        let record = proto::AskRecord::decode_length_delimited(bytes);
+        let record = proto::ClientMessageRecord::decode_length_delimited(bytes);
         let record = record.map_err(|_| ProtocolError("request"))?;
         let what =
             record.kind.and_then(ClientPayload::from_record).ok_or(ProtocolError("request"))?;
@@ -105,8 +105,8 @@ impl ClientMessage {
 }
 
 impl ClientPayload {
-    fn to_record(&self) -> ask_record::Kind {
-        use ask_record::Kind as Record;
+    fn to_record(&self) -> client_message_record::Kind {
+        use client_message_record::Kind as Record;
         match self {
             Self::Request(request) => request_to_record(request),
             Self::Read(read) => Record::Read(read_to_record(read)),
@@ -148,8 +148,8 @@ impl ClientPayload {
         }
     }
 
-    fn from_record(record: ask_record::Kind) -> Option<Self> {
-        use ask_record::Kind as Record;
+    fn from_record(record: client_message_record::Kind) -> Option<Self> {
+        use client_message_record::Kind as Record;
         Some(match record {
             Record::Read(record) => Self::Read(read_from_record(record)?),
             Record::Watch(record) => {
@@ -190,8 +190,8 @@ impl ClientPayload {
     }
 }
 
-fn request_to_record(request: &Request) -> ask_record::Kind {
-    use ask_record::Kind as Record;
+fn request_to_record(request: &Request) -> client_message_record::Kind {
+    use client_message_record::Kind as Record;
     match request {
         Request::SessionTxn { seq, txn } => Record::SessionTxn(proto::SessionTxn {
             session: seq.session.as_u64(),
@@ -237,8 +237,8 @@ fn request_to_record(request: &Request) -> ask_record::Kind {
     }
 }
 
-fn request_from_record(record: ask_record::Kind) -> Option<Request> {
-    use ask_record::Kind as Record;
+fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
+    use client_message_record::Kind as Record;
     let identities = Identities::none();
     Some(match record {
         Record::SessionTxn(request) => Request::SessionTxn {
@@ -431,8 +431,8 @@ fn watch_from_record(record: proto::WatchAsk) -> Option<Watch> {
 }
 
 /// Encodes a membership change or a leadership transfer. `change` is the wire code of its kind.
-fn member(id: NodeId, change: u32) -> ask_record::Kind {
-    ask_record::Kind::Member(proto::MemberAsk { node: id.as_u64(), change })
+fn member(id: NodeId, change: u32) -> client_message_record::Kind {
+    client_message_record::Kind::Member(proto::MemberAsk { node: id.as_u64(), change })
 }
 
 fn seq(session: u64, epoch: u64, seq: u64, acked: u64) -> Option<Seq> {

@@ -4,6 +4,7 @@
 //! local or a remote member.
 
 mod client_message;
+mod codes;
 mod failure;
 mod loads;
 mod server_message;

@@ -1,4 +1,4 @@
-//! Messages from a member to a client, and their conversion to and from a `TellRecord`.
+//! Messages from a member to a client, and their conversion to and from a `ServerMessageRecord`.
 //!
 //! A function that decodes a record returns `None` if the record is invalid. The client then closes
 //! the connection.
@@ -13,6 +13,7 @@ use super::{
     client_message::{
         kind_code, kind_from_code, lineage, path, snapshot_from_record, snapshot_to_record, text,
     },
+    codes,
     failure::{failed_from_record, failed_to_record, refused_from_record, refused_to_record},
 };
 use crate::{
@@ -21,7 +22,7 @@ use crate::{
     namespace::{ScanPage, reply_from_record, reply_to_record, stat_from_record, stat_to_record},
     op::{Content, Event, EventList, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
-    proto::{self, found_record, tell_record},
+    proto::{self, found_record, server_message_record},
     record::put_delimited,
     request::{Attachment, ClaimStatus, Detach, ReadOutcome, RequestError, SubmitError, WatchEnd},
     time::as_micros,
@@ -142,7 +143,7 @@ impl ServerMessage {
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
-        put_delimited(out, &proto::TellRecord { number: self.number, kind });
+        put_delimited(out, &proto::ServerMessageRecord { number: self.number, kind });
     }
 
     /// Decodes the messages in a frame.
@@ -152,7 +153,7 @@ impl ServerMessage {
 
     /// Decodes the first message of `bytes`, and advances past it.
     fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
-        let record = proto::TellRecord::decode_length_delimited(bytes);
+        let record = proto::ServerMessageRecord::decode_length_delimited(bytes);
         let record = record.map_err(|_| ProtocolError("answer"))?;
         let what =
             record.kind.and_then(ServerPayload::from_record).ok_or(ProtocolError("answer"))?;
@@ -161,8 +162,8 @@ impl ServerMessage {
 }
 
 impl ServerPayload {
-    fn to_record(&self) -> tell_record::Kind {
-        use tell_record::Kind as Record;
+    fn to_record(&self) -> server_message_record::Kind {
+        use server_message_record::Kind as Record;
         match self {
             Self::Reply { zxid, result } => reply(*zxid, result),
             Self::Found { zxid, outcome } => Record::Found(proto::FoundRecord {
@@ -179,9 +180,9 @@ impl ServerPayload {
             Self::Renewed => Record::Renewed(true),
             Self::RenewedFor(ttl) => Record::RenewedForUs(as_micros(*ttl)),
             Self::ClaimChecked(status) => Record::ClaimChecked(match status {
-                ClaimStatus::Present => 1,
-                ClaimStatus::Removed => 2,
-                ClaimStatus::Detached => 3,
+                ClaimStatus::Present => codes::CLAIM_PRESENT,
+                ClaimStatus::Removed => codes::CLAIM_REMOVED,
+                ClaimStatus::Detached => codes::CLAIM_DETACHED,
             }),
             Self::ClaimRemoved => Record::ClaimRemoved(true),
             Self::LeaseEnded { session, lease } => Record::LeaseEnded(proto::LeaseEnded {
@@ -192,11 +193,11 @@ impl ServerPayload {
                 session: session.as_u64(),
                 epoch: *epoch,
                 cause: match cause {
-                    Detach::Closed => 1,
-                    Detach::Expired => 2,
-                    Detach::Moved => 3,
+                    Detach::Closed => codes::SESSION_CLOSED,
+                    Detach::Expired => codes::SESSION_EXPIRED,
+                    Detach::Moved => codes::SESSION_MOVED,
                     // Only a client concludes that there was a rollback.
-                    Detach::NodeEnded | Detach::RolledBack => 4,
+                    Detach::NodeEnded | Detach::RolledBack => codes::SESSION_NODE_ENDED,
                 },
             }),
             Self::Events { zxid, events } | Self::FirstEvents { zxid, events } => {
@@ -218,13 +219,18 @@ impl ServerPayload {
                 Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
             }
             Self::WatchEnded(end) => Record::WatchEnded(match end {
-                WatchEnd::Compacted { resume_at } => {
-                    proto::WatchEndRecord { cause: 1, resume_at: resume_at.as_u64() }
+                WatchEnd::Compacted { resume_at } => proto::WatchEndRecord {
+                    cause: codes::WATCH_COMPACTED,
+                    resume_at: resume_at.as_u64(),
+                },
+                WatchEnd::Fired => {
+                    proto::WatchEndRecord { cause: codes::WATCH_FIRED, resume_at: 0 }
                 }
-                WatchEnd::Fired => proto::WatchEndRecord { cause: 2, resume_at: 0 },
-                WatchEnd::Detached => proto::WatchEndRecord { cause: 3, resume_at: 0 },
+                WatchEnd::Detached => {
+                    proto::WatchEndRecord { cause: codes::WATCH_DETACHED, resume_at: 0 }
+                }
                 WatchEnd::NodeEnded | WatchEnd::RolledBack => {
-                    proto::WatchEndRecord { cause: 4, resume_at: 0 }
+                    proto::WatchEndRecord { cause: codes::WATCH_NODE_ENDED, resume_at: 0 }
                 }
             }),
             Self::Armed { zxid, lineage } => Record::Armed(proto::ArmedRecord {
@@ -233,7 +239,7 @@ impl ServerPayload {
             }),
             Self::Content { zxid, nodes, last } => Record::Content(proto::ContentRecord {
                 zxid: zxid.as_u64(),
-                nodes: delimited(nodes.iter().map(|entry| proto::PlacedRecord {
+                nodes: delimited(nodes.iter().map(|entry| proto::ZnodeEntryRecord {
                     path: text(entry.path.as_str()),
                     node: Some(content_to_record(&entry.content)),
                 })),
@@ -243,8 +249,8 @@ impl ServerPayload {
         }
     }
 
-    fn from_record(record: tell_record::Kind) -> Option<Self> {
-        use tell_record::Kind as Record;
+    fn from_record(record: server_message_record::Kind) -> Option<Self> {
+        use server_message_record::Kind as Record;
         Some(match record {
             Record::Reply(record) => {
                 let Reply { zxid, result } = reply_from_record(record)?;
@@ -271,9 +277,9 @@ impl ServerPayload {
             Record::Renewed(_) => Self::Renewed,
             Record::RenewedForUs(ttl_us) => Self::RenewedFor(Duration::from_micros(ttl_us)),
             Record::ClaimChecked(status) => Self::ClaimChecked(match status {
-                1 => ClaimStatus::Present,
-                2 => ClaimStatus::Removed,
-                3 => ClaimStatus::Detached,
+                codes::CLAIM_PRESENT => ClaimStatus::Present,
+                codes::CLAIM_REMOVED => ClaimStatus::Removed,
+                codes::CLAIM_DETACHED => ClaimStatus::Detached,
                 _ => return None,
             }),
             Record::ClaimRemoved(_) => Self::ClaimRemoved,
@@ -289,10 +295,10 @@ impl ServerPayload {
                 session: SessionId::new(detached.session)?,
                 epoch: detached.epoch,
                 cause: match detached.cause {
-                    1 => Detach::Closed,
-                    2 => Detach::Expired,
-                    3 => Detach::Moved,
-                    4 => Detach::NodeEnded,
+                    codes::SESSION_CLOSED => Detach::Closed,
+                    codes::SESSION_EXPIRED => Detach::Expired,
+                    codes::SESSION_MOVED => Detach::Moved,
+                    codes::SESSION_NODE_ENDED => Detach::NodeEnded,
                     _ => return None,
                 },
             },
@@ -302,8 +308,8 @@ impl ServerPayload {
     }
 
     /// Decodes the records that belong to a watch.
-    fn from_watch_record(record: tell_record::Kind) -> Option<Self> {
-        use tell_record::Kind as Record;
+    fn from_watch_record(record: server_message_record::Kind) -> Option<Self> {
+        use server_message_record::Kind as Record;
         Some(match record {
             Record::Events(batch) => {
                 let zxid = Zxid::new(batch.zxid);
@@ -320,10 +326,12 @@ impl ServerPayload {
             }
             Record::Progress(zxid) => Self::Progress(Zxid::new(zxid)),
             Record::WatchEnded(ended) => Self::WatchEnded(match ended.cause {
-                1 => WatchEnd::Compacted { resume_at: Zxid::new(ended.resume_at) },
-                2 => WatchEnd::Fired,
-                3 => WatchEnd::Detached,
-                4 => WatchEnd::NodeEnded,
+                codes::WATCH_COMPACTED => {
+                    WatchEnd::Compacted { resume_at: Zxid::new(ended.resume_at) }
+                }
+                codes::WATCH_FIRED => WatchEnd::Fired,
+                codes::WATCH_DETACHED => WatchEnd::Detached,
+                codes::WATCH_NODE_ENDED => WatchEnd::NodeEnded,
                 _ => return None,
             }),
             Record::Armed(armed) => {
@@ -331,7 +339,7 @@ impl ServerPayload {
             }
             Record::Content(content) => Self::Content {
                 zxid: Zxid::new(content.zxid),
-                nodes: decode_delimited(content.nodes, |entry: proto::PlacedRecord| {
+                nodes: decode_delimited(content.nodes, |entry: proto::ZnodeEntryRecord| {
                     Some(ZnodeEntry {
                         path: path(&entry.path)?,
                         content: content_from_record(entry.node?)?,
@@ -384,8 +392,11 @@ fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
 }
 
 /// Encodes a reply. A result of the state machine has the same record as in a snapshot.
-fn reply(zxid: Zxid, result: &Result<Option<Outcome>, RequestError>) -> tell_record::Kind {
-    use tell_record::Kind as Record;
+fn reply(
+    zxid: Zxid,
+    result: &Result<Option<Outcome>, RequestError>,
+) -> server_message_record::Kind {
+    use server_message_record::Kind as Record;
     match result {
         Ok(None) => Record::Changed(zxid.as_u64()),
         Ok(Some(outcome)) => {

@@ -20,6 +20,7 @@ pub use layout::{
     is_reserved, session_records,
 };
 pub use runs::{Run, RunOutcome};
+pub(super) use session_record::recipe_checksum;
 pub use session_record::{RecentFailure, SessionRecord};
 
 pub use super::recipes::{

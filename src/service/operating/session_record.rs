@@ -141,10 +141,16 @@ impl SessionRecord {
     }
 }
 
+/// Returns the number that stands for the path of a recipe in a record, whether the recipe has failed
+/// or is contended.
+pub(in crate::service) fn recipe_checksum(path: &Path) -> u32 {
+    crc32c::crc32c(path.as_str().as_bytes())
+}
+
 impl RecentFailure {
-    /// Returns the number that stands for `path`.
+    /// Returns the number that stands for `path`, here and in [`SessionRecord::contended`].
     pub fn checksum_of(path: &Path) -> u32 {
-        crc32c::crc32c(path.as_str().as_bytes())
+        recipe_checksum(path)
     }
 
     /// Reads the value of a `failed` line.

@@ -13,7 +13,7 @@ use crate::{
         Term,
         inner::Inner,
         meter::{Counted, Meter, Metric},
-        operating::{RecentFailure, SessionRecord},
+        operating::{SessionRecord, recipe_checksum},
         term::Loss,
     },
 };
@@ -79,7 +79,7 @@ impl RunningJob {
         let began = term.client().now();
         let recipe_checksum = match role {
             Role::Lock(_) | Role::Leadership | Role::Scheduler => {
-                Some(RecentFailure::checksum_of(&role.root(term.path())))
+                Some(recipe_checksum(&role.root(term.path())))
             }
             Role::Run | Role::Membership | Role::Partition => None,
         };

@@ -28,7 +28,7 @@ use super::{
     Term,
     failure::RECOVERY,
     inner::Inner,
-    operating::{RecentFailure, SessionRecord},
+    operating::{RecentFailure, SessionRecord, recipe_checksum},
 };
 use crate::{
     client::Session,
@@ -92,7 +92,7 @@ impl Reporter {
 
     /// Records the failure of a leader's or a partition's job.
     pub(super) fn failed(&self, path: &Path, partition: Option<u32>, count: u32, now: Duration) {
-        let checksum = RecentFailure::checksum_of(path);
+        let checksum = recipe_checksum(path);
         let mut failures = self.failures.lock();
         failures.retain(|earlier| (earlier.checksum, earlier.partition) != (checksum, partition));
         if failures.len() == ENTRIES_MAX {
@@ -229,7 +229,7 @@ impl Reporter {
     /// of a claim").
     fn describe_waits(&self, service: &Inner, record: &mut SessionRecord, now: Duration) {
         let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
-        let current = paths.iter().map(RecentFailure::checksum_of).collect_set();
+        let current = paths.iter().map(recipe_checksum).collect_set();
         // A call that is not polled never begins its job, so its claim would look new forever.
         record.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
         // Earlier recipes stay, so that the next wait at one of them costs no write.

@@ -8,7 +8,7 @@ const SECOND: Duration = Duration::from_secs(1);
 impl Instance {
     /// Returns a ready voter whose record has this time.
     fn active_at(recorded: u32) -> Self {
-        let mut voter = Self::voter(Some(2));
+        let mut voter = Self::voter_with_leader(Some(2));
         voter.record().active_at = Some(recorded * SECOND);
         voter.run(1);
         let status = &mut voter.member().status;

@@ -5,7 +5,7 @@ use crate::{member::introduction::Stage, namespace::RESTORE_JUMP};
 
 #[test]
 fn a_voter_renews_the_record_every_five_seconds_and_keeps_its_generations() {
-    let mut voter = Instance::voter(Some(2));
+    let mut voter = Instance::voter_with_leader(Some(2));
     voter.record().generations = 2;
     for _ in 0..3 {
         let renewal = voter.record().renewal;
@@ -19,7 +19,7 @@ fn a_voter_renews_the_record_every_five_seconds_and_keeps_its_generations() {
 
 #[test]
 fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
-    let mut learner = Instance::voter(Some(2));
+    let mut learner = Instance::voter_with_leader(Some(2));
     learner.member().status.members.values_mut().for_each(|entry| entry.voter = false);
     for _ in 0..4 {
         learner.record().renewal += 1;
@@ -42,7 +42,7 @@ fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
         (Stage::Member, OTHER, &[8, 9]),
         (Stage::Member, OLD, &[9]),
     ] {
-        let mut voter = Instance::voter(Some(2));
+        let mut voter = Instance::voter_with_leader(Some(2));
         voter.record().applicants = vec![NONCE, 8, 9];
         let lineage = Some(lineage);
         voter.peer = Some(Introduction { nonce: 8, stage, lineage, ..Introduction::default() });
@@ -54,7 +54,7 @@ fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
 #[test]
 fn a_member_reads_every_second_only_while_it_has_a_reason() {
     let reads = |leader, prepare: fn(&mut Instance)| {
-        let mut voter = Instance::voter(leader);
+        let mut voter = Instance::voter_with_leader(leader);
         prepare(&mut voter);
         voter.run(5);
         voter.reads
@@ -69,7 +69,7 @@ fn a_member_reads_every_second_only_while_it_has_a_reason() {
 
 #[test]
 fn the_leader_records_a_new_member_within_a_second() {
-    let mut leader = Instance::voter(Some(1));
+    let mut leader = Instance::voter_with_leader(Some(1));
     leader.run(1);
     leader.member().addresses.push("new:1".to_owned());
     leader.run(1);
@@ -78,7 +78,7 @@ fn the_leader_records_a_new_member_within_a_second() {
 
 #[test]
 fn a_failing_anchor_is_only_a_warning_for_a_member_that_has_a_leader() {
-    let mut voter = Instance::voter(Some(2));
+    let mut voter = Instance::voter_with_leader(Some(2));
     voter.fails_writes = true;
     assert_eq!(voter.run(3), None);
     assert_eq!(voter.waiting, None);
@@ -90,7 +90,7 @@ fn a_failing_anchor_is_only_a_warning_for_a_member_that_has_a_leader() {
 
 #[test]
 fn a_member_without_a_leader_adds_its_address_but_does_not_renew_the_record() {
-    let mut voter = Instance::voter(None);
+    let mut voter = Instance::voter_with_leader(None);
     let before = voter.record().clone();
     assert_eq!(voter.run(5), None);
     let nonce = voter.record().nonce;
@@ -106,7 +106,7 @@ fn a_member_without_a_leader_adds_its_address_but_does_not_renew_the_record() {
 
 #[test]
 fn a_member_restores_a_deleted_record_even_without_a_leader() {
-    let mut voter = Instance::voter(None);
+    let mut voter = Instance::voter_with_leader(None);
     voter.record = None;
     voter.run(1);
     assert_eq!(voter.record().state, State::Running);
@@ -115,7 +115,7 @@ fn a_member_restores_a_deleted_record_even_without_a_leader() {
 
 #[test]
 fn a_working_cluster_reports_an_unrelated_one_and_replaces_it_only_once_that_has_closed() {
-    let mut voter = Instance::voter(Some(2));
+    let mut voter = Instance::voter_with_leader(Some(2));
     voter.record().lineages = vec![OTHER];
     voter.record().generations = 3;
     assert_eq!(voter.run(10), None);
@@ -132,7 +132,7 @@ fn a_working_cluster_reports_an_unrelated_one_and_replaces_it_only_once_that_has
 #[test]
 fn a_member_gives_way_to_an_unrelated_cluster_only_after_it_has_been_isolated() {
     for state in [State::Running, State::Closed] {
-        let mut voter = Instance::voter(None);
+        let mut voter = Instance::voter_with_leader(None);
         voter.record = Some(Record::new(state, vec![OTHER], 7));
         voter.hear_leader(OTHER);
         assert_eq!(voter.run(3), None, "it may be in an election");
@@ -153,7 +153,7 @@ fn a_member_gives_way_to_an_unrelated_cluster_only_after_it_has_been_isolated() 
 
 #[test]
 fn the_leader_of_its_own_cluster_does_not_count_for_the_one_in_the_record() {
-    let mut voter = Instance::voter(Some(2));
+    let mut voter = Instance::voter_with_leader(Some(2));
     voter.record().lineages = vec![OTHER];
     let outcome = voter.request_rescue(false);
     voter.run(20);
@@ -163,7 +163,7 @@ fn the_leader_of_its_own_cluster_does_not_count_for_the_one_in_the_record() {
 #[test]
 fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
     for (recorded, own) in [(50, 90), (90, 50)] {
-        let mut voter = Instance::voter(None);
+        let mut voter = Instance::voter_with_leader(None);
         voter.member().status.zxid = Zxid::new(own);
         voter.record().state = State::Rescuing { allows_empty: false };
         voter.record().zxid = recorded;
@@ -183,7 +183,7 @@ fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
         (short, false, 4),
         (long, false, 20),
     ] {
-        let mut voter = Instance::voter(Some(1));
+        let mut voter = Instance::voter_with_leader(Some(1));
         voter.member().is_last_voter = true;
         voter.member().expects_successor = expects_successor;
         voter.protocol.leave(patience, voter.now);
@@ -193,7 +193,7 @@ fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
         assert!(voter.protocol.is_closing());
     }
 
-    let mut one_of_several = Instance::voter(Some(1));
+    let mut one_of_several = Instance::voter_with_leader(Some(1));
     one_of_several.protocol.leave(short, Duration::ZERO);
     assert_eq!(one_of_several.run(10), None);
 }
@@ -220,7 +220,7 @@ fn a_restarted_member_resumes_only_after_a_write_or_beside_a_leader() {
 #[test]
 fn a_voter_leaves_the_renewal_to_another_unless_it_leads_and_has_news() {
     for (leader, has_news, writes) in [(1, false, false), (2, true, false), (1, true, true)] {
-        let mut voter = Instance::voter(Some(leader));
+        let mut voter = Instance::voter_with_leader(Some(leader));
         voter.run(5);
         voter.record().renewal ^= 1;
         if has_news {

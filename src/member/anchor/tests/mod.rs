@@ -88,7 +88,7 @@ impl Instance {
     }
 
     /// Returns voter 1 of the running cluster `OLD`, which follows `leader`.
-    fn voter(leader: Option<u64>) -> Self {
+    fn voter_with_leader(leader: Option<u64>) -> Self {
         let id = NodeId::new(1).unwrap();
         let config = Config::joining(ClusterId::named("a"), id).build().unwrap();
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });

@@ -9,7 +9,7 @@ use crate::{
 impl Instance {
     /// Returns a voter of a cluster with the shortest setting.
     fn under_setting(leader: u64) -> Self {
-        let mut voter = Self::voter(Some(leader));
+        let mut voter = Self::voter_with_leader(Some(leader));
         let wait = RecoveryWait::new(RecoveryWait::MIN).unwrap();
         voter.member().status.recovery = Some(RecoverySetting { wait, zxid: Zxid::new(1) });
         voter.record().wait = Some(RecoveryWait::MIN);

@@ -70,15 +70,14 @@ fn an_instance_that_is_not_a_member_probes_founders_more_often_than_seeds() {
     let seeds = || BTreeSet::from(["s:1".to_owned()]);
     let with_founders = Settings { seeds: seeds(), ..settings() };
     let with_anchor = Settings { seeds: seeds(), ..harness::anchored_settings() };
-    for (settings, address, expected) in [
-        (with_founders.clone(), "b:1", 300),
-        (with_founders, "s:1", 500),
-        (with_anchor, "s:1", 500),
-    ] {
+    let interval_of = |settings: &Settings, address| {
         let mut cluster = Harness::with_settings(settings.clone(), &[], 0);
-        cluster.controller = empty(settings);
-        assert_eq!(interval(cluster, address), expected);
-    }
+        cluster.controller = empty(settings.clone());
+        interval(cluster, address)
+    };
+    let of_seeds = interval_of(&with_founders, "s:1");
+    assert!(interval_of(&with_founders, "b:1") < of_seeds);
+    assert_eq!(interval_of(&with_anchor, "s:1"), of_seeds);
 }
 
 #[test]

@@ -189,7 +189,7 @@ const WORK_MAX: Duration = Duration::from_millis(200);
 /// The number of full windows whose work must together fit into the queue time of a short TTL.
 const WORK_WINDOWS: u32 = 3;
 /// The time without an answer after which a full window admits one more small command.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {

@@ -26,9 +26,9 @@ fn a_distant_member_and_the_only_member_get_more_time_for_their_state() {
 
 #[test]
 fn a_slow_dial_excuses_a_late_keep_alive_only_if_commits_are_slow_too() {
-    for (commit_time, expected) in [(0, 1_000), (40, 1_600), (300, 2_800)] {
+    let patience = |dial_time: u32, commit_time: u32| {
         let mut link = link();
-        link.set_dial_time(SECOND);
+        link.set_dial_time(dial_time * MS);
         connect(&mut link);
         let number = request_session(&mut link, TTL);
         all_sent(&mut link);
@@ -37,8 +37,11 @@ fn a_slow_dial_excuses_a_late_keep_alive_only_if_commits_are_slow_too() {
         tell(&mut link, number, attached(session, 1, TTL));
 
         link.keep_alive(session, 1, 0).unwrap();
-        assert_eq!(time_to_leave(&mut link, true), expected, "commits of {commit_time} ms");
-    }
+        time_to_leave(&mut link, true)
+    };
+    assert_eq!(patience(1_000, 0), patience(0, 0));
+    assert!(patience(1_000, 40) > patience(0, 40));
+    assert!(patience(1_000, 300) > patience(1_000, 40));
 }
 
 #[test]

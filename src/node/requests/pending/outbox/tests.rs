@@ -372,10 +372,11 @@ fn a_heavy_command_waits_until_earlier_work_is_applied_or_overdue() {
     assert_eq!(sent(&mut pending), [10, 1]);
     pending.take_plain(10);
     assert_eq!(sent(&mut pending), [20]);
-    // Its own work, and 250 ms.
-    tick(&mut pending, 8);
+    let patience = work + crate::node::requests::pending::window::IDLE_TIMEOUT;
+    let overdue_tick = (0..100).find(|tick| clock(*tick).now.mono >= patience).unwrap();
+    tick(&mut pending, overdue_tick - 1);
     assert!(sent(&mut pending).is_empty());
-    tick(&mut pending, 9);
+    tick(&mut pending, overdue_tick);
     assert_eq!(sent(&mut pending), [30]);
 }
 

@@ -9,7 +9,7 @@ fn a_clock_that_the_raft_leader_overrules_is_compared_again_every_10_s() {
     let _call = scene.call_on(0, from_5_every(30));
     scene.run_to(5);
     scene.fleet.set_skew(0, 30);
-    assert_eq!(scene.count_candidate_writes(3), 1);
+    assert_eq!(scene.count_candidate_writes(3 * SECOND), 1);
     assert_eq!(scene.starts.entries(), [5]);
     // It was the Raft leader whose clock was wrong.
     scene.fleet.set_skew(2, 30);
@@ -26,10 +26,10 @@ fn a_clock_that_is_in_use_is_not_compared_again_and_its_adjustments_apply_at_onc
     scene.run_to(4);
     let _second = scene.call_on(1, from_5_every(30));
     scene.run_to(5);
-    assert_eq!(scene.count_candidate_writes(11), 0);
+    assert_eq!(scene.count_candidate_writes(11 * SECOND), 0);
     for skew in [8, 16] {
         scene.fleet.set_skew(0, skew);
-        assert_eq!(scene.count_candidate_writes(1), 0);
+        assert_eq!(scene.count_candidate_writes(SECOND), 0);
     }
     scene.run_to(19);
     assert_eq!(scene.starts.entries(), [5, 35]);
@@ -96,5 +96,5 @@ fn a_candidate_answers_a_question_for_the_time_only_once() {
     let _first = scene.call_named(0, 'a', from_5_every(3_600), 5 * SECOND, &names);
     let _other_times = scene.call_named(0, 'b', from_5_every(1_800), MS, &names);
     scene.run_to(10);
-    assert_eq!(scene.count_candidate_writes(1), 0);
+    assert_eq!(scene.count_candidate_writes(SECOND), 0);
 }

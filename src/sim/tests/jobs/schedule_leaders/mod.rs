@@ -66,10 +66,10 @@ impl Scene {
         self.fleet.run_for(5 * SECOND + 25 * MS - self.fleet.cluster.now());
     }
 
-    /// Returns the number of writes to the candidates' znodes in the next `seconds`.
-    fn count_candidate_writes(&mut self, seconds: u32) -> u64 {
+    /// Returns the number of writes to the candidates' znodes in the next `period`.
+    fn count_candidate_writes(&mut self, period: Duration) -> u64 {
         let before = self.sum_candidate_versions();
-        self.fleet.run_for(seconds * SECOND);
+        self.fleet.run_for(period);
         self.sum_candidate_versions() - before
     }
 

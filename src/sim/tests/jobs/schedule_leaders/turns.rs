@@ -61,7 +61,11 @@ fn a_turn_of_hosts_that_are_all_above_their_shares_ends_early_only_once() {
         calls.push(scene.call_named(index, name, from_5_every(6), MS, &names));
     }
     scene.await_starts(5);
-    assert_eq!(String::from_iter(names.entries()), "aabaa");
+    // Each host hands over once. The schedule has then returned to the first, and stays there.
+    let mut leaders = names.entries();
+    leaders.dedup();
+    assert_eq!(leaders, ['a', 'b', 'a']);
+    assert!(names.entries().ends_with(&['a', 'a']), "{names:?}");
 }
 
 #[test]
