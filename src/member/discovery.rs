@@ -274,6 +274,10 @@ impl Discovery<'_> {
                  it",
                 self.describe(seeds.iter())
             ),
+            // It waits for the answer to its own first probe, and its user knows of no founders.
+            Wait::SilentFounders(_) if founders.iter().eq([STANDALONE_ADDRESS]) => {
+                super::controller::STARTING.to_owned()
+            }
             Wait::SilentFounders(names) => {
                 let silent = founders.iter().filter(|address| names.contains(&name(address)));
                 Wait::SilentFounders(vec![name(&self.describe(silent))]).to_string()
@@ -317,3 +321,6 @@ impl Discovery<'_> {
 pub(super) fn list(addresses: &BTreeSet<String>) -> String {
     Vec::from_iter(addresses.iter().map(String::as_str)).join(", ")
 }
+
+/// The address of a standalone member, which is its own only founder.
+pub(super) const STANDALONE_ADDRESS: &str = "standalone:1";

@@ -149,7 +149,7 @@ impl Builder {
     }
 
     pub(super) fn standalone() -> Self {
-        let address = "standalone:1".to_owned();
+        let address = super::discovery::STANDALONE_ADDRESS.to_owned();
         let founders = vec![address.clone()];
         let streams = Streams::in_process(&founders).remove(0);
         let network = InProcess { address, founders, streams };

@@ -22,7 +22,7 @@ use slog::{Logger, info, warn};
 use self::stores::Stores;
 use super::{
     MemberError,
-    controller::{Action, Controller, Links, Report, TransportAction},
+    controller::{Action, Controller, Links, Report, STARTING, TransportAction},
     data_dir::{DataDir, JOINS, MEMBERS, SURVIVOR},
     reconcile::{Change, STAND_IN_SILENCE_MAX},
     rescue_file::RescueFile,
@@ -333,7 +333,8 @@ impl Instance {
     /// Logs the changes in the report, and passes it on to the handles and the node.
     fn publish(&mut self, report: Report, now: Duration) {
         if report.waiting != self.published.waiting {
-            if let Some(reason) = &report.waiting {
+            // This text only fills the gaps between two reasons, which also occur in a shutdown.
+            if let Some(reason) = report.waiting.as_ref().filter(|reason| *reason != STARTING) {
                 info!(self.logger, "{}", reason);
             }
             *self.waiting.lock() = report.waiting.clone().unwrap_or_default();
