@@ -10,7 +10,7 @@ long_tests() {
     local options=("${everything[@]}" --profile checked --no-fail-fast)
     export QUORATE_TEST_LENGTH=full
     cargo test "${options[@]}" --lib
-    cargo test "${options[@]}" --test allocation --test integration -- --include-ignored
+    cargo test "${options[@]}" --test={allocation,outage,integration} -- --include-ignored
     # .ci/run has the other tests of these targets.
     cargo test "${options[@]}" --bins --test={commands,metrics,tracing} -- --ignored
 }

@@ -119,6 +119,8 @@ pub(crate) enum Call {
     Unobserve(u64),
     /// Reports that the last handle of a followed path was dropped.
     Unfollow(u64),
+    /// Loads a followed path again, because an ACL has hidden a change.
+    Reload(u64),
     /// Completes when the sessions of a remote client have no request in flight.
     #[cfg(feature = "tcp")]
     Flush(Promise<()>),
@@ -188,7 +190,7 @@ impl Call {
                 | Self::EndScan(_)
                 | Self::Close { .. }
                 | Self::Leave(_)
- | Self::Shorten { .. }
+                | Self::Shorten { .. }
                 | Self::Release { .. }
                 // Nothing else would delete the znode.
                 | Self::Contend { start: Start::Adopt(_), .. }
@@ -218,9 +220,12 @@ impl Call {
             Self::Grant { promise, .. } | Self::KeepLease { promise, .. } => promise.fail(failure),
             Self::Watch { promise, .. } => promise.fail(failure),
             Self::Open { promise, .. } | Self::Attach { promise, .. } => promise.fail(failure),
-            Self::Contend { promise, .. }
-            | Self::Close { promise, .. }
-            | Self::Release { promise, .. } => promise.fail(failure),
+            Self::Contend { ownership, promise, .. } => {
+                // There is nothing to release, and releases would pile up in a full mailbox.
+                ownership.give_up();
+                promise.fail(failure);
+            }
+            Self::Close { promise, .. } | Self::Release { promise, .. } => promise.fail(failure),
             #[cfg(feature = "tcp")]
             Self::Flush(promise) => promise.fail(failure),
             Self::Observe { cell, .. } => cell.end(error(failure)),
@@ -229,6 +234,7 @@ impl Call {
             Self::Gateway { gateway, .. } => gateway.end(error(failure)),
             Self::Remote { remote_queue, .. } => remote_queue.outgoing.end(None),
             Self::Unfollow(_)
+            | Self::Reload(_)
             | Self::Progress(_)
             | Self::Credit(..)
             | Self::Unwatch(_)

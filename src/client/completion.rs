@@ -9,7 +9,7 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
 
@@ -90,6 +90,15 @@ impl<T> Completion<T> {
         Self { _task: Some(task), ..self }
     }
 
+    /// Calls `callback` with the result, on the thread that provides it. This costs less than a
+    /// task that only waits.
+    pub(crate) fn on_result(self, callback: impl FnOnce(Result<T, Error>) + Send + 'static)
+    where
+        T: Send + 'static,
+    {
+        Arc::new(Continuation(Mutex::new(Some((self, callback))))).wake();
+    }
+
     /// Blocks until the result is available. A node that stops completes all pending requests.
     ///
     /// # Errors
@@ -167,6 +176,25 @@ impl<T> fmt::Debug for Completion<T> {
     }
 }
 
+/// A completion with its callback, which serves as that completion's waker. The promise breaks this
+/// cycle when it is filled or dropped.
+struct Continuation<T, F>(Mutex<Option<(Completion<T>, F)>>);
+
+impl<T: Send + 'static, F: FnOnce(Result<T, Error>) + Send + 'static> Wake for Continuation<T, F> {
+    fn wake(self: Arc<Self>) {
+        let waker = Waker::from(Arc::clone(&self));
+        let mut pending = self.0.lock();
+        let Some((mut completion, callback)) = pending.take() else { return };
+        match Pin::new(&mut completion).poll(&mut Context::from_waker(&waker)) {
+            Poll::Pending => *pending = Some((completion, callback)),
+            Poll::Ready(result) => {
+                drop(pending);
+                callback(result);
+            }
+        }
+    }
+}
+
 /// A conversion from the result that a host delivers to the one that a caller expects.
 pub(crate) trait Decode<R, T>:
     Fn(Result<R, Error>) -> Result<T, Error> + Send + Sync + 'static
@@ -215,6 +243,11 @@ impl<T> Promise<T> {
     /// Returns whether this promise was created with a completion and has not been filled yet.
     pub(crate) fn has_completion(&self) -> bool {
         self.slot.is_some()
+    }
+
+    /// Returns whether no completion is left that could take the result.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.slot.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
     }
 
     /// Stores the result, and returns the waker that the caller must wake, if there is one.

@@ -3,7 +3,7 @@
 //! Invariant: a closed mailbox is empty, so no promise is leaked.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     mem,
     sync::{
         Arc, OnceLock,
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::{
     client::{
         Error, NodeGone,
-        call::Call,
+        call::{Call, Start},
         completion::{Failure, Promise},
         local::LocalCall,
         state::gate::RefusalGate,
@@ -306,6 +306,10 @@ struct RemovedCalls {
     refused: Vec<(Call, Failure<'static>)>,
     /// The promises of releases that have timed out, and stay queued.
     releases: Vec<Promise<()>>,
+    /// The contenders whose callers have left before the host could start them.
+    cancelled: BTreeSet<u64>,
+    /// The promises of the releases of those contenders, which have nothing to do.
+    cancellations: Vec<Promise<()>>,
 }
 
 impl RemovedCalls {
@@ -318,11 +322,14 @@ impl RemovedCalls {
         for promise in self.releases {
             promise.fill(Err(Error::timed_out()));
         }
+        for promise in self.cancellations {
+            promise.fill(Ok(()));
+        }
         GivenUp { status: self.status, failed }
     }
 
-    /// Removes from `calls` the status requests, the withheld writes, and the calls that arrived
-    /// before `cutoff` and can time out. The other calls keep their order.
+    /// Removes from `calls` the status requests, the withheld writes, the cancelled contenders, and
+    /// the calls that arrived before `cutoff` and can time out. The other calls keep their order.
     fn remove_from(&mut self, calls: &mut Calls, cutoff: Duration, why: &Error) {
         let is_due = |(requested_at, call): &(Duration, Call)| {
             *requested_at < cutoff
@@ -337,6 +344,16 @@ impl RemovedCalls {
                 Call::Local(LocalCall::Status(promise)) => self.status.push(promise),
                 call if is_withheld(&call) => {
                     self.refused.push((call, Error::Withheld.into()));
+                }
+                // A contender has no timeout, so cancelled ones would pile up behind a hung disk.
+                Call::Contend { start: Start::Join { .. }, ref ownership, .. }
+                    if ownership.is_given_up() =>
+                {
+                    self.cancelled.insert(ownership.id);
+                    self.refused.push((call, Error::PlaceLost.into()));
+                }
+                Call::Release { id, promise } if self.cancelled.contains(&id) => {
+                    self.cancellations.push(promise);
                 }
                 call if requested_at >= cutoff => calls.push_back((requested_at, call)),
                 call if call.times_out() => {

@@ -108,7 +108,7 @@ impl Ownership {
     fn propagate_loss(&self) {
         let is_lost = *self.standing.lock() == Standing::Lost;
         // A release gives up the other znodes before the fence, and is no loss.
-        if !is_lost || self.is_given_up.load(Ordering::Acquire) {
+        if !is_lost || self.is_given_up() {
             return;
         }
         if let Some(fence) = self.fence.get().and_then(Weak::upgrade) {
@@ -128,6 +128,11 @@ impl Ownership {
         let was_given_up = self.is_given_up.swap(true, Ordering::AcqRel);
         self.changed.notify_all();
         !was_given_up
+    }
+
+    /// Returns whether the handle has left the queue.
+    pub(super) fn is_given_up(&self) -> bool {
+        self.is_given_up.load(Ordering::Acquire)
     }
 
     /// Submits a transaction that is applied only while the znode of this holder exists.
@@ -159,7 +164,7 @@ impl Ownership {
         let lease = self.session.state(&self.client);
         let is_first = *self.standing.lock() == Standing::First;
         let is_incomplete = self.is_incomplete.load(Ordering::Acquire);
-        if !is_first || is_incomplete || self.is_given_up.load(Ordering::Acquire) {
+        if !is_first || is_incomplete || self.is_given_up() {
             return LeaseState::Lost;
         }
         lease

@@ -321,6 +321,8 @@ impl Ownership {
     pub(crate) fn leave(&self, promise: Promise<()>) {
         if self.give_up() {
             self.client().call(Call::Release { id: self.id, promise });
+        } else {
+            promise.fill(Ok(()));
         }
     }
 }

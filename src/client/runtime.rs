@@ -27,16 +27,6 @@ impl Client {
         completion
     }
 
-    /// Like [`run`](Self::run), for work that has no effect.
-    pub(crate) fn run_read<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = Result<T, Error>> + Send + 'static,
-    ) -> Completion<T> {
-        let (completion, task) = self.start(Effect::None, work);
-        task.detach();
-        completion
-    }
-
     /// Runs `work` on the host until it completes or the returned completion is dropped.
     pub(crate) fn run_cancellable<T: Send + 'static>(
         &self,

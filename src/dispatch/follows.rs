@@ -130,6 +130,13 @@ impl Follows {
         }
     }
 
+    /// Loads the group of the follower with the id `cell` again, at the next tick.
+    pub(super) fn request_reload(&mut self, cell: u64, now: Duration) {
+        if let Some(&id) = self.group_of.get(&cell) {
+            self.reloads.insert(id, now);
+        }
+    }
+
     /// Records the events of one transaction for the group `id`, and merges the group if another
     /// one is at the same transaction.
     pub(super) fn record(

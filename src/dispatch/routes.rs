@@ -196,6 +196,12 @@ impl Routes {
         }
     }
 
+    /// Returns whether the handle that has made a request no longer waits for its response.
+    pub(crate) fn is_abandoned(&self, ticket: Ticket) -> bool {
+        let waiter = self.requests.get(&ticket).map(|pending| &pending.waiter);
+        matches!(waiter, Some(Waiter::Reply(reply)) if reply.is_abandoned())
+    }
+
     /// Returns whether a session is being closed.
     pub(super) fn is_closing_session(&self) -> bool {
         self.requests.values().any(|pending| matches!(pending.waiter, Waiter::Closed(_)))

@@ -170,6 +170,7 @@ impl HandleLoop for LinkLoop {
     fn advance(&mut self, now: Duration) -> bool {
         if now >= self.next_tick {
             self.link.tick();
+            self.link.forget_abandoned_reads(|ticket| self.dispatcher.routes.is_abandoned(ticket));
             self.dispatcher.tick(&mut self.link);
             let timeout = with_margin(self.link.options.request_timeout);
             self.dispatcher.give_up(now.saturating_sub(timeout));

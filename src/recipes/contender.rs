@@ -15,13 +15,12 @@ use bytes::Bytes;
 use crate::{
     id::Zxid,
     op::{
-        Check, CreateMode, Event, EventKind, Filter, Guard, LimitName, Op, OpError, Outcome,
-        Rights, Stat, Txn,
+        Check, Event, EventKind, Filter, Guard, LimitName, Op, OpError, Outcome, Rights, Stat, Txn,
     },
     path::Path,
     recipes::{
-        Action, Failure, Input, State,
-        layout::sequence,
+        Action, Failure, Input, State, creation,
+        layout::{Layout, sequence},
         listing::{Listing, Position},
     },
 };
@@ -31,6 +30,7 @@ use crate::{
 pub(crate) struct Contender {
     /// The path of the lock or election, which is the parent of the queue's znodes.
     path: Path,
+    layout: Layout,
     /// The name of the contender's znode without its sequence number. It contains a random id.
     prefix: String,
     data: Bytes,
@@ -105,9 +105,10 @@ pub(crate) enum Phase {
 }
 
 impl Contender {
-    pub(crate) fn new(path: Path) -> Self {
+    pub(crate) fn new(layout: Layout, path: Path) -> Self {
         Self {
             path,
+            layout,
             prefix: String::new(),
             data: Bytes::new(),
             phase: Phase::Idle,
@@ -131,7 +132,9 @@ impl Contender {
     /// Creates the holder of an ephemeral znode that a transaction of its session has created.
     #[cfg(feature = "driver")]
     pub(crate) fn holding(own: OwnZnode) -> Self {
-        let mut contender = Self::new(own.path.parent().unwrap_or_else(Path::root));
+        // The layout does not matter, because this contender creates nothing.
+        let mut contender =
+            Self::new(Layout::default(), own.path.parent().unwrap_or_else(Path::root));
         contender.watch(Filter::Node(own.path.clone()), own.token);
         Self { phase: Phase::Held, own: Some(own), is_wanted: true, ..contender }
     }
@@ -229,6 +232,16 @@ impl Contender {
         self.own.as_ref().is_some_and(|own| own.path == *filter.path())
     }
 
+    /// Returns whether the contender creates its znode, or searches for one that it may have
+    /// created.
+    #[cfg(feature = "driver")]
+    pub(crate) fn is_joining(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Creating | Phase::Parents(_) | Phase::Finding { .. } | Phase::Adopting(..)
+        )
+    }
+
     /// Returns whether the contender's znode may exist.
     #[cfg(feature = "driver")]
     pub(crate) fn has_znode(&self) -> bool {
@@ -309,23 +322,11 @@ impl Contender {
     fn next_request(&self) -> Option<Action> {
         Some(match &self.phase {
             Phase::Creating => {
-                let text = format!("{}/{}", self.path.as_str().trim_end_matches('/'), self.prefix);
-                let path = Path::sequential_prefix(&text).ok()?;
-                let create = Txn::new(Op::Create {
-                    path,
-                    data: self.data.clone(),
-                    mode: CreateMode::EphemeralSequential,
-                    acl: None,
-                });
-                Action::Submit(create.with_parents(true))
+                Action::Submit(creation::join(self.layout, &self.path, &self.prefix, &self.data)?)
             }
-            Phase::Parents(levels) => Action::Submit(Txn::new(Op::Create {
-                path: Path::new(self.path.upward().nth(*levels)?).ok()?.into(),
-                data: Bytes::new(),
-                // As in Curator, the parents are removed after the last contender has left.
-                mode: CreateMode::Container,
-                acl: None,
-            })),
+            Phase::Parents(levels) => {
+                Action::Submit(creation::parent(self.layout, &self.path, *levels)?.into())
+            }
             Phase::Finding { after, at_least, .. } => self.list_request(after.clone(), *at_least),
             Phase::Adopting(path, at_least) => {
                 Action::Get { path: path.clone(), at_least: *at_least }
@@ -388,7 +389,7 @@ impl Contender {
     }
 
     fn start_attempt(&mut self, prefix: String, data: Bytes) {
-        let text = format!("{}/{prefix}", self.path.as_str().trim_end_matches('/'));
+        let text = creation::prefixed(&self.path, &prefix);
         self.phase = match Path::sequential_prefix(&text) {
             Ok(_) => Phase::Creating,
             Err(_) => Phase::Failed(too_long(&text)),
@@ -400,7 +401,7 @@ impl Contender {
 
     fn handle_reply(&mut self, zxid: Zxid, result: Result<Outcome, Failure>) {
         self.newest_zxid = self.newest_zxid.max(zxid);
-        let Some(result) = self.resolve_timeout(result) else { return };
+        let Some(result) = self.resolve_timeout(creation::last_result(result)) else { return };
 
         match (&self.phase, result) {
             // The phase stays the same, so its request is sent again.

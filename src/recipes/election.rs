@@ -38,7 +38,7 @@ pub struct Election {
 impl Election {
     /// Creates an idle candidate for the election at `path`.
     pub fn new(layout: Layout, path: Path) -> Self {
-        Self { layout, contender: Contender::new(path) }
+        Self { layout, contender: Contender::new(layout, path) }
     }
 
     /// Processes a response or event.

@@ -1,7 +1,5 @@
 //! Naming schemes for the znodes of recipes.
 
-use std::fmt::Write as _;
-
 /// The znode naming scheme of a recipe, which makes it interoperate with a ZooKeeper client
 /// library.
 ///
@@ -28,6 +26,9 @@ pub enum Layout {
     #[default]
     Curator,
     /// `<uuid>__lock__0000000000` for both.
+    ///
+    /// As in kazoo, the path of the recipe stays when it is unused. Delete it yourself if you lock
+    /// many different names.
     Kazoo,
 }
 
@@ -43,6 +44,12 @@ pub(crate) enum Role {
 }
 
 impl Layout {
+    /// Returns whether the cluster may delete the path of an unused recipe. A recipe of kazoo
+    /// creates its path only once, and fails for good if that is deleted.
+    pub(crate) fn uses_containers(self) -> bool {
+        self == Self::Curator
+    }
+
     /// Returns the name of a contender's znode, without its sequence number.
     pub(crate) fn prefix(self, role: Role, id: [u8; 16]) -> String {
         let mark = match (self, role) {
@@ -54,8 +61,8 @@ impl Layout {
             (Self::Kazoo, _) => "__lock__",
         };
         match self {
-            Self::Curator => format!("_c_{}{mark}", uuid(id, true)),
-            Self::Kazoo => format!("{}{mark}", uuid(id, false)),
+            Self::Curator => ["_c_", &uuid(id, true), mark].concat(),
+            Self::Kazoo => [&uuid(id, false), mark].concat(),
         }
     }
 }
@@ -98,7 +105,9 @@ fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
         if dashes && matches!(at, 4 | 6 | 8 | 10) {
             text.push('-');
         }
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
+        for digit in [byte >> 4, byte & 0x0f] {
+            text.extend(char::from_digit(digit.into(), 16));
+        }
     }
     text
 }

@@ -40,7 +40,7 @@ pub struct Lock {
 impl Lock {
     /// Creates an idle contender for the lock at `path`.
     pub fn new(layout: Layout, path: Path) -> Self {
-        Self { layout, contender: Contender::new(path) }
+        Self { layout, contender: Contender::new(layout, path) }
     }
 
     /// Processes a response or event.

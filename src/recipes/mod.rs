@@ -16,6 +16,7 @@
 //! which client created the znode.
 
 pub(crate) mod contender;
+mod creation;
 mod election;
 #[cfg(feature = "driver")]
 pub(crate) mod follower;

@@ -376,7 +376,7 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
 #[test]
 fn a_downgrade_between_two_pages_does_not_let_a_writer_in() {
     use super::{contender::Contender, layout::Role};
-    let mut writer = Contender::new(Path::new("/rw").unwrap());
+    let mut writer = Contender::new(Layout::Curator, Path::new("/rw").unwrap());
     let prefix = Layout::Curator.prefix(Role::Writer, [0x77; 16]);
     let own = format!("{prefix}0000000002");
     writer.contend(prefix, Bytes::new());

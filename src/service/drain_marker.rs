@@ -8,10 +8,7 @@
 use std::{
     convert::Infallible,
     future::pending,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -20,13 +17,14 @@ use futures_util::future::select_all;
 use slog::{info, warn};
 
 use super::{
-    Followed, name,
+    Followed,
+    hidden::{REST_INTERVAL, Subject, is_denied, recheck},
+    name,
     operating::{DrainScope, acl_in_force, drain_markers},
     registry::{Registered, Registry},
 };
 use crate::{
     client::{Client, Error},
-    op::OpError,
     path::Path,
     request::Consistency,
     task::Until,
@@ -101,30 +99,31 @@ impl Markers {
         }
     }
 
-    /// Warns once if an ACL hides a marker of `job`. No event reports such a marker.
-    pub(super) fn check_access(self: &Arc<Self>, client: &Client, job: &Path) {
-        if self.has_warned_of_access.load(Ordering::Relaxed) {
-            return;
-        }
-
-        // The parent is checked too, because a marker that a plain write creates inherits its ACL.
-        let mut paths = vec![drain_markers()];
-        paths.extend(locations(job, &name::of(client)).map(|(_, path)| path));
-        let reads: Vec<_> =
-            paths.iter().map(|path| client.exists(path, Consistency::Local)).collect();
-
-        let markers = Arc::clone(self);
-        let logger = client.shared().logger();
-        client.spawn(async move {
-            for read in reads {
-                let Err(error) = read.await else { continue };
-                if is_denied(&error) && !markers.has_warned_of_access.swap(true, Ordering::Relaxed)
-                {
-                    warn!(logger, "this instance may not read its drain marker, so a drain may not \
-                        move its jobs: give it the permission to read"; "why" => %error);
-                }
+    /// Warns once if an ACL hides a marker, and never completes. Each check covers only the job that
+    /// `next_job` returns, which keeps the cost independent of their number.
+    pub(super) async fn check_access(
+        &self,
+        client: &Client,
+        mut next_job: impl FnMut() -> Option<Path>,
+    ) {
+        let subjects = || {
+            if self.has_warned_of_access.load(Ordering::Relaxed) {
+                return Vec::new();
             }
-        });
+            let Some(job) = next_job() else { return Vec::new() };
+            // A marker that a plain write creates inherits the ACL of this parent.
+            let mut paths = vec![drain_markers()];
+            paths.extend(locations(&job, &name::of(client)).map(|(_, path)| path));
+            // The check of a marker's authority already finds a hidden deletion.
+            paths.into_iter().map(|path| Subject { path, shown_by: None }).collect()
+        };
+        let on_denied = |error: &Error| {
+            if !self.has_warned_of_access.swap(true, Ordering::Relaxed) {
+                warn!(client.shared().logger(), "this instance may not read its drain marker, so a \
+                    drain may not move its jobs: give it the permission to read"; "why" => %error);
+            }
+        };
+        recheck(client, REST_INTERVAL, subjects, on_denied).await
     }
 
     /// Starts to follow all possible markers of `job` for the instance called `name`.
@@ -262,10 +261,6 @@ fn locations(job: &Path, name: &str) -> impl Iterator<Item = (DrainScope, Path)>
         let path = scope.marker(name).ok()?;
         Some((scope, path))
     })
-}
-
-fn is_denied(error: &Error) -> bool {
-    matches!(error.op(), Some(OpError::NoAuth { .. }))
 }
 
 /// The interval at which the authority of a marker is checked again, for as long as it exists.

@@ -7,8 +7,8 @@
 //! therefore wait on [`Fitness::lost`] and [`Fitness::regained`]. No safety rule depends on this: a
 //! wrong result only moves work.
 //!
-//! This file also has the [`monitor`], the task that makes all periodic checks of a service while
-//! the service has jobs or waiting calls.
+//! This file also has the [`monitor`], a task that runs while the service has jobs or waiting
+//! calls. It checks the member's status, and drives the reports and warnings about those jobs.
 
 use std::{
     collections::BTreeMap,
@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use futures_lite::future::or;
 use parking_lot::Mutex;
 
 use super::{drain_marker::Markers, inner::Inner};
@@ -37,7 +38,7 @@ pub(super) struct Fitness(Arc<SharedFitness>);
 #[derive(Default)]
 struct SharedFitness {
     state: Mutex<FitnessState>,
-    markers: Arc<Markers>,
+    markers: Markers,
 }
 
 #[derive(Default)]
@@ -118,8 +119,10 @@ impl Inner {
             state.is_monitored = true;
             // Starting a task calls wakers, and so must not hold the lock.
             drop(state);
-            let task =
-                self.client.spawn_cancellable(monitor(Arc::downgrade(self), self.client.clone()));
+            let task = self.client.spawn_cancellable(or(
+                monitor(Arc::downgrade(self), self.client.clone()),
+                Arc::clone(&self.fitness.0).check_marker_access(self.client.clone()),
+            ));
             self.fitness.0.state.lock().monitor = Some(task);
         }
         Monitored(Arc::clone(self))
@@ -312,19 +315,21 @@ impl Fitness {
         drop(tasks);
         is_unused
     }
+}
 
-    /// Checks that the markers of the job after `previous` are readable, and returns that job. One
-    /// job at a time keeps the cost independent of their number.
-    fn check_marker_access(&self, client: &Client, previous: Option<&Path>) -> Option<Path> {
-        let state = self.0.state.lock();
-        let start = previous.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut later = state.jobs.range::<Path, _>((start, Bound::Unbounded));
-        // After the last job, start again with the first.
-        let (job, _) = later.next().or(state.jobs.first_key_value())?;
-        let job = job.clone();
-        drop(state);
-        self.0.markers.check_access(client, &job);
-        Some(job)
+impl SharedFitness {
+    /// Checks that the markers of the jobs are readable, one job after another. Never completes.
+    async fn check_marker_access(self: Arc<Self>, client: Client) {
+        let mut previous = None;
+        let next_job = || {
+            let state = self.state.lock();
+            let start = previous.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+            let mut later = state.jobs.range::<Path, _>((start, Bound::Unbounded));
+            // After the last job, start again with the first.
+            let (job, _) = later.next().or(state.jobs.first_key_value())?;
+            Some(previous.insert(job.clone()).clone())
+        };
+        self.markers.check_access(&client, next_job).await;
     }
 }
 
@@ -360,8 +365,6 @@ impl Drop for Monitored {
 /// alive.
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut symptoms = Symptoms::default();
-    let mut checked_job = None;
-    let mut next_access_check = Duration::ZERO;
 
     // The record of the session follows its first job promptly, so that the tree is soon at rest.
     client.sleep(FIRST_REPORT_DELAY).await;
@@ -384,12 +387,6 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             return;
         }
 
-        if client.now() >= next_access_check {
-            checked_job = service.fitness.check_marker_access(&client, checked_job.as_ref());
-            if checked_job.is_some() {
-                next_access_check = client.now() + ACCESS_CHECK_INTERVAL;
-            }
-        }
         service.reporter.check(&service);
         service.waits.check(&service);
         if !Mutant::KeepsWorkUnfit.active() {
@@ -463,8 +460,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay before the record of the session is first written. A job that ends sooner costs no
 /// write.
 const FIRST_REPORT_DELAY: Duration = Duration::from_millis(250);
-/// The interval at which the monitor checks that the markers of one job are readable.
-const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which the disk must be full before jobs move. It is long enough to learn of other
 /// disks that have filled at the same time.
 const FULL_DISK_MIN: Duration = Duration::from_millis(1_500);
@@ -480,7 +475,7 @@ mod tests {
     use super::*;
     use crate::{
         config::Config,
-        driver::{Host, tests::Trio},
+        driver::{Host, tests::Testbed},
         id::{ClusterId, NodeId},
         service::{Service, tests::sole_member},
         store::MemoryStore,
@@ -489,17 +484,17 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Returns a service with an open session, and the status of its healthy member.
-    fn start(trio: &mut Trio, ttl: Duration) -> (Service, Status) {
-        let service = Service::with_ttl(trio.client(1), ttl);
-        trio.wait(service.put("/value", "")).unwrap();
-        let status = trio.wait(service.client().status()).unwrap();
+    fn start(testbed: &mut Testbed, ttl: Duration) -> (Service, Status) {
+        let service = Service::with_ttl(testbed.client(1), ttl);
+        testbed.wait(service.put("/value", "")).unwrap();
+        let status = testbed.wait(service.client().status()).unwrap();
         (service, status)
     }
 
     #[test]
     fn an_instance_is_unfit_while_its_disk_stays_full_and_that_of_the_leader_does_not() {
-        let mut trio = sole_member();
-        let (service, healthy) = start(&mut trio, Service::TTL);
+        let mut testbed = sole_member();
+        let (service, healthy) = start(&mut testbed, Service::TTL);
         let mut full = healthy.clone();
         full.disk.is_full = true;
         let mut all_full = full.clone();
@@ -520,7 +515,7 @@ mod tests {
         .enumerate()
         {
             for _ in 0..seconds {
-                *trio.now.lock().unwrap() += SECOND;
+                *testbed.now.lock().unwrap() += SECOND;
                 symptoms.check_disk(status, &service.inner);
             }
             assert_eq!(service.inner.fitness.is_lost(&Path::root()), is_unfit, "step {index}");
@@ -546,10 +541,10 @@ mod tests {
             ("lllDll", false),
             ("LLLLLL", false),
         ] {
-            let mut trio = sole_member();
-            let (held, _) = start(&mut trio, 60 * SECOND);
-            let (suspended, healthy) = start(&mut trio, 3 * SECOND);
-            *trio.now.lock().unwrap() += 3 * SECOND;
+            let mut testbed = sole_member();
+            let (held, _) = start(&mut testbed, 60 * SECOND);
+            let (suspended, healthy) = start(&mut testbed, 3 * SECOND);
+            *testbed.now.lock().unwrap() += 3 * SECOND;
 
             let mut symptoms = Symptoms::default();
             for check in checks.chars() {
@@ -559,7 +554,7 @@ mod tests {
                     'd' => status.waiting = Some(Waiting::Disk),
                     _ => {}
                 }
-                *trio.now.lock().unwrap() += SECOND;
+                *testbed.now.lock().unwrap() += SECOND;
                 let service = if check.is_uppercase() { &held } else { &suspended };
                 symptoms.check_lag(&status, &service.inner);
             }
@@ -570,11 +565,11 @@ mod tests {
 
     #[test]
     fn the_markers_of_a_job_and_the_monitor_are_kept_only_while_a_call_needs_them() {
-        let mut trio = sole_member();
-        let (service, _) = start(&mut trio, Service::TTL);
+        let mut testbed = sole_member();
+        let (service, _) = start(&mut testbed, Service::TTL);
         let client = service.client().clone();
         let mut tasks_after_a_check = || {
-            trio.run(2 * CHECK_INTERVAL);
+            testbed.run(2 * CHECK_INTERVAL);
             client.shared().tasks.len()
         };
         let idle = tasks_after_a_check();
@@ -597,12 +592,12 @@ mod tests {
 
     #[test]
     fn frequent_calls_do_not_postpone_the_checks() {
-        let mut trio = sole_member();
-        let (service, _) = start(&mut trio, Service::TTL);
+        let mut testbed = sole_member();
+        let (service, _) = start(&mut testbed, Service::TTL);
         let _user = service.inner.monitored();
         service.inner.fitness.report_full_disk();
         for _ in 0..4 {
-            trio.run(CHECK_INTERVAL / 2);
+            testbed.run(CHECK_INTERVAL / 2);
             drop(service.inner.monitored());
         }
         assert!(!service.inner.fitness.take_disk_suspicion(), "no check has taken the report");

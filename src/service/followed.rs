@@ -18,10 +18,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     Registration, Service,
+    hidden::Subject,
     snapshots::{Snapshots, Znodes},
     with_path,
 };
@@ -344,6 +345,19 @@ impl<T> Followed<T> {
 
     /// Applies the unread changes, and returns the value with its version.
     pub(super) fn read(&self) -> (T, u64) {
+        let (znodes, version) = self.apply_changes();
+        ((self.select)(znodes.current()), version)
+    }
+
+    /// Describes the followed path for a check of the changes that an ACL may hide.
+    pub(super) fn subject(&self) -> Subject {
+        let cell = &self.source.cell;
+        let is_shown = self.apply_changes().0.current().contains_key(&cell.path);
+        Subject { path: cell.path.clone(), shown_by: is_shown.then_some(cell.id) }
+    }
+
+    /// Brings the copy up to date, and returns it with its version.
+    fn apply_changes(&self) -> (MutexGuard<'_, Snapshots>, u64) {
         let cell = &self.source.cell;
         let mut znodes = self.source.znodes.lock();
         let (update, version) = cell.take();
@@ -353,7 +367,7 @@ impl<T> Followed<T> {
         for (path, data) in update.changes {
             znodes.set(path, data);
         }
-        ((self.select)(znodes.current()), version)
+        (znodes, version)
     }
 }
 

@@ -6,6 +6,7 @@ use super::{Service, inner::Inner, writes::Origin};
 use crate::{
     client::{Completion, Error, Lease, Written, lease::WriteQueue},
     op::Txn,
+    request::{Consistency, ReadOp},
     task::Until,
 };
 
@@ -45,7 +46,16 @@ impl Service {
 /// lease has no handle that renews it, and so expires.
 async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
     loop {
-        let attempt = async { service.session().await?.grant_lease(ttl).await };
+        let attempt = async {
+            let session = service.session().await?;
+            let client = &service.client;
+            // A grant cannot be withdrawn. Those of an outage would all be applied after it, and
+            // use up the session's leases, so a read must first show that there is a quorum.
+            if !client.shared().write_latency.is_recent(client.now()) {
+                client.read(ReadOp::Barrier, Consistency::Linearizable).await?;
+            }
+            session.grant_lease(ttl).await
+        };
         let lease = match attempt.await {
             Ok(lease) => lease,
             Err(error) => {

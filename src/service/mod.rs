@@ -49,6 +49,7 @@ mod failure;
 mod fenced;
 mod fitness;
 mod held_lock;
+mod hidden;
 mod inner;
 mod job;
 mod leases;

@@ -6,7 +6,6 @@
 
 use std::{
     fmt,
-    future::pending,
     sync::{Arc, Weak},
 };
 
@@ -16,13 +15,14 @@ use parking_lot::Mutex;
 
 use super::{
     Followed,
+    hidden::deleted,
     inner::Inner,
     parse_path,
     writes::{Origin, Plan},
 };
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, States, state::session::SessionCell,
+        Client, Completion, Error, LeaseState, States, Written, state::session::SessionCell,
         states::Observable,
     },
     op::{CreateMode, Op, OpError},
@@ -298,6 +298,10 @@ struct Znode {
     session: Arc<SessionCell>,
     /// Present while the znode is known to exist.
     followed: Option<Followed<Option<Bytes>>>,
+    /// The write whose result has not been taken yet.
+    writing: Option<Completion<Written>>,
+    /// Whether any earlier write has created the znode, or may still do so.
+    may_exist: bool,
 }
 
 impl Reconciler {
@@ -314,7 +318,16 @@ impl Reconciler {
 
     /// Deletes the znode, unless the end of its session is going to do that.
     async fn delete(&mut self) -> Result<(), Error> {
-        let Some(Znode { path, session, .. }) = self.znode.take() else { return Ok(()) };
+        let Some(mut znode) = self.znode.take() else { return Ok(()) };
+        if !znode.may_exist {
+            // The write has been withdrawn. Only its effect on `may_exist` matters.
+            let _ = znode.finish_write().await;
+        }
+        let Znode { path, session, may_exist, .. } = { znode };
+        // The calls that are cancelled during an outage must not each leave a deletion behind.
+        if !may_exist {
+            return Ok(());
+        }
         // The queue orders this after any create that is still in flight.
         while let Some(service) = self.service.upgrade() {
             if session.over().is_some() {
@@ -377,7 +390,13 @@ impl Reconciler {
         if self.znode.as_ref().is_some_and(|znode| !Arc::ptr_eq(&znode.session, &session)) {
             self.znode = None;
         }
-        let znode = self.znode.get_or_insert(Znode { path, session, followed: None });
+        let znode = self.znode.get_or_insert(Znode {
+            path,
+            session,
+            followed: None,
+            writing: None,
+            may_exist: false,
+        });
         znode.create_or_set(service, &revision.data).await?;
 
         if znode.followed.is_none() {
@@ -395,7 +414,7 @@ impl Reconciler {
         let Some(znode) = &mut self.znode else { return };
         let Some(followed) = &znode.followed else { return };
         let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
-        let lost = or(deleted(client, &znode.path, followed), session_lost);
+        let lost = or(deleted(client, followed), session_lost);
         let updated = self.entry.wait_until(|state| state.is_update(state.target().number));
         if lost.until(updated).await.is_ok() {
             znode.followed = None;
@@ -406,7 +425,7 @@ impl Reconciler {
 
 impl Znode {
     /// Gives the znode `data`, and creates it and its parents if they are missing.
-    async fn create_or_set(&self, service: &Arc<Inner>, data: &Bytes) -> Result<(), Error> {
+    async fn create_or_set(&mut self, service: &Arc<Inner>, data: &Bytes) -> Result<(), Error> {
         let mut exists = self.followed.is_some();
         let mut needs_parents = false;
         loop {
@@ -424,7 +443,9 @@ impl Znode {
             };
 
             let origin = Origin::Session(Arc::clone(&self.session));
-            let Err(error) = service.write(origin, plan).await else { return Ok(()) };
+            let (writing, _withdrawal) = service.submit_withdrawable(origin, plan);
+            self.writing = Some(writing);
+            let Err(error) = self.finish_write().await else { return Ok(()) };
             match error.op() {
                 // An earlier attempt with an unknown outcome has created the znode.
                 Some(OpError::NodeExists { .. }) => exists = true,
@@ -435,23 +456,15 @@ impl Znode {
             }
         }
     }
-}
 
-/// Waits until the znode at `path`, whose value is `followed`, has been deleted. Never completes if
-/// the member stops first.
-pub(super) async fn deleted(client: &Client, path: &Path, followed: &Followed<Option<Bytes>>) {
-    while let Ok(mut value) = followed.changed().await {
-        // A znode that this service may not read appears as absent, too.
-        while value.is_none() {
-            match client.exists(path, Consistency::Linearizable).await {
-                Ok(None) => return,
-                Err(error) if error.is_transient() => client.sleep(super::RETRY_DELAY).await,
-                Ok(Some(_)) | Err(_) => break,
-            }
-            value = followed.latest();
-        }
+    /// Waits for the result of the latest write, if it has not been taken. This is cancel safe.
+    async fn finish_write(&mut self) -> Result<(), Error> {
+        let Some(writing) = &mut self.writing else { return Ok(()) };
+        let result = writing.await.map(drop);
+        self.writing = None;
+        self.may_exist |= result.as_ref().err().is_none_or(Error::outcome_unknown);
+        result
     }
-    pending().await
 }
 
 /// The number of sessions whose znodes a removal waits for. Earlier ones have long expired.

@@ -4,29 +4,41 @@
 //! timeout waits for that, because it would otherwise give up on a lock that is free.
 
 use std::{
+    collections::BTreeSet,
     ops::{Deref, DerefMut},
     sync::Arc,
 };
 
 use parking_lot::Mutex;
 
-use super::{
-    inner::{Inner, Latch},
-    recipes::Claim,
-    registry::Registry,
-};
+use super::{inner::Inner, recipes::Claim, registry::Registry};
 use crate::{
     client::{Acquire, Client, Completion, Error, completion::Promise, recipe::Held},
     op::Outcome,
     path::Path,
+    task::Notify,
 };
 
-/// The latest release of each path that has one in progress.
+/// The releases of each path that has any in progress.
 #[derive(Default)]
-pub(super) struct Releases(Registry<Mutex<Option<Released>>>);
+pub(super) struct Releases(Registry<PathReleases>);
 
-/// The result of a release. It is set once all earlier releases at its path have ended too.
-type Released = Latch<Result<(), Error>>;
+#[derive(Default)]
+struct PathReleases {
+    progress: Mutex<Progress>,
+    /// Notified when the oldest release has ended.
+    advanced: Notify,
+}
+
+/// The releases of one path, which are numbered in the order of their start. One that has ended is
+/// forgotten at once, even if an earlier one waits for the end of an outage.
+#[derive(Default)]
+struct Progress {
+    unfinished: BTreeSet<u64>,
+    last_number: u64,
+    /// The latest release that has failed, with its error.
+    failure: Option<(u64, Error)>,
+}
 
 /// An owner of znodes that keep other calls from getting a lock, such as a claim or a place in a
 /// queue.
@@ -47,43 +59,63 @@ pub(super) struct Tracked<T: Release> {
 
 impl Releases {
     /// Records a release of the recipe at `path`, until `release` completes.
-    pub(super) fn track(&self, client: &Client, path: &Path, release: Completion<()>) {
+    pub(super) fn track(&self, path: &Path, release: Completion<()>) {
         if !release.is_done() {
-            self.track_and_report(client, path, release, Promise::default());
+            self.track_and_report(path, release, Promise::default());
         }
     }
 
     /// Like [`track`](Self::track), and fills `report` with the result of `release`.
-    fn track_and_report(
-        &self,
-        client: &Client,
-        path: &Path,
-        release: Completion<()>,
-        report: Promise<()>,
-    ) {
-        let entry = self.0.get_or_create(path, Mutex::default);
-        let done = Latch::new();
-        let previous = entry.lock().replace(done.clone());
-        client.spawn(async move {
-            let result = release.await;
-            report.fill(result.clone());
-            if let Some(previous) = previous {
-                // Only the order matters here. The host has logged a release that was refused.
-                let _ = previous.wait().await;
+    fn track_and_report(&self, path: &Path, release: Completion<()>, report: Promise<()>) {
+        let releases = self.0.get_or_create(path, PathReleases::default);
+        let number = releases.progress.lock().begin();
+        release.on_result(move |result| {
+            let was_oldest = releases.progress.lock().finish(number, &result);
+            if was_oldest {
+                releases.advanced.notify_all();
             }
-            done.set(result);
-            // The task holds the entry, so that later calls find the latch until it is set.
-            drop(entry);
+            drop(releases);
+            report.fill(result);
         });
     }
 
-    /// Waits for the releases at `path` that are in progress now, and returns the result of the
-    /// last. Later ones do not prolong the wait. It may never end if the host stops.
+    /// Waits for the releases at `path` that are in progress now. Later ones do not prolong the
+    /// wait. Fails if the last of them, or a later one, has failed.
     pub(super) async fn wait(&self, path: &Path) -> Result<(), Error> {
-        let latest = self.0.get_or_create(path, Mutex::default).lock().clone();
-        match latest {
-            Some(latest) => latest.wait().await,
-            None => Ok(()),
+        let releases = self.0.get_or_create(path, PathReleases::default);
+        let Some(last) = releases.progress.lock().unfinished.last().copied() else { return Ok(()) };
+        releases.advanced.wait_for(|| releases.progress.lock().result_up_to(last)).await
+    }
+}
+
+impl Progress {
+    /// Adds a release, and returns its number.
+    fn begin(&mut self) -> u64 {
+        self.last_number += 1;
+        self.unfinished.insert(self.last_number);
+        self.last_number
+    }
+
+    /// Removes a release. Returns whether it was the oldest.
+    fn finish(&mut self, number: u64, result: &Result<(), Error>) -> bool {
+        if let Err(error) = result {
+            if self.failure.as_ref().is_none_or(|(failed, _)| *failed < number) {
+                self.failure = Some((number, error.clone()));
+            }
+        }
+        let was_oldest = self.unfinished.first() == Some(&number);
+        self.unfinished.remove(&number);
+        was_oldest
+    }
+
+    /// Returns the result of [`Releases::wait`], once the releases up to `last` have ended.
+    fn result_up_to(&self, last: u64) -> Option<Result<(), Error>> {
+        if self.unfinished.first().is_some_and(|oldest| *oldest <= last) {
+            return None;
+        }
+        match &self.failure {
+            Some((failed, error)) if *failed >= last => Some(Err(error.clone())),
+            Some(_) | None => Some(Ok(())),
         }
     }
 }
@@ -105,7 +137,7 @@ impl Tracked<Completion<()>> {
     pub(super) fn report_to(self, promise: Promise<()>) {
         let service = Arc::clone(&self.service);
         let path = self.path.clone();
-        service.releases.track_and_report(&service.client, &path, self.into_inner(), promise);
+        service.releases.track_and_report(&path, self.into_inner(), promise);
     }
 }
 
@@ -127,7 +159,7 @@ impl<T: Release> Drop for Tracked<T> {
     fn drop(&mut self) {
         if let Some(value) = self.value.take() {
             let client = &self.service.client;
-            self.service.releases.track(client, &self.path, value.start_release(client));
+            self.service.releases.track(&self.path, value.start_release(client));
         }
     }
 }

@@ -53,7 +53,7 @@ impl Service {
     /// ```
     pub fn scan(&self, list: List) -> Completion<Scan> {
         let read = self.inner.after_flush(|client| client.scan(list, Consistency::Linearizable));
-        self.client().run_read(read)
+        self.client().run_cancellable(read)
     }
 
     /// Deletes the znode at `path` and all its descendants, if it exists: atomically if they fit

@@ -92,7 +92,7 @@ impl Service {
     fn get_at(&self, path: &str) -> Completion<Option<Bytes>> {
         with_path(path, |path| {
             let read = self.inner.read(path);
-            self.client().run_read(async move { Ok(read.await?.map(|(data, _)| data)) })
+            self.client().run_cancellable(async move { Ok(read.await?.map(|(data, _)| data)) })
         })
     }
 

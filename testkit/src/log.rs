@@ -80,6 +80,12 @@ impl LogCapture {
         self.0.lock().iter().map(|line| line.text.as_str()).collect()
     }
 
+    /// Forgets all lines, and returns those of warnings and errors.
+    pub fn take_warnings(&self) -> Vec<String> {
+        let lines = self.0.take().into_iter();
+        lines.filter(|line| line.level.is_at_least(Level::Warning)).map(|line| line.text).collect()
+    }
+
     /// Returns the level of each record that starts with `prefix`.
     pub fn levels_of(&self, prefix: &str) -> Vec<Level> {
         let lines = self.0.lock();

@@ -5,7 +5,8 @@ contend.py HOSTS elect PATH UNTIL         stands for election once, and leads un
 contend.py HOSTS commands LIMIT           runs the commands on its input, and prints true or false
 
 The commands are `acquire CLAIM PATH MILLISECONDS` and `release CLAIM PATH`. A claim is `Read`,
-`Write`, a `Plain` lock, or a `Permit` of a semaphore with LIMIT permits.
+`Write`, a `Plain` lock, a `Leader`, or a `Permit` of a semaphore with LIMIT permits. As in an
+application, the object of a recipe is used again.
 """
 import sys
 import threading
@@ -19,19 +20,20 @@ def run_commands(zk, limit):
         "Read": zk.ReadLock,
         "Write": zk.WriteLock,
         "Plain": zk.Lock,
+        "Leader": lambda path: zk.Election(path).lock,
         "Permit": lambda path: zk.Semaphore(path, max_leases=limit),
     }
     held = {}
     for line in sys.stdin:
         command, claim, path, *milliseconds = line.split()
         if command == "acquire":
-            held[claim, path] = recipes[claim](path)
+            held.setdefault((claim, path), recipes[claim](path))
             try:
                 result = held[claim, path].acquire(timeout=int(milliseconds[0]) / 1000)
             except LockTimeout:
                 result = False
         else:
-            result = held.pop((claim, path)).release()
+            result = held[claim, path].release()
         print("true" if result else "false", flush=True)
 
 

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Consistency, Error, Service, recipes::Layout};
+use quorate::{Consistency, Error, Limits, Service, recipes::Layout};
 use testkit::wait::{self, DEADLINE};
 
 use crate::{
@@ -38,6 +38,16 @@ fn curator_shares_a_semaphore_and_a_read_write_lock() {
     contenders.check_leader_selector();
 }
 
+#[test]
+fn kazoo_shares_each_recipe_after_unused_containers_are_deleted() {
+    Contenders::start(Layout::Kazoo, &kazoo()).check_quiet_period();
+}
+
+#[test]
+fn curator_shares_each_recipe_after_unused_containers_are_deleted() {
+    Contenders::start(Layout::Curator, &curator()).check_quiet_period();
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Claim {
     Permit,
@@ -45,6 +55,7 @@ enum Claim {
     Write,
     /// The lock that is not part of a read-write lock.
     Plain,
+    Leader,
     /// A reader with the number of its own writer; see `Contend.java`.
     Downgraded,
 }
@@ -74,6 +85,38 @@ impl Contenders {
         self.check_mutex_is_respected();
         self.contend("/busy/permits", &[Claim::Permit]);
         self.contend("/busy/shared", &[Claim::Read, Claim::Write, Claim::Read]);
+    }
+
+    /// Each recipe of docs/sharing.md works after a quiet period, whichever library has created its
+    /// znodes, and whichever is the first to return.
+    fn check_quiet_period(&self) {
+        let sides: [&dyn Contender; 2] = [&self.own[0], &self.foreign[0]];
+        let mut cases = Vec::new();
+        for claim in [Claim::Plain, Claim::Leader, Claim::Permit, Claim::Read, Claim::Write] {
+            for (creator, returner) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+                let at = format!("/{claim:?}-{creator}-{returner}/recipe");
+                sides[creator].hold(claim, &at, &|| {});
+                sides[1 - creator].hold(claim, &at, &|| {});
+                cases.push((claim, at, returner));
+            }
+        }
+
+        // This container is the last to become unused, and so the last to be deleted.
+        let control = self.own[0].with_layout(Layout::Curator);
+        control.hold(Claim::Plain, "/control/a/b/c", &|| {});
+        let mut limits = Limits::default();
+        limits.container_grace = Duration::from_millis(500);
+        control.client().set_limits(limits).wait().expect("set");
+        wait::until("the deletion", || control.get("/control").wait().expect("read").is_none());
+
+        for (claim, at, returner) in &cases {
+            let second = sides[1 - returner];
+            sides[*returner].hold(*claim, at, &|| match claim {
+                Claim::Permit | Claim::Read => second.hold(*claim, at, &|| {}),
+                _ => second.is_refused(*claim, at),
+            });
+            second.hold(*claim, at, &|| {});
+        }
     }
 
     /// Each library counts the permits of the other, whichever has created the semaphore.
@@ -279,6 +322,18 @@ impl Contender for Service {
             Claim::Read => self.read_lock(at),
             Claim::Write => self.write_lock(at),
             Claim::Plain => self.lock(at),
+            Claim::Leader => {
+                let candidate = self.join_election(at, "").wait().expect("it joins");
+                if timeout > REFUSAL_TIME {
+                    wait::until("the leadership", || candidate.is_leader());
+                }
+                let leads = candidate.is_leader();
+                if leads {
+                    work();
+                }
+                candidate.resign().wait().expect("it resigns");
+                return leads;
+            }
             Claim::Downgraded => unreachable!("only Curator downgrades"),
         };
         match lock.timeout(timeout).run_blocking(|_| work()) {

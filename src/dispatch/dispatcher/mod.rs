@@ -106,6 +106,7 @@ impl Dispatcher {
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
             Call::EndScan(zxid) => endpoint.end_scan(zxid),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
+            Call::Reload(id) => self.follows.request_reload(id, self.now),
             Call::Open { secret, is_reopening, ttl, identities, promise } => {
                 self.open_session(secret, is_reopening, ttl, identities, promise, endpoint);
             }
@@ -350,7 +351,7 @@ impl Dispatcher {
                     Ok(id) => id,
                     Err(error) => return grant.fill(Err(error)),
                 };
-                let mut contender = Contender::new(path);
+                let mut contender = Contender::new(layout, path);
                 contender.contend(layout.prefix(role, id), data);
                 contender
             }

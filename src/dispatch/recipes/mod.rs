@@ -8,23 +8,33 @@
 
 mod claims;
 mod contention;
+mod joins;
 mod queues;
 mod refusals;
 mod sweep;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, HashMap, HashSet, VecDeque},
     mem,
     num::NonZeroU32,
     sync::Arc,
     time::Duration,
 };
 
-use self::{contention::Contention, queues::Queues, refusals::Refusal, sweep::Sweep};
+use foldhash::fast::FixedState;
+
+use self::{
+    contention::Contention,
+    joins::{JoinStage, Joins},
+    queues::Queues,
+    refusals::Refusal,
+    sweep::Sweep,
+};
 use crate::{
     client::{
         Error, NodeGone, Session, completion::Promise, ownership::Ownership, state::stream::Stream,
     },
+    collections,
     dispatch::{
         ids::RecipeRequest,
         routes::{Routes, Waiter, Watching},
@@ -44,15 +54,16 @@ use crate::{
 /// All recipes of one host, by their ids.
 #[derive(Debug, Default)]
 pub(super) struct Recipes {
-    running: BTreeMap<u64, Recipe>,
+    running: HashMap<u64, Recipe, FixedState>,
     /// The ids of the contenders of each session.
     by_session: BTreeSet<(SessionId, u64)>,
+    joins: Joins,
     queues: Queues,
     sweep: Sweep,
     /// The recipes that have had an input, and that the next [`pump`](Self::pump) visits.
     dirty: BTreeSet<u64>,
     /// The contenders and orphans that have a request in flight.
-    in_flight: BTreeSet<u64>,
+    in_flight: HashSet<u64, FixedState>,
     /// The requests that wait for room in `in_flight`, oldest first.
     backlog: VecDeque<(u64, Action)>,
     /// The refusals to handle at the next tick.
@@ -68,6 +79,7 @@ pub(super) struct Recipes {
 struct Recipe {
     id: u64,
     machine: Machine,
+    join: JoinStage,
     watches: Vec<ArmedWatch>,
     /// The watches that the rate limit refused, each with its starting zxid.
     unarmed: Vec<(Filter, Zxid)>,
@@ -302,9 +314,7 @@ impl Recipes {
         routes: &mut Routes,
     ) -> bool {
         let mut requested_any = false;
-        while let Some(action) =
-            self.running.get_mut(&id).and_then(|recipe| recipe.machine.action())
-        {
+        while let Some(action) = self.running.get_mut(&id).and_then(Recipe::action) {
             if self.query_shared_queue(id, &action) {
                 continue;
             }
@@ -345,7 +355,11 @@ impl Recipes {
     fn settle(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(recipe) = self.running.get_mut(&id) else { return };
         self.sweep.update(id, &recipe.machine);
-        match recipe.settle() {
+        let status = recipe.settle();
+        if recipe.join != JoinStage::Done && recipe.machine.joining_in().is_none() {
+            self.finish_join(id);
+        }
+        match status {
             RecipeStatus::Over => self.remove(id, endpoint, routes),
             // The znode blocks all later contenders, so each sweep tries to delete it again.
             RecipeStatus::Orphaned => {
@@ -358,6 +372,20 @@ impl Recipes {
                 self.suspended.insert(id);
             }
             RecipeStatus::Running => {}
+        }
+    }
+
+    /// Removes the recipe `id` from the [`Joins`], and starts the contender that takes its place.
+    fn finish_join(&mut self, id: u64) {
+        let Some(recipe) = self.running.get_mut(&id) else { return };
+        if mem::replace(&mut recipe.join, JoinStage::Done) == JoinStage::Done {
+            return;
+        }
+        let session = recipe.machine.session().expect("only contenders join");
+        if let Some(next) = self.joins.leave(session, id) {
+            let admitted = self.running.get_mut(&next).expect("an ended recipe does not wait");
+            admitted.join = JoinStage::Admitted;
+            self.dirty.insert(next);
         }
     }
 
@@ -387,9 +415,13 @@ impl Recipes {
         self.backlog.clear();
         self.by_session.clear();
         self.sweep.recipes.clear();
+        self.joins = Joins::default();
         self.queues = Queues::default();
 
-        for (_, recipe) in mem::take(&mut self.running) {
+        // Callers are woken in the order of their calls, and not in that of the hash map.
+        let mut recipes: Vec<_> = mem::take(&mut self.running).into_values().collect();
+        collections::sort_by_key(&mut recipes, |recipe| recipe.id);
+        for recipe in recipes {
             let error = gone.error(true);
             match recipe.machine {
                 Machine::Observer(_, _, stream) => stream.end(error),
@@ -406,9 +438,14 @@ impl Recipes {
         if let Some(session) = machine.session() {
             self.by_session.insert((session, id));
         }
+        let join = match machine.joining_in() {
+            Some(session) => self.joins.enter(session, id),
+            None => JoinStage::Done,
+        };
         let recipe = Recipe {
             id,
             machine,
+            join,
             watches: Vec::new(),
             unarmed: Vec::new(),
             at_next_sweep: Vec::new(),
@@ -424,6 +461,7 @@ impl Recipes {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) -> Option<Machine> {
+        self.finish_join(id);
         let recipe = self.running.remove(&id)?;
         self.in_flight.remove(&id);
         self.sweep.recipes.remove(&id);
@@ -493,6 +531,14 @@ impl Machine {
         }
     }
 
+    /// Returns the session of a contender that has yet to get its znode.
+    fn joining_in(&self) -> Option<SessionId> {
+        match self {
+            Self::Contender(own) if own.contender.is_joining() => Some(own.session.id()),
+            _ => None,
+        }
+    }
+
     /// Returns the caller of the recipe's reads and watches.
     fn caller(&self) -> Caller {
         match self {
@@ -512,6 +558,10 @@ impl Machine {
 }
 
 impl Recipe {
+    fn action(&mut self) -> Option<Action> {
+        if self.join == JoinStage::Waiting { None } else { self.machine.action() }
+    }
+
     fn contention(&mut self) -> Option<&mut Contention> {
         match &mut self.machine {
             Machine::Contender(contention) => Some(contention),
@@ -593,7 +643,15 @@ impl Recipe {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) -> Option<Refusal> {
-        let caller = self.machine.caller();
+        let caller = match &self.machine {
+            // `at_least` covers this contender's create. In the session, the listing would also
+            // wait for the writes of all other contenders, which costs a busy service one more
+            // commit for each lock.
+            Machine::Contender(own) if own.contender.seeking().is_some() => {
+                Caller::Plain(own.session.client().identities().clone())
+            }
+            machine => machine.caller(),
+        };
         match endpoint.read(Read { caller, op, consistency: Consistency::AtLeast(at_least) }) {
             Ok(ticket) => {
                 routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));

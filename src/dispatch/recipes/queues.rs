@@ -4,9 +4,11 @@
 //! has stalled or does not contain its znode.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     mem,
 };
+
+use foldhash::fast::RandomState;
 
 use super::{Machine, Recipe, Recipes};
 use crate::{
@@ -19,7 +21,8 @@ use crate::{
 /// The contenders of one host, grouped by the path of their lock or election.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    groups: BTreeMap<Path, Group>,
+    /// It is never iterated, so its random order cannot affect a run.
+    groups: HashMap<Path, Group, RandomState>,
     /// The groups that have had unanswered requests. Each has the zxid of its shared queue at the
     /// last tick, which shows whether the queue has stalled.
     waiting: BTreeMap<Path, Option<Zxid>>,

@@ -510,13 +510,13 @@ const PUBLISH_TICKS: u32 = 4;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::tests::Trio;
+    use crate::driver::tests::Testbed;
 
     #[test]
     fn a_violated_invariant_ends_the_host() {
-        let mut trio = Trio::new();
-        let mono = *trio.now.lock().expect("it is not poisoned");
-        let host = trio.hosts[0].as_mut().expect("it runs");
+        let mut testbed = Testbed::new();
+        let mono = *testbed.now.lock().expect("it is not poisoned");
+        let host = testbed.hosts[0].as_mut().expect("it runs");
         assert_eq!(host.check_invariants(), Ok(()));
         host.node.end_with_violation("a gap".to_owned());
         let ended = host.turn(Now { mono, wall_ms: 7 }).ended.expect("it has ended");

@@ -18,14 +18,14 @@ pub(super) fn open(fs: &MemoryFs, n: u64, draw: u64) -> (Log, Restored) {
     entropy[..8].copy_from_slice(&draw.to_le_bytes());
     options.entropy = Some(entropy);
     options.segment_bytes = 64 << 10;
-    let (fs, cluster): (Arc<dyn Fs>, _) = (Arc::new(fs.clone()), ClusterId::named("trio"));
+    let (fs, cluster): (Arc<dyn Fs>, _) = (Arc::new(fs.clone()), ClusterId::named("testbed"));
     let opened = Wal::open_with(fs, FsPath::new(DIR), cluster, id(n), options);
     let (wal, restored) = opened.expect("the store opens");
     (Log::Wal(Box::new(wal)), restored)
 }
 
 /// Returns three hosts on disks with fault injection.
-pub(crate) fn on_disks() -> (Trio, [MemoryFs; 3]) {
+pub(crate) fn on_disks() -> (Testbed, [MemoryFs; 3]) {
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
     let disks = [(); 3].map(|()| MemoryFs::new());
     let host = |n: u64| {
@@ -33,17 +33,17 @@ pub(crate) fn on_disks() -> (Trio, [MemoryFs; 3]) {
         Some(host_on(log, n, &board, &now, |config| config))
     };
     let hosts = (1..=3).map(host).collect();
-    let mut trio = Trio { hosts, board, now };
-    trio.run(Duration::from_secs(3));
-    (trio, disks)
+    let mut testbed = Testbed { hosts, board, now };
+    testbed.run(Duration::from_secs(3));
+    (testbed, disks)
 }
 
-pub(super) fn ended(trio: &Trio, n: u64) -> Option<Ended> {
-    trio.hosts[n as usize - 1].as_ref()?.node().ended().cloned()
+pub(super) fn ended(testbed: &Testbed, n: u64) -> Option<Ended> {
+    testbed.hosts[n as usize - 1].as_ref()?.node().ended().cloned()
 }
 
-fn reason(trio: &mut Trio, n: u64) -> String {
-    match trio.until("it ends", |it| ended(it, n)) {
+fn reason(testbed: &mut Testbed, n: u64) -> String {
+    match testbed.until("it ends", |it| ended(it, n)) {
         Ended::DiskFailed { why, .. } => why,
         other => panic!("{other:?}"),
     }
@@ -56,66 +56,66 @@ pub(super) fn make(client: &Client, name: &str, bytes: usize) -> Completion<Writ
 #[test]
 fn a_disk_failure_stops_its_host_and_the_others_continue() {
     for fault in [Fault::FailSync(1), Fault::FailWrite(1)] {
-        let (mut trio, disks) = on_disks();
-        let leader = trio.leader();
-        let client = trio.client(leader);
+        let (mut testbed, disks) = on_disks();
+        let leader = testbed.leader();
+        let client = testbed.client(leader);
         for n in 0..5 {
             let made = make(&client, &format!("/before{n}"), 1);
-            trio.wait(made).expect("all is well");
+            testbed.wait(made).expect("all is well");
         }
         disks[leader as usize - 1].arm(&[fault]);
         let waiting: Vec<_> = (0..5).map(|n| make(&client, &format!("/w{n}"), 1)).collect();
-        let why = reason(&mut trio, leader);
+        let why = reason(&mut testbed, leader);
         assert!(
             why.contains(&format!("/data{}", std::path::MAIN_SEPARATOR)),
             "names the file: {why}"
         );
-        let told = ended(&trio, leader).expect("it has");
+        let told = ended(&testbed, leader).expect("it has");
         assert!(matches!(&told, Ended::DiskFailed { fault: DiskFault::Failed, .. }), "{told:?}");
         assert!(told.to_string().contains("on the same data"), "{told}");
         for write in waiting {
-            let error = trio.wait(write).expect_err("nothing was acknowledged");
+            let error = testbed.wait(write).expect_err("nothing was acknowledged");
             assert!(error.outcome_unknown(), "{fault:?}: {error:?}");
         }
-        let late = trio.wait(make(&client, "/late", 1)).expect_err("it ended");
+        let late = testbed.wait(make(&client, "/late", 1)).expect_err("it ended");
         assert!(
             matches!(&late, Error::Closed { why: told, submitted: false } if told.contains(&why))
         );
-        let other = trio.client(leader % 3 + 1);
-        let made = trio.until("a successor", |it| it.wait(make(&other, "/after", 1)).ok());
+        let other = testbed.client(leader % 3 + 1);
+        let made = testbed.until("a successor", |it| it.wait(make(&other, "/after", 1)).ok());
         assert!(made.path().is_some());
         // After the same disk is repaired, it has every acknowledged write.
-        trio.hosts[leader as usize - 1] = None;
+        testbed.hosts[leader as usize - 1] = None;
         disks[leader as usize - 1].arm(&[]);
         let log = open(&disks[leader as usize - 1], leader, 2);
-        let back = host_on(log, leader, &trio.board, &trio.now, |config| config);
-        trio.hosts[leader as usize - 1] = Some(back);
-        let client = trio.client(leader);
-        trio.until("it has caught up", |trio| {
+        let back = host_on(log, leader, &testbed.board, &testbed.now, |config| config);
+        testbed.hosts[leader as usize - 1] = Some(back);
+        let client = testbed.client(leader);
+        testbed.until("it has caught up", |testbed| {
             let read = client.exists(&path("/after"), Consistency::Local);
-            trio.wait(read).ok().flatten()
+            testbed.wait(read).ok().flatten()
         });
         for n in 0..5 {
             let read = client.exists(&path(&format!("/before{n}")), Consistency::Local);
-            assert!(trio.wait(read).expect("local").is_some(), "{n}");
+            assert!(testbed.wait(read).expect("local").is_some(), "{n}");
         }
     }
 }
 
 /// Writes until the leader's disk is out of space. It counts as full until the log retries.
-pub(crate) fn fill_up(trio: &mut Trio, disks: &[MemoryFs; 3], leader: u64) {
-    let (host, client) = (leader as usize - 1, trio.client(leader));
-    let no_space = |trio: &Trio| {
-        let log = trio.hosts[host].as_ref().map(|it| it.log_status());
+pub(crate) fn fill_up(testbed: &mut Testbed, disks: &[MemoryFs; 3], leader: u64) {
+    let (host, client) = (leader as usize - 1, testbed.client(leader));
+    let no_space = |testbed: &Testbed| {
+        let log = testbed.hosts[host].as_ref().map(|it| it.log_status());
         log.flatten().is_some_and(|it| it.no_space)
     };
-    let mono = *trio.now.lock().unwrap();
+    let mono = *testbed.now.lock().unwrap();
     let mut n = 0;
-    while !no_space(trio) {
+    while !no_space(testbed) {
         n += 1;
         assert!(n < 100, "a segment never fills up");
         let write = make(&client, &format!("/fill{n}"), 4000);
-        let running = trio.hosts[host].as_mut().expect("it runs");
+        let running = testbed.hosts[host].as_mut().expect("it runs");
         // Only the creation of the next spare segment hits the full disk.
         let done: Vec<_> = running.turn(Now { mono, wall_ms: 7 }).housework;
         disks[host].arm(&[Fault::NoSpace(1)]);
@@ -123,27 +123,27 @@ pub(crate) fn fill_up(trio: &mut Trio, disks: &[MemoryFs; 3], leader: u64) {
             running.background_task_done(done);
         }
         disks[host].arm(&[]);
-        if !no_space(trio) {
-            trio.wait(write).expect("there is room");
+        if !no_space(testbed) {
+            testbed.wait(write).expect("there is room");
         }
     }
 }
 
 #[test]
 fn a_nearly_full_disk_refuses_growth_and_accepts_deletes() {
-    let (mut trio, disks) = on_disks();
-    let leader = trio.leader();
-    let (client, session) = (trio.client(leader), trio.session(leader));
-    trio.wait(make(&client, "/old", 1)).expect("there is room");
-    let mono = *trio.now.lock().unwrap();
-    fill_up(&mut trio, &disks, leader);
+    let (mut testbed, disks) = on_disks();
+    let leader = testbed.leader();
+    let (client, session) = (testbed.client(leader), testbed.session(leader));
+    testbed.wait(make(&client, "/old", 1)).expect("there is room");
+    let mono = *testbed.now.lock().unwrap();
+    fill_up(&mut testbed, &disks, leader);
     // The disk counts as full until the log retries.
     let status = client.status();
     let mut refused = make(&client, "/refused", 1);
     let mut opened = client.open_session(Duration::from_secs(3));
     let delete = client.delete(&path("/old"), None);
     let closed = session.close();
-    let running = trio.hosts[leader as usize - 1].as_mut().expect("it runs");
+    let running = testbed.hosts[leader as usize - 1].as_mut().expect("it runs");
     let tasks = running.turn(Now { mono, wall_ms: 7 }).housework;
     let disk = status.wait().expect("it runs").disk;
     assert!(disk.is_full && disk.log_bytes >= 4096 && disk.snapshot_bytes > 0, "{disk:?}");
@@ -156,20 +156,20 @@ fn a_nearly_full_disk_refuses_growth_and_accepts_deletes() {
         assert!(error.is_retryable() && !error.outcome_unknown());
     }
     for done in tasks.into_iter().filter_map(BackgroundTask::run) {
-        trio.hosts[leader as usize - 1].as_mut().expect("it runs").background_task_done(done);
+        testbed.hosts[leader as usize - 1].as_mut().expect("it runs").background_task_done(done);
     }
-    trio.wait(delete).expect("it makes room");
-    trio.wait(closed).expect("it makes room");
-    trio.until("it clears by itself", |it| it.wait(make(&client, "/new", 1)).ok());
-    assert_eq!(ended(&trio, leader), None);
+    testbed.wait(delete).expect("it makes room");
+    testbed.wait(closed).expect("it makes room");
+    testbed.until("it clears by itself", |it| it.wait(make(&client, "/new", 1)).ok());
+    assert_eq!(ended(&testbed, leader), None);
 }
 
 #[test]
 fn corruption_at_rest_stops_an_idle_node() {
-    let (mut trio, disks) = on_disks();
-    let client = trio.client(1);
+    let (mut testbed, disks) = on_disks();
+    let client = testbed.client(1);
     for n in 0..40 {
-        trio.wait(make(&client, &format!("/n{n}"), 4000)).expect("fine");
+        testbed.wait(make(&client, &format!("/n{n}"), 4000)).expect("fine");
     }
     let names = disks[1].list(FsPath::new(DIR)).expect("it is there");
     let full = |name: &&String| name.ends_with(".log") && !name.starts_with("spare-");
@@ -178,20 +178,20 @@ fn corruption_at_rest_stops_an_idle_node() {
     let mut bytes = disks[1].contents(&file).expect("it is there");
     bytes[512 + 100] ^= 1;
     disks[1].put(&file, &bytes);
-    let why = reason(&mut trio, 2);
+    let why = reason(&mut testbed, 2);
     let place = format!("{} is corrupt at byte 512", file.display());
     assert!(why.contains(&place), "{why}");
-    let told = ended(&trio, 2).expect("it has");
+    let told = ended(&testbed, 2).expect("it has");
     assert!(matches!(told, Ended::DiskFailed { fault: DiskFault::Damaged, .. }), "{told:?}");
     let remedy = told.to_string();
     assert!(remedy.contains("under a new id") && !remedy.contains("same data"), "{remedy}");
-    assert_eq!((ended(&trio, 1), ended(&trio, 3)), (None, None));
+    assert_eq!((ended(&testbed, 1), ended(&testbed, 3)), (None, None));
 }
 
 #[test]
 fn a_driver_reports_why_its_node_stopped() {
     let fs = MemoryFs::new();
-    let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)])
+    let config = Config::founding(ClusterId::named("testbed"), id(1), [id(1)])
         .found_at_once(true)
         .limits(patient_limits())
         .tick_interval(Duration::from_millis(10))
@@ -232,17 +232,17 @@ fn too_many_writes_are_refused_in_order_and_it_recovers() {
     let limits = Limits { pending_count_max: 8, ..Limits::default() };
     let host = |n| Some(host_with(n, &board, &now, |it| it.limits(limits.clone())));
     let hosts = (1..=3).map(host).collect();
-    let mut trio = Trio { hosts, board, now };
-    trio.run(Duration::from_secs(3));
-    let session = trio.session(1);
+    let mut testbed = Testbed { hosts, board, now };
+    testbed.run(Duration::from_secs(3));
+    let session = testbed.session(1);
     let write = |n: usize| session.create(&path(&format!("/n{n}")), "", CreateMode::Persistent);
     let mut writes: Vec<_> = (0..12).map(write).collect();
-    trio.run(Duration::from_secs(1));
+    testbed.run(Duration::from_secs(1));
     // Submitted when there is capacity again, but before the refusal has been read.
     let unseen = write(12);
     let mut answers = Vec::new();
     for write in writes.drain(..9) {
-        answers.push(trio.wait(write));
+        answers.push(testbed.wait(write));
     }
     let refusal = answers.pop().expect("nine").expect_err("one too many");
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
@@ -251,11 +251,11 @@ fn too_many_writes_are_refused_in_order_and_it_recovers() {
     assert!(refusal.is_retryable() && !refusal.outcome_unknown());
     writes.push(unseen);
     for withheld in writes {
-        let error = trio.wait(withheld).expect_err("it would leave a hole");
+        let error = testbed.wait(withheld).expect_err("it would leave a hole");
         assert_eq!(error, Error::Withheld);
     }
     for n in 8..13 {
-        trio.wait(write(n)).expect("seen, so it goes on");
+        testbed.wait(write(n)).expect("seen, so it goes on");
     }
 }
 
@@ -269,67 +269,68 @@ fn a_full_inbox_leaves_no_hole_in_a_session() {
         Some(host_in(inbox, (Log::Memory, restored), n, (&board, &now), |config| config))
     };
     let hosts = (1..=3).map(host).collect();
-    let mut trio = Trio { hosts, board, now };
-    trio.run(Duration::from_secs(3));
-    let session = trio.session(1);
+    let mut testbed = Testbed { hosts, board, now };
+    testbed.run(Duration::from_secs(3));
+    let session = testbed.session(1);
     let write = |n: usize| session.create(&path(&format!("/n{n}")), "", CreateMode::Persistent);
     let taken = [write(0), write(1)];
     let mut full = write(2);
     let behind = write(3);
-    trio.run(Duration::from_millis(100));
+    testbed.run(Duration::from_millis(100));
     // There is capacity again, but only the result of a withheld write has been read.
-    assert_eq!(trio.wait(behind).expect_err("it would leave a hole"), Error::Withheld);
+    assert_eq!(testbed.wait(behind).expect_err("it would leave a hole"), Error::Withheld);
     let unseen = write(4);
-    trio.run(Duration::from_millis(100));
+    testbed.run(Duration::from_millis(100));
     for write in taken {
-        trio.wait(write).expect("it came before the refusal");
+        testbed.wait(write).expect("it came before the refusal");
     }
     let error = full.try_take().expect("at once").expect_err("no room");
     assert_eq!(error, Error::Full { max: 2 });
     let seen = write(5);
-    trio.wait(seen).expect("seen, so it goes on");
-    assert_eq!(trio.wait(unseen).expect_err("it would leave a hole"), Error::Withheld);
+    testbed.wait(seen).expect("seen, so it goes on");
+    assert_eq!(testbed.wait(unseen).expect_err("it would leave a hole"), Error::Withheld);
     // Reading a refusal from the inbox does not count as reading one from the node.
     let big = session.create(&path("/big"), vec![0; 2 << 20], CreateMode::Persistent);
     let (_room, full) = (write(6), write(7));
-    trio.run(Duration::from_millis(100));
-    assert_eq!(trio.wait(full).expect_err("no room"), Error::Full { max: 2 });
-    assert_eq!(trio.wait(write(8)).expect_err("the big one failed before"), Error::Withheld);
-    trio.wait(big).expect_err("too big");
-    trio.wait(write(9)).expect("all is seen");
+    testbed.run(Duration::from_millis(100));
+    assert_eq!(testbed.wait(full).expect_err("no room"), Error::Full { max: 2 });
+    assert_eq!(testbed.wait(write(8)).expect_err("the big one failed before"), Error::Withheld);
+    testbed.wait(big).expect_err("too big");
+    testbed.wait(write(9)).expect("all is seen");
 }
 
 #[test]
 fn an_open_with_an_unknown_outcome_is_retried_with_its_secret() {
-    let mut trio = Trio::new();
-    let away = trio.leader() % 3 + 1;
-    let (client, ttl) = (trio.client(away), Duration::from_secs(3));
+    let mut testbed = Testbed::new();
+    let away = testbed.leader() % 3 + 1;
+    let (client, ttl) = (testbed.client(away), Duration::from_secs(3));
     let secret = Secret::from_bytes([7; 16]);
-    trio.board.isolate(id(away));
-    let error = trio.wait(client.open_session_with(secret, ttl)).expect_err("nobody hears it");
+    testbed.board.isolate(id(away));
+    let error = testbed.wait(client.open_session_with(secret, ttl)).expect_err("nobody hears it");
     assert!(error.outcome_unknown() && !error.is_retryable(), "{error:?}");
-    trio.board.heal();
-    let opened = trio.until("a leader", |it| it.wait(client.open_session_with(secret, ttl)).ok());
-    let again = trio.wait(client.open_session_with(secret, ttl)).expect("it is known");
+    testbed.board.heal();
+    let opened =
+        testbed.until("a leader", |it| it.wait(client.open_session_with(secret, ttl)).ok());
+    let again = testbed.wait(client.open_session_with(secret, ttl)).expect("it is known");
     assert_eq!((opened.id(), again.key().secret), (again.id(), secret));
-    let status = trio.wait(client.status()).expect("it runs");
+    let status = testbed.wait(client.status()).expect("it runs");
     assert_eq!(status.sessions, 1);
 }
 
 #[test]
 fn without_random_bytes_there_are_no_secrets_and_the_node_continues() {
-    let mut trio = Trio::new();
-    let session = trio.session(1);
-    let host = trio.hosts[0].take().expect("it runs");
-    trio.hosts[0] = Some(host.without_entropy());
-    let client = trio.client(1);
-    let error = trio.wait(client.open_session(Duration::from_secs(3))).expect_err("no secret");
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
+    let host = testbed.hosts[0].take().expect("it runs");
+    testbed.hosts[0] = Some(host.without_entropy());
+    let client = testbed.client(1);
+    let error = testbed.wait(client.open_session(Duration::from_secs(3))).expect_err("no secret");
     assert!(matches!(error, Error::NoRandomness { .. }), "{error:?}");
     assert!(!error.outcome_unknown());
     let lock = session.lock(&path("/l"));
     drop(lock);
-    trio.wait(make(&client, "/on", 1)).expect("it goes on");
-    assert_eq!(ended(&trio, 1), None);
+    testbed.wait(make(&client, "/on", 1)).expect("it goes on");
+    assert_eq!(ended(&testbed, 1), None);
 }
 
 /// While the node waits for its disk, the host accepts no requests and requests no idle turns.
@@ -339,7 +340,7 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     let fs = MemoryFs::new();
     let inbox = Inbox::new();
     let line = board.connect(id(1), inbox.clone());
-    let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)]).found_at_once(true);
+    let config = Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).found_at_once(true);
     let (log, restored) = open(&fs, 1, 1);
     let mut host =
         Host::new(config.build().expect("valid"), log, restored, line, inbox).expect("it opens");
@@ -379,23 +380,23 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
 
 #[test]
 fn every_call_ends_within_the_request_timeout_while_the_disk_hangs() {
-    let (mut trio, _disks) = on_disks();
-    let leader = trio.leader();
-    let client = trio.client(leader);
-    let session = trio.session(leader);
-    let closing = trio.session(leader);
+    let (mut testbed, _disks) = on_disks();
+    let leader = testbed.leader();
+    let client = testbed.client(leader);
+    let session = testbed.session(leader);
+    let closing = testbed.session(leader);
     let mut locking = session.lock(&path("/l"));
-    let guard = trio.until("the lock", |_| locking.try_take()).expect("it is free");
+    let guard = testbed.until("the lock", |_| locking.try_take()).expect("it is free");
     let timeout = Duration::from_millis(10) * Limits::default().request_ticks_max;
     // Nothing works on this queue.
-    let _queue = trio.hosts[leader as usize - 1].as_mut().expect("it runs").offload_disk();
+    let _queue = testbed.hosts[leader as usize - 1].as_mut().expect("it runs").offload_disk();
     let under_way = make(&client, "/under-way", 1);
-    trio.until("the pause", |trio| trio.wait(client.status()).ok()?.waiting);
+    testbed.until("the pause", |testbed| testbed.wait(client.status()).ok()?.waiting);
     let late = make(&client, "/late", 1);
     let sequenced = session.set(&Path::root(), "", None);
     let read = client.exists(&path("/l"), Consistency::Linearizable);
     let ends = [guard.release(), closing.close()];
-    trio.run(timeout + timeout / 10);
+    testbed.run(timeout + timeout / 10);
     assert!([under_way, late, sequenced].iter().all(Completion::is_done));
     assert!(read.is_done() && ends.iter().all(Completion::is_done));
 }

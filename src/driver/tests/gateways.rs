@@ -8,9 +8,9 @@ use crate::{
 };
 
 /// Returns the next response for a gateway client, skipping renewals.
-fn next_response(trio: &mut Trio, gateway: &Gateway, client: u64) -> GatewayAnswer {
+fn next_response(testbed: &mut Testbed, gateway: &Gateway, client: u64) -> GatewayAnswer {
     let mut events = Vec::new();
-    trio.until("the client is told", |_| {
+    testbed.until("the client is told", |_| {
         gateway.take(&mut events);
         events.drain(..).find_map(|event| match event {
             GatewayEvent::Guest(_, GatewayAnswer::Renewed(_)) => None,
@@ -27,16 +27,16 @@ fn attach(session: SessionId, secret: Secret) -> GatewayRequest {
 
 #[test]
 fn a_session_moves_between_a_handle_and_a_gateway_and_each_owner_is_notified() {
-    let mut trio = Trio::new();
-    let handle = trio.session(1);
+    let mut testbed = Testbed::new();
+    let handle = testbed.session(1);
     let key = handle.key();
-    let gateway = trio.client(1).gateway(|| {});
+    let gateway = testbed.client(1).gateway(|| {});
     gateway.send(vec![(7, attach(key.session, key.secret))]);
-    let GatewayAnswer::Session(Ok(attachment)) = next_response(&mut trio, &gateway, 7) else {
+    let GatewayAnswer::Session(Ok(attachment)) = next_response(&mut testbed, &gateway, 7) else {
         panic!("the secret is right");
     };
     assert_eq!(handle.over(), Some(Detach::Moved), "it is told no later than the next owner");
-    assert!(trio.wait(handle.set(&path("/a"), "", None)).is_err(), "the session is not its own");
+    assert!(testbed.wait(handle.set(&path("/a"), "", None)).is_err(), "the session is not its own");
 
     let create = Op::Create {
         path: path("/a").into(),
@@ -45,59 +45,59 @@ fn a_session_moves_between_a_handle_and_a_gateway_and_each_owner_is_notified() {
         acl: None,
     };
     gateway.send(vec![(7, GatewayRequest::Txn(create.into()))]);
-    let answer = next_response(&mut trio, &gateway, 7);
+    let answer = next_response(&mut testbed, &gateway, 7);
     let GatewayAnswer::Reply { result: Ok(Outcome::Created { .. }), .. } = answer else {
         panic!("{answer:?}");
     };
 
     let next = SessionKey::new(key.session, key.secret, attachment.epoch + 1);
-    let attached = trio.client(1).attach(next);
-    let back = trio.wait(attached).expect("the secret is right");
-    assert_eq!(next_response(&mut trio, &gateway, 7), GatewayAnswer::Over(Detach::Moved));
+    let attached = testbed.client(1).attach(next);
+    let back = testbed.wait(attached).expect("the secret is right");
+    assert_eq!(next_response(&mut testbed, &gateway, 7), GatewayAnswer::Over(Detach::Moved));
     // The client's departure must not affect the session's next owner.
     gateway.send(vec![(7, GatewayRequest::Leave)]);
     drop(gateway);
-    trio.run(Duration::from_secs(10));
+    testbed.run(Duration::from_secs(10));
     assert_eq!(back.over(), None, "its keep-alives go on");
-    trio.wait(back.set(&path("/a"), "mine", None)).expect("in sequence");
+    testbed.wait(back.set(&path("/a"), "mine", None)).expect("in sequence");
 }
 
 #[test]
 fn a_client_takes_its_session_back_only_after_it_was_told_of_the_move() {
-    let mut trio = Trio::new();
-    let leader = trio.leader();
+    let mut testbed = Testbed::new();
+    let leader = testbed.leader();
     let follower = leader % 3 + 1;
-    let handle = trio.session(leader);
+    let handle = testbed.session(leader);
     let key = handle.key();
-    let gateway = trio.client(follower).gateway(|| {});
-    let attach_at_follower = |trio: &mut Trio| {
+    let gateway = testbed.client(follower).gateway(|| {});
+    let attach_at_follower = |testbed: &mut Testbed| {
         gateway.send(vec![(7, attach(key.session, key.secret))]);
-        match next_response(trio, &gateway, 7) {
+        match next_response(testbed, &gateway, 7) {
             GatewayAnswer::Session(result) => result,
             other => panic!("{other:?}"),
         }
     };
-    let first = attach_at_follower(&mut trio).expect("the secret is right");
-    let second = attach_at_follower(&mut trio).expect("it still has the session");
+    let first = attach_at_follower(&mut testbed).expect("the secret is right");
+    let second = attach_at_follower(&mut testbed).expect("it still has the session");
     assert_eq!(second.epoch, first.epoch + 1);
 
     // The follower is stalled while the session moves, and so learns of it too late.
-    let stalled = trio.hosts[follower as usize - 1].take();
+    let stalled = testbed.hosts[follower as usize - 1].take();
     let epoch = second.epoch + 1;
-    let attached = trio.client(leader).attach(SessionKey::new(key.session, key.secret, epoch));
-    let moved = trio.wait(attached).expect("the secret is right");
-    trio.hosts[follower as usize - 1] = stalled;
-    let refusal = attach_at_follower(&mut trio).expect_err("the session has moved");
+    let attached = testbed.client(leader).attach(SessionKey::new(key.session, key.secret, epoch));
+    let moved = testbed.wait(attached).expect("the secret is right");
+    testbed.hosts[follower as usize - 1] = stalled;
+    let refusal = attach_at_follower(&mut testbed).expect_err("the session has moved");
     assert_eq!(refusal.op(), Some(&OpError::Moved { session: key.session, epoch }));
-    trio.wait(moved.set(&Path::root(), "", None)).expect("it keeps the session");
+    testbed.wait(moved.set(&Path::root(), "", None)).expect("it keeps the session");
 
-    attach_at_follower(&mut trio).expect("it now knows that it takes the session from another");
+    attach_at_follower(&mut testbed).expect("it now knows that it takes the session from another");
 }
 
 #[test]
 fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
-    let mut trio = Trio::new();
-    let gateway = trio.client(1).gateway(|| {});
+    let mut testbed = Testbed::new();
+    let gateway = testbed.client(1).gateway(|| {});
     let open = |secret| GatewayRequest::Open {
         secret: Secret::from_bytes([secret; 16]),
         ttl: Duration::from_secs(3),
@@ -106,17 +106,17 @@ fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
     };
     let opened = [1, 2].map(|client| {
         gateway.send(vec![(client, open(client as u8))]);
-        match next_response(&mut trio, &gateway, client) {
+        match next_response(&mut testbed, &gateway, client) {
             GatewayAnswer::Session(Ok(attachment)) => attachment.session,
             other => panic!("{other:?}"),
         }
     });
     gateway.send(vec![(1, GatewayRequest::Leave)]);
     for _ in 0..10 {
-        trio.run(Duration::from_secs(1));
+        testbed.run(Duration::from_secs(1));
         gateway.send(vec![(1, GatewayRequest::KeepAlive), (2, GatewayRequest::KeepAlive)]);
     }
-    let host = trio.hosts[0].as_ref().expect("it runs");
+    let host = testbed.hosts[0].as_ref().expect("it runs");
     let lives = opened.map(|session| host.node().session_epoch(session).is_some());
     assert_eq!(lives, [false, true]);
 }
@@ -124,15 +124,15 @@ fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
 /// A handle may attach with any epoch, including the maximum, which has no successor.
 #[test]
 fn a_session_with_the_last_epoch_is_refused_to_a_gateway() {
-    let mut trio = Trio::new();
-    let handle = trio.session(1);
+    let mut testbed = Testbed::new();
+    let handle = testbed.session(1);
     let key = handle.key();
     let last = SessionKey::new(key.session, key.secret, u64::MAX);
-    let attached = trio.client(1).attach(last);
-    let _session = trio.wait(attached).expect("the secret is right");
-    let gateway = trio.client(1).gateway(|| {});
+    let attached = testbed.client(1).attach(last);
+    let _session = testbed.wait(attached).expect("the secret is right");
+    let gateway = testbed.client(1).gateway(|| {});
     gateway.send(vec![(7, attach(key.session, key.secret))]);
-    let refused = next_response(&mut trio, &gateway, 7);
+    let refused = next_response(&mut testbed, &gateway, 7);
     let GatewayAnswer::Session(Err(Error::Request(RequestError::Op(error)))) = refused else {
         panic!("{refused:?}");
     };
@@ -141,7 +141,7 @@ fn a_session_with_the_last_epoch_is_refused_to_a_gateway() {
 
 #[test]
 fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one() {
-    let mut sole = Trio::sole_voter(|config| {
+    let mut sole = Testbed::sole_voter(|config| {
         let limits = crate::Limits::default();
         config.limits(crate::Limits { pending_count_max: 4_096, request_ticks_max: 30, ..limits })
     });
@@ -164,7 +164,7 @@ fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one
         let op = Op::Set { path: Path::root(), data: vec![0; bytes].into(), version: None };
         (7, GatewayRequest::Txn(op.into()))
     };
-    let stat = |sole: &mut Trio| sole.host(1).node().view().read(&Path::root()).expect("root").1;
+    let stat = |sole: &mut Testbed| sole.host(1).node().view().read(&Path::root()).expect("root").1;
     gateway.send(vec![write(1), write(1), write(1)]);
     sole.run(Duration::from_millis(100));
     assert_eq!(stat(&mut sole).version, 3);
@@ -177,7 +177,7 @@ fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one
 
 #[test]
 fn a_gateway_learns_that_its_host_has_stopped() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let gateway = sole.client(1).gateway(|| {});
     gateway.send(vec![(7, GatewayRequest::Leave)]);
     sole.step();

@@ -11,61 +11,61 @@ use crate::{client::Completion, config::ConfigError, node::ReadOp};
 /// The missing ancestors of a contender's znode are created as containers.
 #[test]
 fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
-    let mut trio = Trio::new();
-    let (session, client) = (trio.session(1), trio.client(2));
-    trio.wait(client.create(&path("/kept"), "", CreateMode::Persistent)).expect("made");
-    let is_there = |trio: &mut Trio, place| {
+    let mut testbed = Testbed::new();
+    let (session, client) = (testbed.session(1), testbed.client(2));
+    testbed.wait(client.create(&path("/kept"), "", CreateMode::Persistent)).expect("made");
+    let is_there = |testbed: &mut Testbed, place| {
         let found = client.exists(&path(place), Consistency::Linearizable);
-        trio.wait(found).expect("read").is_some()
+        testbed.wait(found).expect("read").is_some()
     };
-    let mut limits = trio.wait(client.status()).expect("it runs").limits;
+    let mut limits = testbed.wait(client.status()).expect("it runs").limits;
     limits.container_grace = Duration::from_secs(2);
-    trio.wait(client.set_limits(limits)).expect("in range");
+    testbed.wait(client.set_limits(limits)).expect("in range");
     let mut token = Zxid::ZERO;
     for _ in 0..2 {
         for place in ["/locks/a", "/kept/b"] {
             let mut turn = session.lock(&path(place));
-            let guard = trio.until("its turn", |_| turn.try_take()).expect("it is free");
+            let guard = testbed.until("its turn", |_| turn.try_take()).expect("it is free");
             assert!(guard.token() > token, "a token grows, also in a folder that was made anew");
             token = guard.token();
-            trio.wait(guard.release()).expect("released");
-            assert!(is_there(&mut trio, place), "the next contender may come at once");
+            testbed.wait(guard.release()).expect("released");
+            assert!(is_there(&mut testbed, place), "the next contender may come at once");
         }
         // Each level has its own grace period.
-        trio.run(Duration::from_secs(6));
-        assert!(!is_there(&mut trio, "/locks") && !is_there(&mut trio, "/kept/b"));
-        assert!(is_there(&mut trio, "/kept"));
+        testbed.run(Duration::from_secs(6));
+        assert!(!is_there(&mut testbed, "/locks") && !is_there(&mut testbed, "/kept/b"));
+        assert!(is_there(&mut testbed, "/kept"));
     }
 }
 
 #[test]
 fn a_permanent_refusal_ends_the_wait_to_join_a_queue() {
-    let mut trio = Trio::new();
-    let session = trio.session(1);
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
     let mut acquire = session.campaign(&path("/election"), vec![7; 2 << 20]);
-    let error = trio.until("it is refused", |_| acquire.try_take()).expect_err("too large");
+    let error = testbed.until("it is refused", |_| acquire.try_take()).expect_err("too large");
     assert!(
         matches!(error.op(), Some(OpError::Limit { limit: LimitName::PayloadBytes, .. })),
         "{error:?}"
     );
     let fits = session.campaign(&path("/election"), "me");
     let mut fits = fits;
-    assert!(trio.until("it leads", |_| fits.try_take()).is_ok());
+    assert!(testbed.until("it leads", |_| fits.try_take()).is_ok());
 }
 
 #[test]
 fn a_guard_says_held_when_it_is_handed_out() {
-    let mut trio = Trio::new();
-    let (holder, waiter) = (trio.session(1), trio.session(2));
+    let mut testbed = Testbed::new();
+    let (holder, waiter) = (testbed.session(1), testbed.session(2));
     let mut first = holder.lock(&path("/l"));
-    let first = trio.until("it is free", |_| first.try_take()).expect("free");
+    let first = testbed.until("it is free", |_| first.try_take()).expect("free");
     let mut second = waiter.lock(&path("/l"));
-    trio.run(Duration::from_millis(500));
+    testbed.run(Duration::from_millis(500));
     assert_eq!(second.ahead(), Some(1));
     // All hosts are suspended for longer than any session's TTL. Missed ticks are not made up.
-    *trio.now.lock().unwrap() += Duration::from_secs(60);
+    *testbed.now.lock().unwrap() += Duration::from_secs(60);
     drop(first);
-    let second = trio.until("its turn comes", |_| second.try_take()).expect("both live on");
+    let second = testbed.until("its turn comes", |_| second.try_take()).expect("both live on");
     assert!(held(second.state()), "{:?}", second.state());
 }
 
@@ -101,24 +101,24 @@ impl Wake for PanickingWaker {
 
 #[test]
 fn a_waker_that_panics_leaves_the_node_alone() {
-    let mut trio = Trio::new();
-    let client = trio.client(1);
+    let mut testbed = Testbed::new();
+    let client = testbed.client(1);
     let panics = Arc::new(PanickingWaker(AtomicBool::new(false)));
     let waker = Waker::from(Arc::clone(&panics));
     let mut write: Completion<_> = client.create(&path("/a"), "", CreateMode::Persistent);
     let poll = Future::poll(std::pin::Pin::new(&mut write), &mut Context::from_waker(&waker));
     assert!(poll.is_pending());
-    assert!(trio.wait(write).is_ok());
+    assert!(testbed.wait(write).is_ok());
     assert!(panics.0.load(Ordering::SeqCst), "it was woken");
-    assert!(trio.wait(client.create(&path("/b"), "", CreateMode::Persistent)).is_ok());
+    assert!(testbed.wait(client.create(&path("/b"), "", CreateMode::Persistent)).is_ok());
 }
 
 #[test]
 fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
-    let mut trio = Trio::new();
-    let client = trio.client(1);
+    let mut testbed = Testbed::new();
+    let client = testbed.client(1);
     let watch = client.watch(Filter::Subtree(path("/")), None);
-    let mut watcher = trio.wait(watch).expect("armed");
+    let mut watcher = testbed.wait(watch).expect("armed");
     let mut observation = client.observe(&path("/election"));
     let panics = [(); 3].map(|()| Arc::new(PanickingWaker(AtomicBool::new(false))));
     let wakers = panics.clone().map(Waker::from);
@@ -127,14 +127,14 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     assert!(Future::poll(next, &mut Context::from_waker(&wakers[1])).is_pending());
     let told = Arc::clone(&panics[2]);
     let _gateway = client.gateway(move || Arc::clone(&told).wake());
-    let session = trio.session(1);
+    let session = testbed.session(1);
     let mut campaign = session.campaign(&path("/election"), "me");
-    assert!(trio.until("it leads", |_| campaign.try_take()).is_ok());
-    trio.run(Duration::from_millis(200));
+    assert!(testbed.until("it leads", |_| campaign.try_take()).is_ok());
+    testbed.run(Duration::from_millis(200));
     for it in panics {
         assert!(it.0.load(Ordering::SeqCst), "it was woken");
     }
-    assert!(trio.wait(client.create(&path("/b"), "", CreateMode::Persistent)).is_ok());
+    assert!(testbed.wait(client.create(&path("/b"), "", CreateMode::Persistent)).is_ok());
 }
 
 /// A waker that reads the tree at the moment when it is woken.
@@ -149,19 +149,19 @@ impl Wake for ReadingWaker {
 
 #[test]
 fn a_view_reflects_every_response_of_its_client() {
-    let mut trio = Trio::new();
-    let client = trio.client(1);
+    let mut testbed = Testbed::new();
+    let client = testbed.client(1);
     let watch = client.watch(Filter::Subtree(path("/")), None);
-    let mut watcher = trio.wait(watch).expect("armed");
+    let mut watcher = testbed.wait(watch).expect("armed");
     for n in 0..10 {
         // From here on views are published.
         let view = client.view();
-        trio.wait(view).expect("the node lives");
+        testbed.wait(view).expect("the node lives");
         let looks = Arc::new(ReadingWaker(client.clone(), Mutex::default()));
         let waker = Waker::from(Arc::clone(&looks));
         assert!(watcher.poll_next(&mut Context::from_waker(&waker)).is_pending());
         drop(client.create(&path(&format!("/{n}")), "", CreateMode::Persistent));
-        let told = trio.until("the event", |_| watcher.next_timeout(Duration::ZERO));
+        let told = testbed.until("the event", |_| watcher.next_timeout(Duration::ZERO));
         let seen = looks.1.lock().unwrap().expect("there is a view");
         assert!(seen >= told.expect("it lives").zxid, "the view shows the tree before the event");
     }
@@ -169,49 +169,49 @@ fn a_view_reflects_every_response_of_its_client() {
 
 #[test]
 fn every_call_on_an_ended_session_reports_the_end() {
-    let mut trio = Trio::new();
-    let session = trio.session(1);
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
     let clone = session.clone();
-    trio.wait(session.close()).expect("closed");
+    testbed.wait(session.close()).expect("closed");
     let over = Error::SessionOver { session: clone.id(), cause: Detach::Closed };
     assert_eq!(clone.over(), Some(Detach::Closed));
     let read = clone.get(&path("/"), Consistency::Local);
-    assert_eq!(trio.wait(read).map(drop), Err(over.clone()));
+    assert_eq!(testbed.wait(read).map(drop), Err(over.clone()));
     let write = clone.set(&path("/"), "", None);
-    assert_eq!(trio.wait(write).map(drop), Err(over.clone()));
+    assert_eq!(testbed.wait(write).map(drop), Err(over.clone()));
     let watch = clone.watch(Filter::Node(path("/")), None);
-    assert_eq!(trio.wait(watch).map(drop), Err(over));
+    assert_eq!(testbed.wait(watch).map(drop), Err(over));
 
-    let session = trio.session(1);
+    let session = testbed.session(1);
     let clone = session.clone();
     let _key = session.leave();
-    trio.run(Duration::from_millis(50));
+    testbed.run(Duration::from_millis(50));
     assert_eq!(clone.over(), Some(Detach::Moved));
 }
 
 #[test]
 fn requests_to_a_stopped_host_are_not_retryable() {
-    let mut trio = Trio::new();
-    let client = trio.client(1);
-    trio.hosts[0] = None;
+    let mut testbed = Testbed::new();
+    let client = testbed.client(1);
+    testbed.hosts[0] = None;
     let error = client.status().wait().expect_err("it is gone");
     assert!(!error.is_retryable() && !error.outcome_unknown(), "{error}");
     // One member of three cannot elect a leader, so nothing was sent that could take effect.
-    let alone = trio.client(2);
-    trio.hosts[2] = None;
-    trio.run(Duration::from_secs(2));
+    let alone = testbed.client(2);
+    testbed.hosts[2] = None;
+    testbed.run(Duration::from_secs(2));
     let read = alone.read(ReadOp::Barrier, Consistency::Linearizable);
-    let error = trio.wait(read).expect_err("no leader");
+    let error = testbed.wait(read).expect_err("no leader");
     assert_eq!(error, Error::Request(RequestError::TimedOut));
 }
 
 #[test]
 fn a_sequential_create_numbers_whatever_the_mode() {
-    let mut trio = Trio::new();
-    let client = trio.client(1);
+    let mut testbed = Testbed::new();
+    let client = testbed.client(1);
     for mode in [CreateMode::Persistent, CreateMode::PersistentSequential] {
         let prefix = Path::sequential_prefix("/n-").expect("valid");
-        let made = trio.wait(client.create_sequential(prefix, "", mode)).expect("made");
+        let made = testbed.wait(client.create_sequential(prefix, "", mode)).expect("made");
         let name = made.path().expect("made").as_str();
         assert!(name.len() == "/n-".len() + 10, "{name}");
     }

@@ -12,20 +12,20 @@ const MS: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(10);
 
 struct IdleHosts {
-    trio: Trio,
+    testbed: Testbed,
     wake_at: [Duration; 3],
     /// The number of wakeups of each host.
     wakes: [u32; 3],
 }
 
 impl IdleHosts {
-    fn new(trio: Trio) -> Self {
-        Self { trio, wake_at: [Duration::ZERO; 3], wakes: [0; 3] }
+    fn new(testbed: Testbed) -> Self {
+        Self { testbed, wake_at: [Duration::ZERO; 3], wakes: [0; 3] }
     }
 
     fn run(&mut self, ms: u32) {
         for _ in 0..ms {
-            *self.trio.now.lock().unwrap() += MS;
+            *self.testbed.now.lock().unwrap() += MS;
             let mut woke = [false; 3];
             for at in (0..3).cycle().take(24) {
                 woke[at] |= self.turn(at);
@@ -35,8 +35,8 @@ impl IdleHosts {
     }
 
     fn turn(&mut self, at: usize) -> bool {
-        let mono = *self.trio.now.lock().unwrap();
-        let Some(host) = &mut self.trio.hosts[at] else { return false };
+        let mono = *self.testbed.now.lock().unwrap();
+        let Some(host) = &mut self.testbed.hosts[at] else { return false };
         if mono < self.wake_at[at] && !host.client().signal().has_work(false) {
             return false;
         }
@@ -47,22 +47,22 @@ impl IdleHosts {
     }
 
     /// Runs until the condition holds, and returns the elapsed milliseconds.
-    fn until(&mut self, mut is_so: impl FnMut(&mut Trio) -> bool) -> u32 {
+    fn until(&mut self, mut is_so: impl FnMut(&mut Testbed) -> bool) -> u32 {
         let found = (1..10_000).find(|_| {
             self.run(1);
-            is_so(&mut self.trio)
+            is_so(&mut self.testbed)
         });
         found.expect("within ten seconds")
     }
 }
 
-fn host_of(trio: &mut Trio, n: u64) -> &mut Host {
-    trio.hosts[n as usize - 1].as_mut().expect("it runs")
+fn host_of(testbed: &mut Testbed, n: u64) -> &mut Host {
+    testbed.hosts[n as usize - 1].as_mut().expect("it runs")
 }
 
 #[test]
 fn an_idle_member_wakes_once_for_each_heartbeat() {
-    let mut all = IdleHosts::new(Trio::new());
+    let mut all = IdleHosts::new(Testbed::new());
     all.run(100);
     all.wakes = [0; 3];
     all.run(1_000);
@@ -72,12 +72,12 @@ fn an_idle_member_wakes_once_for_each_heartbeat() {
 #[test]
 fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
     let [awake, asleep] = [true, false].map(|is_kept_awake| {
-        let mut all = IdleHosts::new(Trio::new());
-        let leader = all.trio.leader();
+        let mut all = IdleHosts::new(Testbed::new());
+        let leader = all.testbed.leader();
         all.run(100);
-        all.trio.hosts[leader as usize - 1] = None;
-        all.until(|trio| {
-            let hosts = || trio.hosts.iter().flatten();
+        all.testbed.hosts[leader as usize - 1] = None;
+        all.until(|testbed| {
+            let hosts = || testbed.hosts.iter().flatten();
             hosts().filter(|_| is_kept_awake).for_each(|it| it.client().signal().request_turn());
             hosts().any(|it| it.node().status().leader != Some(id(leader)))
         })
@@ -89,19 +89,19 @@ fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
 #[ignore = "slow"]
 fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
     let lives = [1, 7, 17, u32::MAX].map(|woken_each_ms| {
-        let mut trio = Trio::new();
-        let leader = trio.leader();
+        let mut testbed = Testbed::new();
+        let leader = testbed.leader();
         let other = leader % 3 + 1;
-        let (session, mine) = (trio.session(other), path("/mine"));
-        trio.wait(session.create(&mine, "", CreateMode::Ephemeral)).expect("made");
-        trio.hosts[other as usize - 1] = None;
-        let (zxid, mut ms) = (host_of(&mut trio, leader).node().zxid(), 0);
-        IdleHosts::new(trio).until(|trio| {
+        let (session, mine) = (testbed.session(other), path("/mine"));
+        testbed.wait(session.create(&mine, "", CreateMode::Ephemeral)).expect("made");
+        testbed.hosts[other as usize - 1] = None;
+        let (zxid, mut ms) = (host_of(&mut testbed, leader).node().zxid(), 0);
+        IdleHosts::new(testbed).until(|testbed| {
             ms += 1;
             if ms % woken_each_ms == 0 {
-                trio.client(leader).signal().request_turn();
+                testbed.client(leader).signal().request_turn();
             }
-            host_of(trio, leader).node().zxid() > zxid
+            host_of(testbed, leader).node().zxid() > zxid
         })
     });
     assert!((2_980..3_150).contains(&lives[0]), "{lives:?}");
@@ -113,12 +113,13 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
 #[ignore = "slow"]
 fn the_first_tick_after_an_entry_has_the_true_time() {
     for ms in 100..120 {
-        let mut all = IdleHosts::new(Trio::new());
-        let leader = all.trio.leader();
+        let mut all = IdleHosts::new(Testbed::new());
+        let leader = all.testbed.leader();
         all.run(ms);
-        let write = all.trio.client(leader % 3 + 1).create(&path("/a"), "", CreateMode::Persistent);
+        let write =
+            all.testbed.client(leader % 3 + 1).create(&path("/a"), "", CreateMode::Persistent);
         all.until(|_| write.is_done());
-        let host = host_of(&mut all.trio, leader);
+        let host = host_of(&mut all.testbed, leader);
         let mono = host.next_due() + TICK / 2;
         host.turn(Now { mono, wall_ms: 7 });
         assert_eq!(host.node().now(), mono, "at {ms} ms");
@@ -133,12 +134,12 @@ fn an_alarm_that_is_set_while_the_member_sleeps_is_a_tick_late_at_most() {
             self.0.store(true, Ordering::SeqCst);
         }
     }
-    let mut all = IdleHosts::new(Trio::new());
+    let mut all = IdleHosts::new(Testbed::new());
     for ms in 1..50 {
         all.run(60 + ms * 7 % 20);
         let rung = Arc::new(WakeFlag(AtomicBool::new(false)));
         let waker = Waker::from(Arc::clone(&rung));
-        let mut sleep = pin!(all.trio.client(1).sleep(MS * ms));
+        let mut sleep = pin!(all.testbed.client(1).sleep(MS * ms));
         assert!(sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         let took = all.until(|_| rung.0.load(Ordering::SeqCst));
         assert!((ms..=ms.max(10)).contains(&took), "{took} ms for {ms}");

@@ -12,17 +12,17 @@ const STEP: Duration = Duration::from_millis(10);
 const LEFT_MIN: Duration = Duration::from_millis(1_100);
 
 /// Returns a session and a lease of it whose keep-alives are due in the same tick, or nearly so.
-fn leased(trio: &mut Trio, n: u64) -> Lease {
-    let session = trio.session(n);
-    trio.wait(session.grant_lease(TTL)).expect("granted")
+fn leased(testbed: &mut Testbed, n: u64) -> Lease {
+    let session = testbed.session(n);
+    testbed.wait(session.grant_lease(TTL)).expect("granted")
 }
 
 /// Runs the hosts for `time`, and asserts that the lease and its session are renewed in time.
-fn run_renewed(trio: &mut Trio, lease: &Lease, time: Duration) {
+fn run_renewed(testbed: &mut Testbed, lease: &Lease, time: Duration) {
     let client = lease.session().client();
     let end = client.now() + time;
     while client.now() < end {
-        trio.step();
+        testbed.step();
         let left = lease.until().saturating_sub(client.now());
         assert!(left > LEFT_MIN, "{left:?} are left at {:?}", client.now());
     }
@@ -72,33 +72,33 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
 
 #[test]
 fn a_refused_keep_alive_is_repeated() {
-    let mut trio = Trio::new();
-    let lease = leased(&mut trio, 1);
-    run_renewed(&mut trio, &lease, TTL / 3 - 10 * STEP);
-    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = Some(SubmitError::Quarantined);
-    run_renewed(&mut trio, &lease, 20 * STEP);
-    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
-    run_renewed(&mut trio, &lease, TTL);
+    let mut testbed = Testbed::new();
+    let lease = leased(&mut testbed, 1);
+    run_renewed(&mut testbed, &lease, TTL / 3 - 10 * STEP);
+    testbed.hosts[0].as_mut().unwrap().node_mut().forced_refusal = Some(SubmitError::Quarantined);
+    run_renewed(&mut testbed, &lease, 20 * STEP);
+    testbed.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
+    run_renewed(&mut testbed, &lease, TTL);
 }
 
 #[test]
 fn a_keep_alive_that_is_lost_on_its_way_to_the_leader_is_repeated() {
-    let mut trio = Trio::new();
-    let leader = trio.leader();
+    let mut testbed = Testbed::new();
+    let leader = testbed.leader();
     let follower = leader % 3 + 1;
-    let lease = leased(&mut trio, follower);
-    run_renewed(&mut trio, &lease, TTL / 3 - 10 * STEP);
-    trio.board.cut_one_way(id(follower), id(leader));
-    run_renewed(&mut trio, &lease, 20 * STEP);
-    trio.board.heal();
-    run_renewed(&mut trio, &lease, TTL);
-    assert_eq!(trio.leader(), leader, "a new leader would have been sent it anyway");
+    let lease = leased(&mut testbed, follower);
+    run_renewed(&mut testbed, &lease, TTL / 3 - 10 * STEP);
+    testbed.board.cut_one_way(id(follower), id(leader));
+    run_renewed(&mut testbed, &lease, 20 * STEP);
+    testbed.board.heal();
+    run_renewed(&mut testbed, &lease, TTL);
+    assert_eq!(testbed.leader(), leader, "a new leader would have been sent it anyway");
 }
 
 #[test]
 fn a_refused_keep_alive_of_a_gateway_client_is_repeated_until_it_is_accepted() {
-    let mut trio = Trio::new();
-    let gateway = trio.client(1).gateway(|| {});
+    let mut testbed = Testbed::new();
+    let gateway = testbed.client(1).gateway(|| {});
     let open = GatewayRequest::Open {
         secret: Secret::from_bytes([1; 16]),
         ttl: TTL,
@@ -106,12 +106,12 @@ fn a_refused_keep_alive_of_a_gateway_client_is_repeated_until_it_is_accepted() {
         seen: Zxid::ZERO,
     };
     gateway.send(vec![(7, open)]);
-    trio.run(10 * STEP);
-    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = Some(SubmitError::Quarantined);
+    testbed.run(10 * STEP);
+    testbed.hosts[0].as_mut().unwrap().node_mut().forced_refusal = Some(SubmitError::Quarantined);
     gateway.send(vec![(7, GatewayRequest::KeepAlive)]);
-    trio.run(10 * STEP);
-    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
-    trio.run(2 * TTL);
+    testbed.run(10 * STEP);
+    testbed.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
+    testbed.run(2 * TTL);
     let mut events = Vec::new();
     gateway.take(&mut events);
     events.retain(|event| matches!(event, GatewayEvent::Guest(..)));

@@ -92,25 +92,25 @@ impl HistogramFn for Samples {
 fn the_metrics_follow_a_slow_commit_a_removal_and_the_end_of_each_member() {
     let recording = Recording::default();
     let _guard = metrics::set_default_local_recorder(&recording);
-    let mut trio = Trio::unturned(|config| config).ready();
-    let absent = trio.leader();
-    trio.hosts[absent as usize - 1] = None;
-    let leader = trio.leader();
+    let mut testbed = Testbed::unturned(|config| config).ready();
+    let absent = testbed.leader();
+    testbed.hosts[absent as usize - 1] = None;
+    let leader = testbed.leader();
     let follower = 1 + 2 + 3 - absent - leader;
-    trio.run(Duration::from_millis(100));
+    testbed.run(Duration::from_millis(100));
     assert_eq!(recording.samples("election_seconds", leader, "").len(), 1);
 
     // The commit waits for a follower that stalls for 30 ms.
     let commits_before = recording.samples("commit_seconds", leader, "").len();
-    let stalled = trio.hosts[follower as usize - 1].take();
-    let write = trio.client(leader).set(&Path::root(), "new", None);
-    trio.run(Duration::from_millis(30));
-    trio.hosts[follower as usize - 1] = stalled;
-    trio.wait(write).expect("written");
+    let stalled = testbed.hosts[follower as usize - 1].take();
+    let write = testbed.client(leader).set(&Path::root(), "new", None);
+    testbed.run(Duration::from_millis(30));
+    testbed.hosts[follower as usize - 1] = stalled;
+    testbed.wait(write).expect("written");
     assert_eq!(recording.samples("commit_seconds", leader, "")[commits_before..], [0.03]);
     assert!(recording.samples("commit_seconds", follower, "").is_empty());
 
-    trio.run(INTERVAL);
+    testbed.run(INTERVAL);
     assert_eq!(recording.value("requests_total", leader, "write ok"), 1.0);
     assert_eq!(recording.value("members_behind", leader, ""), 1.0);
     assert!(recording.value("lag_entries", leader, &absent.to_string()) > 0.0);
@@ -118,14 +118,14 @@ fn the_metrics_follow_a_slow_commit_a_removal_and_the_end_of_each_member() {
     assert!(recording.value("has_leader", absent, "").is_nan());
     assert_eq!(recording.value("term", absent, ""), 0.0);
 
-    trio.wait(trio.client(leader).remove(id(absent))).expect("removed");
-    trio.run(INTERVAL);
+    testbed.wait(testbed.client(leader).remove(id(absent))).expect("removed");
+    testbed.run(INTERVAL);
     assert_eq!(recording.value("lag_entries", leader, &absent.to_string()), 0.0);
 
     // The end of a member publishes its last counts at once.
-    trio.host(leader).inbox().mailbox.count_refused_client();
-    trio.host(leader).node_mut().end_with_violation("a gap".to_owned());
-    trio.step();
+    testbed.host(leader).inbox().mailbox.count_refused_client();
+    testbed.host(leader).node_mut().end_with_violation("a gap".to_owned());
+    testbed.step();
     assert_eq!(recording.value("role", leader, "ended"), 1.0);
     assert_eq!(recording.value("refused_connections_total", leader, "zookeeper_full"), 1.0);
 }
@@ -149,13 +149,13 @@ fn a_snapshot_is_timed_once_when_it_is_installed() {
 fn a_write_that_a_deposed_leader_has_lost_is_not_timed_as_a_commit() {
     let recording = Recording::default();
     let _guard = metrics::set_default_local_recorder(&recording);
-    let mut trio = Trio::unturned(|config| config).ready();
-    let deposed = trio.leader();
-    trio.board.isolate(id(deposed));
+    let mut testbed = Testbed::unturned(|config| config).ready();
+    let deposed = testbed.leader();
+    testbed.board.isolate(id(deposed));
     let commits = recording.samples("commit_seconds", deposed, "");
-    let _lost = trio.client(deposed).set(&Path::root(), "lost", None);
-    trio.run(Duration::from_millis(400));
-    trio.board.heal();
-    trio.run(Duration::from_millis(100));
+    let _lost = testbed.client(deposed).set(&Path::root(), "lost", None);
+    testbed.run(Duration::from_millis(400));
+    testbed.board.heal();
+    testbed.run(Duration::from_millis(100));
     assert_eq!(recording.samples("commit_seconds", deposed, ""), commits);
 }

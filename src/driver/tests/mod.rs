@@ -51,25 +51,25 @@ fn patient_limits() -> crate::Limits {
 }
 
 fn sole_founder() -> crate::ConfigBuilder {
-    Config::founding(ClusterId::named("trio"), id(1), [id(1)]).found_at_once(true)
+    Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).found_at_once(true)
 }
 
-/// Three hosts in one thread, on virtual time.
-pub(crate) struct Trio {
+/// One host or three in one thread, on virtual time.
+pub(crate) struct Testbed {
     pub(crate) hosts: Vec<Option<Host>>,
     pub(crate) board: MemoryNetwork,
     pub(crate) now: Arc<Mutex<Duration>>,
 }
 
-impl Trio {
+impl Testbed {
     pub(crate) fn new() -> Self {
         Self::configured(|config| config)
     }
 
     pub(crate) fn configured(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
-        let mut trio = Self::unturned(set);
-        trio.run(Duration::from_secs(3));
-        trio
+        let mut testbed = Self::unturned(set);
+        testbed.run(Duration::from_secs(3));
+        testbed
     }
 
     fn unturned(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
@@ -81,8 +81,8 @@ impl Trio {
 
     /// Turns the hosts until all of them are ready.
     fn ready(mut self) -> Self {
-        self.until("readiness", |trio| {
-            let mut hosts = trio.hosts.iter().flatten();
+        self.until("readiness", |testbed| {
+            let mut hosts = testbed.hosts.iter().flatten();
             hosts.try_for_each(|host| host.node().status().check_ready()).ok()
         });
         self
@@ -167,8 +167,8 @@ impl Trio {
     }
 
     pub(crate) fn leader(&mut self) -> u64 {
-        self.until("a leader", |trio| {
-            let hosts = trio.hosts.iter().flatten();
+        self.until("a leader", |testbed| {
+            let hosts = testbed.hosts.iter().flatten();
             let leads = |host: &&Host| host.node().status().role == Role::Leader;
             hosts.into_iter().find(leads).map(|it| it.id().as_u64())
         })
@@ -218,7 +218,7 @@ fn host_in(
     (board, now): (&MemoryNetwork, &Arc<Mutex<Duration>>),
     set: impl FnOnce(crate::ConfigBuilder) -> crate::ConfigBuilder,
 ) -> Host {
-    let config = Config::founding(ClusterId::named("trio"), id(n), [1, 2, 3].map(id))
+    let config = Config::founding(ClusterId::named("testbed"), id(n), [1, 2, 3].map(id))
         .found_at_once(true)
         .tick_interval(Duration::from_millis(10))
         .renewal_interval(Duration::from_millis(100));
@@ -243,64 +243,64 @@ fn held(state: State) -> bool {
 
 #[test]
 fn a_client_writes_and_reads_its_own_writes_at_every_member() {
-    let mut trio = Trio::new();
+    let mut testbed = Testbed::new();
     for n in 1..=3 {
-        let client = trio.client(n);
+        let client = testbed.client(n);
         let node = path(&format!("/n{n}"));
-        let made = trio.wait(client.create(&node, "1", CreateMode::Persistent));
+        let made = testbed.wait(client.create(&node, "1", CreateMode::Persistent));
         let made = made.expect("a leader is there");
         assert_eq!(made.path(), Some(&node));
-        let got = trio.wait(client.get(&node, Consistency::Local));
+        let got = testbed.wait(client.get(&node, Consistency::Local));
         assert_eq!(got.expect("its own apply answered").0, "1");
-        let again = trio.wait(client.create(&node, "2", CreateMode::Persistent));
+        let again = testbed.wait(client.create(&node, "2", CreateMode::Persistent));
         let error = again.expect_err("it exists");
         assert!(matches!(error.op(), Some(OpError::NodeExists { .. })));
         assert!(!error.is_retryable() && !error.outcome_unknown());
         for reader in 1..=3 {
-            let client = trio.client(reader);
+            let client = testbed.client(reader);
             let read = client.get(&node, Consistency::Linearizable);
-            assert_eq!(trio.wait(read).expect("a leader is there").0, "1");
+            assert_eq!(testbed.wait(read).expect("a leader is there").0, "1");
             let read = client.exists(&node, Consistency::AtLeast(made.zxid));
-            assert!(trio.wait(read).expect("it gets there").is_some());
+            assert!(testbed.wait(read).expect("it gets there").is_some());
         }
     }
 }
 
 #[test]
 fn a_session_lives_while_its_handle_does_and_is_closed_with_it() {
-    let mut trio = Trio::new();
-    let session = trio.session(2);
+    let mut testbed = Testbed::new();
+    let session = testbed.session(2);
     let node = path("/here");
-    let made = trio.wait(session.create(&node, "me", CreateMode::Ephemeral));
+    let made = testbed.wait(session.create(&node, "me", CreateMode::Ephemeral));
     made.expect("the session lives");
-    trio.run(Duration::from_secs(12));
+    testbed.run(Duration::from_secs(12));
     assert_eq!(session.over(), None, "four times its time to live");
-    assert!(session.until() > trio.client(2).now(), "renewed");
-    let client = trio.client(1);
+    assert!(session.until() > testbed.client(2).now(), "renewed");
+    let client = testbed.client(1);
     let read = client.exists(&node, Consistency::Linearizable);
-    assert!(trio.wait(read).expect("a leader is there").is_some());
+    assert!(testbed.wait(read).expect("a leader is there").is_some());
     drop(session);
-    trio.until("the node goes", |trio| {
+    testbed.until("the node goes", |testbed| {
         let read = client.exists(&node, Consistency::Linearizable);
-        trio.wait(read).expect("a leader is there").is_none().then_some(())
+        testbed.wait(read).expect("a leader is there").is_none().then_some(())
     });
 }
 
 #[test]
 fn a_session_that_is_cut_off_is_suspended_before_it_ends_and_learns_of_it() {
-    let mut trio = Trio::new();
-    let leader = trio.leader();
+    let mut testbed = Testbed::new();
+    let leader = testbed.leader();
     let away = leader % 3 + 1;
-    let session = trio.session(away);
+    let session = testbed.session(away);
     let mut lock = session.lock(&path("/locks/a"));
-    let guard = trio.until("the lock", |_| lock.try_take());
+    let guard = testbed.until("the lock", |_| lock.try_take());
     let guard = guard.expect("nobody else wants it");
     assert!(held(guard.state()));
-    trio.board.isolate(id(away));
-    let other = trio.session(leader);
+    testbed.board.isolate(id(away));
+    let other = testbed.session(leader);
     let mut next = other.lock(&path("/locks/a"));
     let token = guard.token();
-    let taken = trio.until("the next holder", |_| {
+    let taken = testbed.until("the next holder", |_| {
         let taken = next.try_take();
         assert!(taken.is_none() || !held(guard.state()), "two hold it");
         taken
@@ -309,31 +309,32 @@ fn a_session_that_is_cut_off_is_suspended_before_it_ends_and_learns_of_it() {
     assert_eq!(guard.state(), State::Suspended { token });
     assert!(taken.token() > token);
     assert!(held(taken.state()));
-    trio.board.heal();
-    trio.until("it learns", |_| session.over());
+    testbed.board.heal();
+    testbed.until("it learns", |_| session.over());
     assert_eq!(session.over(), Some(Detach::Expired));
     assert_eq!(guard.state(), State::Lost);
-    let late = trio.wait(guard.txn(Txn::new(Op::Delete { path: path("/locks"), version: None })));
+    let late =
+        testbed.wait(guard.txn(Txn::new(Op::Delete { path: path("/locks"), version: None })));
     assert!(matches!(late, Err(Error::SessionOver { .. })));
 }
 
 #[test]
 fn locks_are_fair_timed_out_waits_leave_no_node_and_fences_hold() {
-    let mut trio = Trio::new();
+    let mut testbed = Testbed::new();
     let at = path("/locks/b");
-    let sessions: Vec<Session> = (1..=3).map(|n| trio.session(n)).collect();
+    let sessions: Vec<Session> = (1..=3).map(|n| testbed.session(n)).collect();
     let mut first = sessions[0].lock(&at);
-    let first = trio.until("the first", |_| first.try_take()).expect("free");
+    let first = testbed.until("the first", |_| first.try_take()).expect("free");
     let mut second = sessions[1].lock_with(Layout::Kazoo, &at, "second");
-    trio.until("its place", |_| second.ahead());
+    testbed.until("its place", |_| second.ahead());
     assert_eq!(second.ahead(), Some(1));
     let mut third = sessions[2].lock(&at);
-    trio.until("its place", |_| (third.ahead() == Some(2)).then_some(()));
+    testbed.until("its place", |_| (third.ahead() == Some(2)).then_some(()));
     assert!(third.try_take().is_none() && second.try_take().is_none());
     drop(third);
-    let client = trio.client(1);
-    trio.until("the third's node goes", |trio| {
-        let page = trio.wait(client.list(List::of(at.clone()), Consistency::Linearizable));
+    let client = testbed.client(1);
+    testbed.until("the third's node goes", |testbed| {
+        let page = testbed.wait(client.list(List::of(at.clone()), Consistency::Linearizable));
         (page.expect("a leader is there").children.len() == 2).then_some(())
     });
     let fence = first.fence();
@@ -344,12 +345,12 @@ fn locks_are_fair_timed_out_waits_leave_no_node_and_fences_hold() {
         mode: CreateMode::Persistent,
         acl: None,
     };
-    trio.wait(first.txn(write.clone().into())).expect("held");
+    testbed.wait(first.txn(write.clone().into())).expect("held");
     let released = first.release();
-    let second = trio.until("the second", |_| second.try_take());
+    let second = testbed.until("the second", |_| second.try_take());
     let second = second.expect("it is next");
-    trio.wait(released).expect("released");
-    let stale = trio.wait(sessions[0].txn(Txn::new(write).guard(fence)));
+    testbed.wait(released).expect("released");
+    let stale = testbed.wait(sessions[0].txn(Txn::new(write).guard(fence)));
     let stale = stale.expect_err("another holds it");
     assert!(matches!(stale.op(), Some(OpError::GuardFailed { .. })));
     assert!(held(second.state()));
@@ -357,25 +358,25 @@ fn locks_are_fair_timed_out_waits_leave_no_node_and_fences_hold() {
 
 #[test]
 fn an_election_is_observed_through_a_proclamation_and_a_succession() {
-    let mut trio = Trio::new();
+    let mut testbed = Testbed::new();
     let at = path("/app/leader");
-    let (one, two) = (trio.session(1), trio.session(2));
-    let mut seen = trio.client(3).observe(&at);
+    let (one, two) = (testbed.session(1), testbed.session(2));
+    let mut seen = testbed.client(3).observe(&at);
     let mut first = one.campaign(&at, "one");
-    let first = trio.until("a leader", |_| first.try_take()).expect("alone");
+    let first = testbed.until("a leader", |_| first.try_take()).expect("alone");
     let now = |it: &mut crate::client::Observation| it.next_timeout(Duration::ZERO);
-    let told = trio.until("it is seen", |_| now(&mut seen));
+    let told = testbed.until("it is seen", |_| now(&mut seen));
     assert_eq!(told.expect("open").proposal, "one");
-    trio.wait(first.proclaim("one again")).expect("it leads");
-    let told = trio.until("the new proposal", |_| now(&mut seen));
+    testbed.wait(first.proclaim("one again")).expect("it leads");
+    let told = testbed.until("the new proposal", |_| now(&mut seen));
     assert_eq!(told.expect("open").proposal, "one again");
     let mut second = two.campaign(&at, "two");
-    trio.run(Duration::from_millis(200));
+    testbed.run(Duration::from_millis(200));
     assert!(now(&mut seen).is_none(), "a candidate is no news");
-    trio.wait(first.resign()).expect("resigned");
-    let second = trio.until("a successor", |_| second.try_take());
+    testbed.wait(first.resign()).expect("resigned");
+    let second = testbed.until("a successor", |_| second.try_take());
     let second = second.expect("it is next");
-    let told = trio.until("it is seen", |_| now(&mut seen)).expect("open");
+    let told = testbed.until("it is seen", |_| now(&mut seen)).expect("open");
     assert_eq!(told.proposal, "two");
     assert_eq!(told.token, second.token());
 }
@@ -384,8 +385,8 @@ fn an_election_is_observed_through_a_proclamation_and_a_succession() {
 /// so, one task could release the writes of another task that has not seen the refusal.
 #[test]
 fn after_a_refusal_nothing_is_sent_until_the_application_has_read_it() {
-    let mut trio = Trio::new();
-    let session = trio.session(1);
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
     let big = vec![0; 2 << 20];
     let create =
         |name: &str, data: Vec<u8>| session.create(&path(name), data, CreateMode::Persistent);
@@ -393,12 +394,12 @@ fn after_a_refusal_nothing_is_sent_until_the_application_has_read_it() {
     let mut refused = create("/2", big);
     let third = create("/3", vec![3]);
     let fourth = create("/4", vec![4]);
-    trio.run(Duration::from_millis(100));
+    testbed.run(Duration::from_millis(100));
     // Submitted long after the refusal. Only the result of a withheld write has been read so far.
-    assert_eq!(trio.wait(third).expect_err("it would leave a hole"), Error::Withheld);
+    assert_eq!(testbed.wait(third).expect_err("it would leave a hole"), Error::Withheld);
     let fifth = create("/5", vec![5]);
-    assert!(trio.wait(first).is_ok());
-    trio.run(Duration::from_millis(100));
+    assert!(testbed.wait(first).is_ok());
+    testbed.run(Duration::from_millis(100));
     assert!(fifth.is_done());
     let limit = refused.try_take().expect("it was refused");
     assert!(matches!(
@@ -406,34 +407,34 @@ fn after_a_refusal_nothing_is_sent_until_the_application_has_read_it() {
         Err(Error::Submit(SubmitError::Limit { limit: LimitName::PayloadBytes, .. }))
     ));
     let sixth = create("/6", vec![6]);
-    assert!(trio.wait(sixth).is_ok(), "seen, so it goes on");
+    assert!(testbed.wait(sixth).is_ok(), "seen, so it goes on");
     for withheld in [fourth, fifth] {
-        let error = trio.wait(withheld).expect_err("it would leave a hole");
+        let error = testbed.wait(withheld).expect_err("it would leave a hole");
         assert_eq!(error, Error::Withheld);
         assert!(error.is_retryable() && !error.outcome_unknown());
     }
     for (name, there) in [("/1", true), ("/3", false), ("/4", false), ("/5", false), ("/6", true)] {
-        let read = trio.client(1).exists(&path(name), Consistency::Local);
-        assert_eq!(trio.wait(read).expect("local").is_some(), there, "{name}");
+        let read = testbed.client(1).exists(&path(name), Consistency::Local);
+        assert_eq!(testbed.wait(read).expect("local").is_some(), there, "{name}");
     }
 }
 
 #[test]
 fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
-    let mut trio = Trio::new();
-    let client = trio.client(2);
+    let mut testbed = Testbed::new();
+    let client = testbed.client(2);
     let armed = client.watch(Filter::Subtree(path("/w")), None);
-    let mut watcher = trio.wait(armed).expect("armed");
+    let mut watcher = testbed.wait(armed).expect("armed");
     assert_eq!(watcher.view().stat(&path("/w")), Ok(None));
     let make = client.create(&path("/w"), "", CreateMode::Persistent);
-    trio.wait(make).expect("made");
+    testbed.wait(make).expect("made");
     let (count, mut last) = (3_000, Zxid::ZERO);
     let mut seen = 0;
     for round in 0..count / 100 {
         let writes: Vec<_> =
             (0..100).map(|n| client.set(&path("/w"), format!("{round} {n}"), None)).collect();
         for write in writes {
-            trio.wait(write).expect("set");
+            testbed.wait(write).expect("set");
         }
         if round % 15 == 14 {
             // The reader is slow, and more events have accumulated than its buffer holds.
@@ -442,7 +443,7 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
                 assert!(changes.zxid > last, "in order");
                 last = changes.zxid;
                 seen += changes.events.len();
-                trio.step();
+                testbed.step();
             }
         }
     }
@@ -451,66 +452,66 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
 
 #[test]
 fn a_watch_from_an_unapplied_zxid_waits_for_it() {
-    let mut trio = Trio::new();
-    let leader = trio.leader();
+    let mut testbed = Testbed::new();
+    let leader = testbed.leader();
     let away = leader % 3 + 1;
-    trio.board.isolate(id(away));
-    let make = trio.client(leader).create(&path("/w"), "", CreateMode::Persistent);
-    let from = trio.wait(make).expect("made").zxid;
-    let mut armed = trio.client(away).watch(Filter::Subtree(path("/w")), Some(from));
-    trio.run(Duration::from_millis(100));
+    testbed.board.isolate(id(away));
+    let make = testbed.client(leader).create(&path("/w"), "", CreateMode::Persistent);
+    let from = testbed.wait(make).expect("made").zxid;
+    let mut armed = testbed.client(away).watch(Filter::Subtree(path("/w")), Some(from));
+    testbed.run(Duration::from_millis(100));
     assert!(!armed.is_done(), "its view would be older than what the client has seen");
-    trio.board.heal();
-    let mut watcher = trio.until("armed", |_| armed.try_take()).expect("it has caught up");
+    testbed.board.heal();
+    let mut watcher = testbed.until("armed", |_| armed.try_take()).expect("it has caught up");
     assert!(watcher.view().read(&path("/w")).is_ok());
-    let set = trio.client(leader).set(&path("/w"), "x", None);
-    let zxid = trio.wait(set).expect("set").zxid;
-    let changes = trio.until("the change", |_| watcher.next_timeout(Duration::ZERO));
+    let set = testbed.client(leader).set(&path("/w"), "x", None);
+    let zxid = testbed.wait(set).expect("set").zxid;
+    let changes = testbed.until("the change", |_| watcher.next_timeout(Duration::ZERO));
     assert_eq!(changes.expect("open").zxid, zxid);
     // A watch from a transaction that never arrives fails after the usual timeout.
-    let never = trio.client(leader).watch(Filter::Subtree(path("/w")), Some(Zxid::new(1 << 40)));
-    assert!(trio.wait(never).is_err());
+    let never = testbed.client(leader).watch(Filter::Subtree(path("/w")), Some(Zxid::new(1 << 40)));
+    assert!(testbed.wait(never).is_err());
 }
 
 #[test]
 fn a_view_is_at_most_one_turn_old_while_views_are_read() {
-    let mut trio = Trio::new();
-    let client = trio.client(1);
+    let mut testbed = Testbed::new();
+    let client = testbed.client(1);
     let first = client.view();
     assert!(!first.is_done(), "the first waits for a turn");
-    let first = trio.wait(first).expect("it runs");
+    let first = testbed.wait(first).expect("it runs");
     for n in 0..50 {
         let node = path(&format!("/v{n}"));
-        let made = trio.wait(client.create(&node, "", CreateMode::Persistent));
+        let made = testbed.wait(client.create(&node, "", CreateMode::Persistent));
         let zxid = made.expect("made").zxid;
         let mut view = client.view();
         let view = view.try_take().expect("at once").expect("it runs");
         assert!(view.zxid() >= zxid && view.read(&node).is_ok());
     }
     assert_eq!(first.stat(&path("/v0")), Ok(None), "a view never changes");
-    trio.run(Duration::from_secs(1));
+    testbed.run(Duration::from_secs(1));
     assert!(!client.view().is_done(), "nobody read: nothing is shared");
 }
 
 #[test]
 fn everything_that_waits_ends_with_the_host() {
-    let mut trio = Trio::new();
-    let leader = trio.leader();
+    let mut testbed = Testbed::new();
+    let leader = testbed.leader();
     let away = leader % 3 + 1;
-    let client = trio.client(away);
-    let session = trio.session(away);
+    let client = testbed.client(away);
+    let session = testbed.session(away);
     let armed = client.watch(Filter::Node(path("/x")), None);
-    let mut watcher = trio.wait(armed).expect("armed");
+    let mut watcher = testbed.wait(armed).expect("armed");
     let mut seen = client.observe(&path("/nobody"));
-    trio.board.isolate(id(away));
-    trio.step();
+    testbed.board.isolate(id(away));
+    testbed.step();
     let write = client.set(&path("/x"), "", None);
     let sequenced = session.set(&path("/x"), "", None);
     let read = client.get(&path("/x"), Consistency::Linearizable);
     let wait = session.lock(&path("/locks/c"));
-    trio.step();
+    testbed.step();
     let untaken = client.set(&path("/x"), "", None);
-    trio.hosts[away as usize - 1] = None;
+    testbed.hosts[away as usize - 1] = None;
     for (answer, unknown) in [(write, true), (sequenced, true), (untaken, false)] {
         let error = answer.wait().expect_err("the host is gone");
         assert!(matches!(error, Error::Closed { .. }), "{error:?}");
@@ -527,11 +528,11 @@ fn everything_that_waits_ends_with_the_host() {
 
 #[test]
 fn a_late_tick_is_taken_once() {
-    let mut trio = Trio::new();
-    let before = trio.hosts[0].as_ref().expect("runs").next_due();
-    *trio.now.lock().unwrap() += Duration::from_secs(60);
-    let mono = *trio.now.lock().unwrap();
-    let host = trio.hosts[0].as_mut().expect("runs");
+    let mut testbed = Testbed::new();
+    let before = testbed.hosts[0].as_ref().expect("runs").next_due();
+    *testbed.now.lock().unwrap() += Duration::from_secs(60);
+    let mono = *testbed.now.lock().unwrap();
+    let host = testbed.hosts[0].as_mut().expect("runs");
     let turn = host.turn(Now { mono, wall_ms: 7 });
     assert!(turn.next_tick > mono && turn.next_tick <= mono + Duration::from_millis(10));
     assert!(before < mono);
@@ -539,25 +540,25 @@ fn a_late_tick_is_taken_once() {
 
 #[test]
 fn a_session_moves_to_another_member_and_its_old_handle_learns_of_it() {
-    let mut trio = Trio::new();
-    let here = trio.session(1);
+    let mut testbed = Testbed::new();
+    let here = testbed.session(1);
     let node = path("/moves");
-    let made = trio.wait(here.create(&node, "", CreateMode::Ephemeral));
+    let made = testbed.wait(here.create(&node, "", CreateMode::Ephemeral));
     made.expect("made");
     let key = here.key();
     let next = crate::client::SessionKey::new(key.session, key.secret, key.epoch + 1);
-    let attach = trio.client(2).attach(next);
-    let there = trio.wait(attach).expect("the secret is right");
-    trio.until("the old handle learns", |_| here.over());
+    let attach = testbed.client(2).attach(next);
+    let there = testbed.wait(attach).expect("the secret is right");
+    testbed.until("the old handle learns", |_| here.over());
     assert_eq!(here.over(), Some(Detach::Moved));
     drop(here);
-    trio.run(Duration::from_secs(10));
+    testbed.run(Duration::from_secs(10));
     assert_eq!(there.over(), None);
-    let set = trio.wait(there.set(&node, "moved", None));
+    let set = testbed.wait(there.set(&node, "moved", None));
     assert_eq!(set.expect("in sequence").stat().map(|it| it.version), Some(1));
     let guard = Guard { path: node.clone(), check: Check::Owner(there.id().lease()) };
     let delete = Txn::new(Op::Delete { path: node, version: None });
-    trio.wait(there.txn(delete.guard(guard))).expect("its own");
+    testbed.wait(there.txn(delete.guard(guard))).expect("its own");
     let left = there.leave();
     assert_eq!(left.epoch, key.epoch + 1);
 }
@@ -606,15 +607,15 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
 #[test]
 fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
     for leave in [false, true] {
-        let mut trio = Trio::new();
-        let leader = trio.leader();
+        let mut testbed = Testbed::new();
+        let leader = testbed.leader();
         let away = leader % 3 + 1;
-        let session = trio.session(away);
+        let session = testbed.session(away);
         let mut lock = session.lock(&path("/locks/g"));
-        let guard = trio.until("the lock", |_| lock.try_take()).expect("free");
+        let guard = testbed.until("the lock", |_| lock.try_take()).expect("free");
         assert!(held(guard.state()));
         // The other members apply the end of the session, but its own member is partitioned.
-        trio.board.isolate(id(away));
+        testbed.board.isolate(id(away));
         let session = session.clone();
         let waiting = match leave {
             true => {
@@ -624,7 +625,7 @@ fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
             false => Some(session.close()),
         };
         assert_eq!(guard.state(), State::Lost, "left {leave}");
-        trio.step();
+        testbed.step();
         assert_eq!(guard.state(), State::Lost, "left {leave}");
         drop(waiting);
     }
@@ -633,11 +634,11 @@ fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
 /// The caller of `turn` supplies the time, which can be any value.
 #[test]
 fn a_clock_at_its_maximum_saturates_and_the_host_continues() {
-    let mut trio = Trio::new();
-    trio.leader();
-    *trio.now.lock().unwrap() = Duration::MAX;
-    let session = trio.session(1);
-    let lease = trio.wait(session.grant_lease(Duration::from_secs(3))).expect("granted");
-    trio.wait(session.set(&path("/"), "on", None)).expect("it goes on");
+    let mut testbed = Testbed::new();
+    testbed.leader();
+    *testbed.now.lock().unwrap() = Duration::MAX;
+    let session = testbed.session(1);
+    let lease = testbed.wait(session.grant_lease(Duration::from_secs(3))).expect("granted");
+    testbed.wait(session.set(&path("/"), "on", None)).expect("it goes on");
     drop(lease);
 }

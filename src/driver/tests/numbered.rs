@@ -51,7 +51,7 @@ type Case = (&'static str, fn(&mut Scene), Option<Change>);
 impl Scene {
     /// Returns the input on member 1, which leads the voters 1 to 3.
     fn new() -> Self {
-        let config = Config::founding(ClusterId::named("trio"), id(1), ids([1, 2, 3]));
+        let config = Config::founding(ClusterId::named("testbed"), id(1), ids([1, 2, 3]));
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 });
         let node = Node::open(config.build().expect("valid"), restored).expect("it opens");
         let status = Status { leader: Some(id(1)), configured: ids([1, 2, 3]), ..node.status() };
@@ -196,7 +196,7 @@ fn an_applicant_is_added_only_as_a_configured_observer_or_to_rebuild_a_restored_
 
 #[test]
 fn only_a_change_that_has_succeeded_is_reported() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let mut controller = Controller::new(sole.client(1));
     for (change, succeeds) in [(Change::Promote(id(2)), false), (Change::Add(id(2)), true)] {
         assert_eq!(controller.carry_out(Some(change)), None);
@@ -259,7 +259,7 @@ fn a_store_with_data_counts_itself_and_the_servers_that_it_joins_as_voters() {
         (1, Some(ids([4, 5])), true, ids([1, 2, 3]), 4),
     ] {
         let ensemble = Ensemble { join, ..ensemble() };
-        let cluster = ClusterId::named("trio");
+        let cluster = ClusterId::named("testbed");
         let config =
             ensemble.member_config(cluster, id(member), numbered::Role::Founder, has_state);
         let config = config.build().expect("valid");
@@ -270,14 +270,14 @@ fn a_store_with_data_counts_itself_and_the_servers_that_it_joins_as_voters() {
 #[test]
 fn a_server_number_must_be_below_the_modulus() {
     for (number, is_valid) in [(MODULUS.get() - 1, true), (MODULUS.get(), false)] {
-        let config = Config::founding(ClusterId::named("trio"), id(1), ids([1, number]));
+        let config = Config::founding(ClusterId::named("testbed"), id(1), ids([1, number]));
         let builder = Host::builder(config.build().expect("valid")).self_healing();
         assert_eq!(builder.open(MemoryStore::new()).is_ok(), is_valid, "{number}");
     }
 }
 
 fn store_dir(fs: &MemoryFs) -> StoreDir {
-    StoreDir::new(Arc::new(fs.clone()), FsPath::new("/data"), ClusterId::named("trio"))
+    StoreDir::new(Arc::new(fs.clone()), FsPath::new("/data"), ClusterId::named("testbed"))
 }
 
 #[test]
@@ -321,9 +321,9 @@ fn a_power_cut_leaves_the_files_of_a_change_complete_or_marked() {
 
 /// Returns the configuration of the first of three servers, with the backup of another cluster.
 fn restoring_server() -> crate::ConfigBuilder {
-    let mut old = Trio::sole_voter(|config| config);
+    let mut old = Testbed::sole_voter(|config| config);
     let backup: Vec<_> = old.host(1).node().image().chunks().collect();
-    let config = Config::restoring(ClusterId::named("trio"), id(1), [id(1)], backup);
+    let config = Config::restoring(ClusterId::named("testbed"), id(1), [id(1)], backup);
     config.configured_members(ids([1, 2, 3])).found_at_once(true)
 }
 
@@ -331,7 +331,7 @@ fn restoring_server() -> crate::ConfigBuilder {
 /// for the other servers, it would start a second cluster beside theirs.
 #[test]
 fn a_self_healing_server_listens_before_it_restores_despite_found_at_once() {
-    let mut server = Trio::of_one(restoring_server(), HostBuilder::self_healing);
+    let mut server = Testbed::of_one(restoring_server(), HostBuilder::self_healing);
     server.run(Duration::from_millis(100));
     assert_eq!(server.host(1).node().status().waiting, Some(crate::node::Waiting::Calls));
 }
@@ -342,7 +342,7 @@ fn the_policy_promotes_a_returning_server_whether_or_not_the_configuration_names
     for names_policy in [true, false] {
         let config = sole_founder().id_modulus(MODULUS).configured_members(ids([1, 2, 3]));
         let config = if names_policy { config.healed_by_policy() } else { config };
-        let mut leader = Trio::of_one(config, |builder| builder).ready();
+        let mut leader = Testbed::of_one(config, |builder| builder).ready();
         leader.wait(leader.client(1).add_learner(id(NEW))).expect("a sole voter commits");
 
         let status = Status { synced: ids([NEW]), ..leader.host(1).node().status() };

@@ -13,7 +13,7 @@ use crate::{
 
 #[test]
 fn a_turn_that_leaves_a_write_asks_for_the_next_one_after_a_yield() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let host = sole.host(1);
     let _write = host.client().set(&Path::root(), "new", None);
     let turn = host.turn(host.now());
@@ -26,7 +26,7 @@ fn a_turn_that_leaves_a_write_asks_for_the_next_one_after_a_yield() {
 
 #[test]
 fn frames_beyond_the_bound_of_a_turn_are_taken_by_the_next_one() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let host = sole.host(1);
     assert_eq!(host.inbox().deliver_all(id(2), vec!["invalid".into(); 5_000]), 5_000);
     assert!(host.turn(host.now()).more);
@@ -36,9 +36,9 @@ fn frames_beyond_the_bound_of_a_turn_are_taken_by_the_next_one() {
 
 #[test]
 fn a_worker_with_an_id_is_answered_in_the_messages_of_a_turn() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let time = Arc::clone(&sole.now);
-    let worker = ClientHost::new(ClusterId::named("trio"), [id(1)], 1_200).expect("valid");
+    let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     let mut worker = worker.simulated(Clock::new(move || *time.lock().unwrap()), || [7; 16]);
     let mut write = worker.client().set(&Path::root(), "new", None);
     // Time stands still, so no step may depend on a retransmission.
@@ -62,7 +62,7 @@ fn a_worker_with_an_id_is_answered_in_the_messages_of_a_turn() {
 
 #[test]
 fn the_handles_of_a_worker_adopt_the_origin_of_its_loop() {
-    let mut worker = ClientHost::new(ClusterId::named("trio"), [id(1)], 1_200).expect("valid");
+    let mut worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     let mono = Duration::from_secs(1 << 30);
     worker.turn(Now { mono, wall_ms: 7 });
     assert!(worker.client().now() >= mono);
@@ -86,7 +86,7 @@ fn disk_threads_take_the_log_only_from_a_host_without_a_transport() {
 #[test]
 fn probes_report_the_end_of_a_host_even_if_they_are_created_after_it() {
     for is_created_early in [true, false] {
-        let mut sole = Trio::sole_voter(|config| config);
+        let mut sole = Testbed::sole_voter(|config| config);
         let early = is_created_early.then(|| sole.host(1).probes());
         sole.host(1).node_mut().end_with_violation("a gap".to_owned());
         sole.step();
@@ -119,11 +119,11 @@ fn wal(fs: &MemoryFs) -> (Wal, Restored) {
 type Jobs = Arc<Mutex<Vec<Box<dyn FnOnce() + Send>>>>;
 
 /// Returns a sole voter whose disk jobs wait in the returned list.
-fn with_disk_jobs(fs: &MemoryFs, config: crate::ConfigBuilder) -> (Trio, Jobs) {
+fn with_disk_jobs(fs: &MemoryFs, config: crate::ConfigBuilder) -> (Testbed, Jobs) {
     let jobs = Jobs::default();
     let queue = Arc::clone(&jobs);
     let spawn = move |job| queue.lock().unwrap().push(job);
-    (Trio::of_one_on(wal(fs), config, |builder| builder.disk_jobs(spawn)), jobs)
+    (Testbed::of_one_on(wal(fs), config, |builder| builder.disk_jobs(spawn)), jobs)
 }
 
 fn run_jobs(jobs: &Jobs) {
@@ -177,8 +177,8 @@ fn the_end_of_a_host_is_reported_as_soon_as_its_last_write_has_run() {
 #[test]
 fn a_snapshot_that_does_not_fit_on_the_disk_is_taken_again_later() {
     let fs = MemoryFs::new();
-    let mut sole = Trio::of_one_on(wal(&fs), with_early_snapshots(), |builder| builder).ready();
-    let snapshot_bytes = |sole: &mut Trio| sole.host(1).node().status().disk.snapshot_bytes;
+    let mut sole = Testbed::of_one_on(wal(&fs), with_early_snapshots(), |builder| builder).ready();
+    let snapshot_bytes = |sole: &mut Testbed| sole.host(1).node().status().disk.snapshot_bytes;
     let mut write = sole.client(1).set(&Path::root(), vec![0; 10_000], None);
     let host = sole.host(1);
     while write.try_take().is_none() {
@@ -208,7 +208,7 @@ fn the_handles_read_no_older_tree_from_the_next_host() {
         let config = sole_founder().build().expect("valid");
         let host = Host::with_context(config, Log::Memory, restored, transport, &context);
         let hosts = vec![Some(host.expect("it opens"))];
-        Trio { hosts, board: MemoryNetwork::new(), now: Arc::default() }
+        Testbed { hosts, board: MemoryNetwork::new(), now: Arc::default() }
     };
     let mut first = start();
     first.wait(context.client().set(&Path::root(), "new", None)).expect("written");
@@ -225,7 +225,7 @@ fn the_handles_read_no_older_tree_from_the_next_host() {
 #[cfg(feature = "tcp")]
 #[test]
 fn a_worker_without_requests_does_not_delay_the_exit_of_its_process() {
-    let mut worker = ClientHost::new(ClusterId::named("trio"), [id(1)], 1_200).expect("valid");
+    let mut worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     let (flushed, promise) = crate::client::Completion::pair();
     worker.inbox().mailbox.call(crate::client::call::Call::Flush(promise));
     worker.turn(worker.now());

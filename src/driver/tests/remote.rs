@@ -20,18 +20,18 @@ const OTHER: u64 = 2;
 
 /// A host, and the queue of a transport whose clients are played by the test.
 struct Server {
-    sole: Trio,
+    sole: Testbed,
     queue: Arc<RemoteQueue>,
 }
 
 impl Server {
-    fn on(sole: Trio) -> Self {
+    fn on(sole: Testbed) -> Self {
         Self { sole, queue: Arc::new(RemoteQueue::new(1, || {})) }
     }
 
     /// Returns a sole voter to which `OWNER` and `OTHER` are connected.
     fn connected(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
-        let mut server = Self::on(Trio::sole_voter(set));
+        let mut server = Self::on(Testbed::sole_voter(set));
         server.connect(OWNER);
         server.connect(OTHER);
         server
@@ -288,7 +288,7 @@ fn addresses(messages: Vec<ServerPayload>) -> Vec<String> {
 #[test]
 fn every_client_learns_the_current_addresses_whenever_it_has_connected() {
     for (last, told) in [("new", OWNER), ("old", OTHER)] {
-        let mut server = Server::on(Trio::sole_voter(|config| config));
+        let mut server = Server::on(Testbed::sole_voter(|config| config));
         server.set_address("old");
         assert_eq!(addresses(server.connect(OWNER)), ["old"]);
         server.set_address("new");
@@ -300,8 +300,8 @@ fn every_client_learns_the_current_addresses_whenever_it_has_connected() {
 
 #[test]
 fn a_member_that_has_not_joined_keeps_naming_the_peers_that_it_knows() {
-    let config = Config::joining(ClusterId::named("trio"), id(2));
-    let mut server = Server::on(Trio::of_one(config, |builder| builder));
+    let config = Config::joining(ClusterId::named("testbed"), id(2));
+    let mut server = Server::on(Testbed::of_one(config, |builder| builder));
     server.set_address("peer");
     assert_eq!(addresses(server.connect(OWNER)), ["peer"]);
     assert_eq!(addresses(server.wait(OWNER, 2_100)), ["peer"]);
@@ -322,8 +322,8 @@ fn a_member_that_stops_tells_its_clients_once() {
 #[cfg(feature = "sim")]
 #[test]
 fn a_server_that_takes_a_new_id_disconnects_its_clients() {
-    let config = Config::founding(ClusterId::named("trio"), id(1), [1, 2, 3].map(id));
-    let mut server = Server::on(Trio::of_one(config, HostBuilder::self_healing));
+    let config = Config::founding(ClusterId::named("testbed"), id(1), [1, 2, 3].map(id));
+    let mut server = Server::on(Testbed::of_one(config, HostBuilder::self_healing));
     server.connect(OWNER);
     server.sole.host(1).node_mut().end_with_violation("a gap".to_owned());
     server.sole.until("a new id", |sole| (sole.host(1).node().status().id != id(1)).then_some(()));

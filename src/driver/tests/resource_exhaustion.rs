@@ -19,8 +19,8 @@ fn fill(disk: &MemoryFs) {
     disk.set_capacity(files.map(|length| length.expect("known")).sum::<u64>() + 4096);
 }
 
-fn is_full(trio: &Trio, n: u64) -> bool {
-    trio.hosts[n as usize - 1].as_ref().expect("it runs").node().status().disk.is_full
+fn is_full(testbed: &Testbed, n: u64) -> bool {
+    testbed.hosts[n as usize - 1].as_ref().expect("it runs").node().status().disk.is_full
 }
 
 fn no_room(error: &Error) -> bool {
@@ -30,54 +30,54 @@ fn no_room(error: &Error) -> bool {
 #[test]
 #[ignore = "slow"]
 fn a_leader_with_a_full_disk_hands_over_refuses_writes_and_serves_reads() {
-    let (mut trio, disks) = on_disks();
-    let full = trio.leader();
-    let (client, other) = (trio.client(full), trio.client(full % 3 + 1));
-    trio.wait(make(&client, "/old", 1)).expect("there is room");
+    let (mut testbed, disks) = on_disks();
+    let full = testbed.leader();
+    let (client, other) = (testbed.client(full), testbed.client(full % 3 + 1));
+    testbed.wait(make(&client, "/old", 1)).expect("there is room");
     fill(&disks[full as usize - 1]);
-    trio.until("it notices", |it| is_full(it, full).then_some(()));
-    let refusal = trio.wait(make(&client, "/refused", 1)).expect_err("no room");
+    testbed.until("it notices", |it| is_full(it, full).then_some(()));
+    let refusal = testbed.wait(make(&client, "/refused", 1)).expect_err("no room");
     assert!(no_room(&refusal), "{refusal:?}");
-    trio.until("another leads", |it| (it.leader() != full).then_some(()));
+    testbed.until("another leads", |it| (it.leader() != full).then_some(()));
     // Write far more than its log can hold.
     for n in 0..200 {
-        let write = trio.wait(make(&other, &format!("/n{n}"), 4000));
+        let write = testbed.wait(make(&other, &format!("/n{n}"), 4000));
         write.expect("the others have room");
     }
     let read = client.exists(&path("/old"), Consistency::Local);
-    assert!(trio.wait(read).expect("it answers").is_some());
-    let told = trio.wait(other.status()).expect("it runs").full_disks;
+    assert!(testbed.wait(read).expect("it answers").is_some());
+    let told = testbed.wait(other.status()).expect("it runs").full_disks;
     assert_eq!(told.into_iter().collect::<Vec<_>>(), [id(full)]);
-    assert_eq!(ended(&trio, full), None);
+    assert_eq!(ended(&testbed, full), None);
     disks[full as usize - 1].set_capacity(1 << 30);
-    trio.until("it takes writes", |it| it.wait(make(&client, "/new", 1)).ok());
-    trio.until("it has caught up", |trio| {
+    testbed.until("it takes writes", |it| it.wait(make(&client, "/new", 1)).ok());
+    testbed.until("it has caught up", |testbed| {
         let read = client.exists(&path("/n199"), Consistency::Local);
-        trio.wait(read).ok().flatten()
+        testbed.wait(read).ok().flatten()
     });
-    trio.run(Duration::from_secs(5));
-    assert!(trio.wait(other.status()).expect("it runs").full_disks.is_empty());
+    testbed.run(Duration::from_secs(5));
+    assert!(testbed.wait(other.status()).expect("it runs").full_disks.is_empty());
 }
 
 #[test]
 #[ignore = "slow"]
 fn members_whose_disks_fill_up_together_survive_and_recover() {
-    let (mut trio, disks) = on_disks();
-    let clients = [1, 2, 3].map(|n| trio.client(n));
-    trio.wait(make(&clients[0], "/old", 1)).expect("there is room");
+    let (mut testbed, disks) = on_disks();
+    let clients = [1, 2, 3].map(|n| testbed.client(n));
+    testbed.wait(make(&clients[0], "/old", 1)).expect("there is room");
     disks.iter().for_each(fill);
-    trio.until("all notice", |it| [1, 2, 3].iter().all(|&n| is_full(it, n)).then_some(()));
-    trio.run(Duration::from_secs(30));
+    testbed.until("all notice", |it| [1, 2, 3].iter().all(|&n| is_full(it, n)).then_some(()));
+    testbed.run(Duration::from_secs(30));
     for client in &clients {
-        let refusal = trio.wait(make(client, "/refused", 1)).expect_err("no room");
+        let refusal = testbed.wait(make(client, "/refused", 1)).expect_err("no room");
         assert!(no_room(&refusal), "{refusal:?}");
         let read = client.exists(&path("/old"), Consistency::Linearizable);
-        assert!(trio.wait(read).expect("it answers").is_some());
+        assert!(testbed.wait(read).expect("it answers").is_some());
     }
-    trio.wait(clients[1].delete(&path("/old"), None)).expect("it makes room");
-    assert_eq!([1, 2, 3].map(|n| ended(&trio, n)), [None, None, None]);
+    testbed.wait(clients[1].delete(&path("/old"), None)).expect("it makes room");
+    assert_eq!([1, 2, 3].map(|n| ended(&testbed, n)), [None, None, None]);
     disks.iter().for_each(|disk| disk.set_capacity(1 << 30));
-    trio.until("they go on", |it| it.wait(make(&clients[2], "/new", 1)).ok());
+    testbed.until("they go on", |it| it.wait(make(&clients[2], "/new", 1)).ok());
 }
 
 /// The write waits if the disk fails without reporting that it is full, or file descriptors run
@@ -86,19 +86,19 @@ fn members_whose_disks_fill_up_together_survive_and_recover() {
 #[ignore = "slow"]
 fn a_write_waits_for_an_exhausted_resource_and_the_member_survives() {
     for fault in [Fault::NoSpace(1), Fault::NoDescriptors(1)] {
-        let (mut trio, disks) = on_disks();
-        let leader = trio.leader();
-        let client = trio.client(leader);
+        let (mut testbed, disks) = on_disks();
+        let leader = testbed.leader();
+        let client = testbed.client(leader);
         let disk = &disks[leader as usize - 1];
         disk.arm(&[fault]);
         let writes: Vec<_> = (0..40).map(|n| make(&client, &format!("/n{n}"), 4000)).collect();
-        trio.run(Duration::from_secs(4));
-        assert_eq!(ended(&trio, leader), None, "{fault:?}");
+        testbed.run(Duration::from_secs(4));
+        assert_eq!(ended(&testbed, leader), None, "{fault:?}");
         disk.arm(&[]);
-        trio.until("it goes on", |it| it.wait(make(&client, "/new", 1)).ok());
-        assert_eq!(ended(&trio, leader), None, "{fault:?}");
+        testbed.until("it goes on", |it| it.wait(make(&client, "/new", 1)).ok());
+        assert_eq!(ended(&testbed, leader), None, "{fault:?}");
         for write in writes {
-            if let Err(error) = trio.wait(write) {
+            if let Err(error) = testbed.wait(write) {
                 assert!(error.outcome_unknown(), "{fault:?}: {error:?}");
             }
         }
@@ -109,13 +109,13 @@ fn a_write_waits_for_an_exhausted_resource_and_the_member_survives() {
 fn a_sole_voter_whose_disk_is_filled_at_once_reports_a_full_disk_and_not_a_slow_one() {
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
     let (disk, lines) = (MemoryFs::new(), LogCapture::default());
-    let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)])
+    let config = Config::founding(ClusterId::named("testbed"), id(1), [id(1)])
         .found_at_once(true)
         .tick_interval(Duration::from_millis(10))
         .renewal_interval(Duration::from_millis(100))
         .logger(lines.logger());
     let host = host_on(open(&disk, 1, 1), 1, &board, &now, |_| config);
-    let mut solo = Trio { hosts: vec![Some(host)], board, now };
+    let mut solo = Testbed { hosts: vec![Some(host)], board, now };
     let client = solo.client(1);
     solo.until("it leads", |it| it.wait(make(&client, "/old", 1)).ok());
 

@@ -24,7 +24,7 @@ impl Voters for Fixed {
 }
 
 fn request(
-    sole: &mut Trio,
+    sole: &mut Testbed,
     (voter, permission): (u64, &Arc<Permission>),
     remainder: Remainder,
 ) -> Result<(), String> {
@@ -32,14 +32,14 @@ fn request(
     sole.finish(request.run(id(voter), permission))
 }
 
-fn is_held(sole: &mut Trio) -> bool {
+fn is_held(sole: &mut Testbed) -> bool {
     sole.run(Duration::from_millis(50));
     sole.host(1).node().view().read(&path(reserved::STOPPING)).is_ok()
 }
 
 #[test]
 fn a_permission_excludes_others_and_is_not_released_while_it_is_granted() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let holder = Arc::default();
     let other = Arc::default();
     request(&mut sole, (2, &holder), Remainder::Quorum).expect("it is free");
@@ -56,14 +56,14 @@ fn a_permission_excludes_others_and_is_not_released_while_it_is_granted() {
 
 #[test]
 fn a_host_releases_a_permission_in_its_name_that_another_process_has_obtained() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     request(&mut sole, (1, &Arc::default()), Remainder::Quorum).expect("it is free");
     assert!(!is_held(&mut sole));
 }
 
 #[test]
 fn a_voter_whose_disk_hangs_needs_a_quorum_and_no_write() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let permission = Arc::<Permission>::default();
     permission.set_disk_hung(true);
     let down = Remainder::NoQuorum("down".to_owned());
@@ -74,23 +74,23 @@ fn a_voter_whose_disk_hangs_needs_a_quorum_and_no_write() {
 
 #[test]
 fn a_leader_gets_the_permission_and_renews_it_while_it_shuts_down() {
-    let mut trio = Trio::unturned(|config| config).ready();
-    let leader = trio.leader();
+    let mut testbed = Testbed::unturned(|config| config).ready();
+    let leader = testbed.leader();
     for (member, is_granted) in [(leader, true), (leader % 3 + 1, false)] {
-        let probes = trio.host(member).probes();
-        let result = trio.finish(probes.may_stop_async());
+        let probes = testbed.host(member).probes();
+        let result = testbed.finish(probes.may_stop_async());
         assert_eq!(result.is_ok(), is_granted, "{result:?}");
     }
 
-    trio.client(leader).shared().services.begin_shutdown(Duration::ZERO);
-    trio.run(Duration::from_millis(50));
-    let view = trio.host(leader).node().view();
+    testbed.client(leader).shared().services.begin_shutdown(Duration::ZERO);
+    testbed.run(Duration::from_millis(50));
+    let view = testbed.host(leader).node().view();
     assert_eq!(view.read(&path(reserved::STOPPING)).expect("it is held").1.version, 1);
 }
 
 #[test]
 fn a_host_stays_alive_while_it_is_turned() {
-    let mut sole = Trio::sole_voter(|config| config);
+    let mut sole = Testbed::sole_voter(|config| config);
     let probes = sole.host(1).probes();
     sole.run(Duration::from_millis(1_200));
     assert_eq!(probes.health().alive, Ok(()));

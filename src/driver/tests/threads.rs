@@ -163,7 +163,7 @@ fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
     let (board, ids) = (MemoryNetwork::new(), [1, 2, 3].map(id));
     let disks = [(); 3].map(|()| FaultyFs::default());
     let drivers = ids.map(|id| {
-        let config = Config::founding(ClusterId::named("trio"), id, ids)
+        let config = Config::founding(ClusterId::named("testbed"), id, ids)
             .limits(limits.clone())
             .tick_interval(Duration::from_millis(10))
             .renewal_interval(Duration::from_millis(100));
@@ -171,7 +171,7 @@ fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
         let line = board.connect(id, inbox.clone());
         let fs: Arc<dyn Fs> = Arc::new(disks[id.as_u64() as usize - 1].clone());
         let (dir, options) = (FsPath::new("/data"), WalOptions::default());
-        let opened = Wal::open_with(fs, dir, ClusterId::named("trio"), id, options);
+        let opened = Wal::open_with(fs, dir, ClusterId::named("testbed"), id, options);
         let (wal, restored) = opened.expect("it opens");
         let log = Log::Wal(Box::new(wal));
         let config = config.build().expect("in range");
@@ -419,7 +419,7 @@ impl Transport for FaultyTransport {
 fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
     let (board, panics) = (MemoryNetwork::new(), Arc::new(AtomicBool::new(false)));
     let drivers = [1, 2, 3].map(|n| {
-        let config = Config::founding(ClusterId::named("trio"), id(n), [1, 2, 3].map(id))
+        let config = Config::founding(ClusterId::named("testbed"), id(n), [1, 2, 3].map(id))
             .tick_interval(Duration::from_millis(10))
             .renewal_interval(Duration::from_millis(100));
         let inbox = Inbox::new();
@@ -520,7 +520,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
 
     for operation in [Operation::Read, Operation::Unlock] {
         let fs = FaultyFs::default();
-        let cluster = ClusterId::named("trio");
+        let cluster = ClusterId::named("testbed");
         let open = || {
             let options = WalOptions::default();
             Wal::open_with(Arc::new(fs.clone()), FsPath::new("/data"), cluster, id(1), options)
@@ -576,7 +576,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
 #[test]
 fn frames_do_not_pile_up_while_a_member_has_no_host() {
     let context = HostContext::new(Inbox::bounded(1, 100, 1));
-    let joining = Config::joining(ClusterId::named("trio"), id(1)).build().expect("valid");
+    let joining = Config::joining(ClusterId::named("testbed"), id(1)).build().expect("valid");
     let placeholder = PlaceholderEndpoint::new(joining, Arc::default()).expect("it opens");
     for _ in 0..2 {
         assert!(context.inbox.deliver(id(2), "frame".into()));

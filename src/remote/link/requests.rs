@@ -428,6 +428,24 @@ impl Link {
         }
     }
 
+    /// Forgets the reads that wait for a member although their callers have left. They would
+    /// otherwise take the room of live requests, and be sent ahead of those.
+    pub(crate) fn forget_abandoned_reads(&mut self, is_abandoned: impl Fn(Ticket) -> bool) {
+        if self.is_up() {
+            return;
+        }
+        let mut abandoned = Vec::new();
+        for (&number, pending) in &self.pending {
+            let is_waiting_read = matches!(pending.what, Operation::Read(_)) && !pending.in_flight;
+            if is_waiting_read && is_abandoned(Ticket(number)) {
+                abandoned.push(number);
+            }
+        }
+        for number in abandoned {
+            self.fail(number, RequestError::TimedOut);
+        }
+    }
+
     /// Tells the caller of an overdue request whether it may still take effect.
     fn time_out_request(&mut self, number: u64) {
         let Some(pending) = self.pending.get_mut(&number) else { return };

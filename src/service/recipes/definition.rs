@@ -34,18 +34,21 @@ pub(super) struct Definition {
     pub(super) parts: Vec<(Path, Bytes)>,
 }
 
-/// The parts of a [`Definition`], divided by whether they exist.
-struct Parts<'a> {
+/// The state in which the znodes of a [`Definition`] were found.
+struct Found {
+    /// The data and stat of the recipe's own znode.
+    own: Option<(Bytes, Stat)>,
     /// The path of each existing part, and its stat.
-    present: Vec<(&'a Path, Stat)>,
-    missing: Vec<&'a (Path, Bytes)>,
+    present: Vec<(Path, Stat)>,
+    missing: Vec<(Path, Bytes)>,
 }
 
 impl Definition {
     /// Creates the missing znodes, and returns the data at `path`. Fails if they serve another use.
     ///
-    /// This runs on the host, and goes on if the result is dropped. Stopping halfway could leave a
-    /// container that has never had a child, which the cluster would never delete.
+    /// This runs on the host. Dropping the result cancels it only until the cluster has answered its
+    /// first reads. Stopping halfway could leave a container that has never had a child, which the
+    /// cluster would never delete.
     pub(super) fn ensure(&self, service: &Arc<Inner>) -> Completion<Bytes> {
         self.ensure_with(Writer::Service(Arc::clone(service)))
     }
@@ -53,12 +56,17 @@ impl Definition {
     /// Like [`ensure`](Self::ensure), with the fence of `writer` if it has one.
     pub(super) fn ensure_with(&self, writer: Writer) -> Completion<Bytes> {
         let definition = self.clone();
-        writer.client().clone().run(async move {
-            loop {
-                if let Some(data) = definition.try_ensure(&writer).await? {
-                    return Ok(data);
+        writer.client().clone().await_write(async move {
+            let mut found = definition.read(&writer).await?;
+            let creating = writer.client().clone().run(async move {
+                loop {
+                    if let Some(data) = definition.complete(found, &writer).await? {
+                        return Ok(data);
+                    }
+                    found = definition.read(&writer).await?;
                 }
-            }
+            });
+            creating.await
         })
     }
 
@@ -78,19 +86,17 @@ impl Definition {
             Op::Put { path: self.path.clone(), data: self.data() }
         };
         let mut ops = vec![mark];
-        ops.extend(self.create_parts(&Vec::from_iter(&self.parts))?);
+        ops.extend(self.create_parts(&self.parts)?);
         let is_absent = Guard { path: self.path.clone(), check: Check::Exists(false) };
         Ok(Txn::all(ops).guard(is_absent).with_parents(self.is_container))
     }
 
-    /// Reads the znodes, and creates those that are missing. Returns the data at `path`, or `None`
-    /// if the znodes must be read again.
-    async fn try_ensure(&self, writer: &Writer) -> Result<Option<Bytes>, Error> {
+    /// Creates the znodes that were not `found`. Returns the data at `path`, or `None` if the znodes
+    /// must be read again.
+    async fn complete(&self, found: Found, writer: &Writer) -> Result<Option<Bytes>, Error> {
         let service = &writer.service()?;
-        // The marker is written before the parts, so it must be read after them. Otherwise the
-        // parts of a recipe that is just being created would look like foreign znodes.
-        let Parts { present, missing } = self.read_parts(service).await?;
-        let (stored, stat) = service.read(self.path.clone()).await?.unzip();
+        let Found { own, present, missing } = found;
+        let (stored, stat) = own.unzip();
 
         let (data, txn) = match stored.filter(|data| !data.is_empty()) {
             Some(data) if !self.accepts(&data) => {
@@ -101,7 +107,7 @@ impl Definition {
             None => {
                 // Without a marker, an existing part was not created by this recipe.
                 if !self.is_shared {
-                    if let Some(&(part, before)) = present.first() {
+                    if let Some((part, before)) = present.first() {
                         // The whole recipe may have been deleted between the two reads.
                         let after = service.client.exists(part, Consistency::Linearizable).await?;
                         if after.is_none_or(|after| after.czxid != before.czxid) {
@@ -155,8 +161,9 @@ impl Definition {
         }
     }
 
-    /// Reads which of the parts exist. All reads are sent before the first is awaited.
-    async fn read_parts(&self, service: &Inner) -> Result<Parts<'_>, Error> {
+    /// Reads the znodes. The reads of all parts are sent before the first is awaited.
+    async fn read(&self, writer: &Writer) -> Result<Found, Error> {
+        let service = writer.service()?;
         let mut reads = Vec::with_capacity(self.parts.len());
         for (path, _) in &self.parts {
             reads.push(service.client.exists(path, Consistency::Linearizable));
@@ -166,11 +173,14 @@ impl Definition {
         let mut missing = Vec::new();
         for (part, read) in self.parts.iter().zip(reads) {
             match read.await? {
-                Some(stat) => present.push((&part.0, stat)),
-                None => missing.push(part),
+                Some(stat) => present.push((part.0.clone(), stat)),
+                None => missing.push(part.clone()),
             }
         }
-        Ok(Parts { present, missing })
+        // The marker is written before the parts, so it must be read after them. Otherwise the
+        // parts of a recipe that is just being created would look like foreign znodes.
+        let own = service.read(self.path.clone()).await?;
+        Ok(Found { own, present, missing })
     }
 
     /// Returns whether `data` is that of this recipe, with a size that the caller accepts.
@@ -182,7 +192,7 @@ impl Definition {
         }
     }
 
-    fn create_parts(&self, parts: &[&(Path, Bytes)]) -> Result<Vec<Op>, Error> {
+    fn create_parts(&self, parts: &[(Path, Bytes)]) -> Result<Vec<Op>, Error> {
         let mut ops = Vec::new();
         for (path, data) in parts {
             if self.is_container {
@@ -313,8 +323,8 @@ mod tests {
 
     #[test]
     fn a_recipe_that_is_deleted_while_its_znodes_are_read_is_no_conflict() {
-        let mut trio = sole_member();
-        let service = Service::new(trio.client(1));
+        let mut testbed = sole_member();
+        let service = Service::new(testbed.client(1));
         let path = Path::new("/gate").unwrap();
         let parts = vec![(path.join("part").unwrap(), Bytes::new())];
         let marker = "quorate:test";
@@ -323,25 +333,26 @@ mod tests {
         let writer = Writer::Service(Arc::clone(&service.inner));
 
         for is_created_again in [false, true] {
-            trio.wait(definition.ensure(&service.inner)).unwrap();
-            let mut attempt = pin!(definition.try_ensure(&writer));
+            testbed.wait(definition.ensure(&service.inner)).unwrap();
+            let mut attempt =
+                pin!(async { definition.complete(definition.read(&writer).await?, &writer).await });
             // Each poll sends the next read: that of the parts, and then that of the marker.
             assert_eq!(attempt.as_mut().now_or_never(), None);
-            trio.run(Duration::from_millis(50));
-            trio.wait(service.delete_tree("/gate")).unwrap();
+            testbed.run(Duration::from_millis(50));
+            testbed.wait(service.delete_tree("/gate")).unwrap();
             assert_eq!(attempt.as_mut().now_or_never(), None);
-            trio.run(Duration::from_millis(50));
+            testbed.run(Duration::from_millis(50));
             if is_created_again {
-                trio.wait(definition.ensure(&service.inner)).unwrap();
+                testbed.wait(definition.ensure(&service.inner)).unwrap();
             }
-            assert_eq!(trio.until("its end", |_| attempt.as_mut().now_or_never()), Ok(None));
+            assert_eq!(testbed.until("its end", |_| attempt.as_mut().now_or_never()), Ok(None));
         }
     }
 
     #[test]
     fn an_empty_znode_is_unused_unless_it_is_ephemeral_or_may_have_contenders() {
-        let mut trio = sole_member();
-        let service = Service::new(trio.client(1));
+        let mut testbed = sole_member();
+        let service = Service::new(testbed.client(1));
         let [parent, lock, ephemeral, hidden, deleted] =
             ["/parent", "/lock", "/ephemeral", "/hidden", "/deleted"]
                 .map(|text| Path::new(text).unwrap());
@@ -353,14 +364,14 @@ mod tests {
             create(&hidden, Bytes::new(), CreateMode::Persistent),
             Op::SetAcl { path: hidden.clone(), acl, version: None },
         ]);
-        trio.wait(service.txn(setup)).unwrap();
+        testbed.wait(service.txn(setup)).unwrap();
 
         let mut check = |path: Path| {
             // The default stands for the stat of a znode that has changed since it was read.
-            let stat = trio.wait(service.client().exists(&path, Consistency::Local));
+            let stat = testbed.wait(service.client().exists(&path, Consistency::Local));
             let stat = stat.ok().flatten().unwrap_or_default();
             let inner = Arc::clone(&service.inner);
-            trio.wait(
+            testbed.wait(
                 service.client().run(async move { check_unused(&inner, &path, &stat, b"").await }),
             )
         };

@@ -188,6 +188,12 @@ impl Ids {
             check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }
 
+        // The reads may have waited for a quorum. If the source and all its callers have gone
+        // since, nobody could use the block.
+        if Arc::strong_count(&self.state) == 1 {
+            return Ok(0..0);
+        }
+
         let writer = Writer::Service(Arc::clone(&self.service));
         writer.modify(&path, |old| self.next_block(&path, old, allotment)).await?
     }
@@ -251,8 +257,8 @@ mod tests {
 
     #[test]
     fn a_block_follows_the_stored_value_and_stays_within_the_allotment() {
-        let trio = sole_member();
-        let service = Service::new(trio.client(1));
+        let testbed = sole_member();
+        let service = Service::new(testbed.client(1));
         for (stored, first, waiting, expected) in [
             (5, 1, 1, Ok(100..110)),
             (120, 1, 1, Ok(120..130)),
@@ -282,7 +288,7 @@ mod tests {
     #[test]
     fn a_block_is_reserved_again_if_the_allotment_has_changed_meanwhile() {
         let first = 1 << 40;
-        let mut trio = sole_member_with(Some(AnchoredStart {
+        let mut testbed = sole_member_with(Some(AnchoredStart {
             lineage: Lineage::from_bytes([1; 16]),
             predecessors: Arc::default(),
             zxid: Zxid::new(first),
@@ -290,26 +296,26 @@ mod tests {
             inherited: 0,
             downtime: None,
         }));
-        let ids = Service::new(trio.client(1)).ids("/ids", 10);
+        let ids = Service::new(testbed.client(1)).ids("/ids", 10);
         // The source first sees the allotment of another cluster, as if this one had replaced it.
         ids.lacks_anchor.store(true, Ordering::Relaxed);
         let mut reserve = Box::pin(ids.reserve());
         assert!(reserve.as_mut().now_or_never().is_none());
         ids.lacks_anchor.store(false, Ordering::Relaxed);
-        let block = trio.until("a block", |_| reserve.as_mut().now_or_never()).unwrap();
+        let block = testbed.until("a block", |_| reserve.as_mut().now_or_never()).unwrap();
         assert!(block.start >= first, "{block:?}");
     }
 
     #[test]
     fn one_write_reserves_the_blocks_of_all_waiting_callers() {
-        let mut trio = sole_member();
-        let service = Service::new(trio.client(1));
+        let mut testbed = sole_member();
+        let service = Service::new(testbed.client(1));
         let ids = service.ids("/ids", 10);
         let mut calls = Vec::from_iter((0..25).map(|_| ids.next()));
         for call in &mut calls {
             assert!(call.now_or_never().is_none());
         }
-        trio.until("an id", |_| (&mut calls[0]).now_or_never()).unwrap();
-        assert_eq!(trio.wait(service.get("/ids")), Ok(Some("quorate:ids 31".into())));
+        testbed.until("an id", |_| (&mut calls[0]).now_or_never()).unwrap();
+        assert_eq!(testbed.wait(service.get("/ids")), Ok(Some("quorate:ids 31".into())));
     }
 }

@@ -28,7 +28,7 @@ use crate::{
 impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
-    /// Waits for the lock without a timeout; drop the future to cancel. For a deadline, use
+    /// Waits for the lock without a timeout; drop the future to cancel. If many calls contend, set a
     /// [`Lock::timeout`]: if all waiters of an overloaded lock are dropped after the same time,
     /// each leaves before it learns that the lock is its own.
     ///
@@ -170,6 +170,8 @@ impl Lock {
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails
     /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut). While writes are slow
     /// but succeed, it also gets the time of 16 of them, and at most 24 s.
+    ///
+    /// For a hard deadline, also put a longer timer around [`acquire`](Self::acquire).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Some(timeout);
         self
@@ -187,7 +189,8 @@ impl Lock {
     /// closure. [`HeldLock`] shows how to protect the work.
     ///
     /// Waits without a limit, unless a [timeout](Self::timeout) is set. Dropping the result before
-    /// it completes leaves the queue. The lock is not reentrant.
+    /// it completes leaves the queue, and such calls do not pile up during an outage. The lock is
+    /// not reentrant.
     ///
     /// # Errors
     ///

@@ -27,6 +27,7 @@ use std::{convert::identity, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::schedule::fuzzing as schedule_fuzzing;
@@ -56,7 +57,7 @@ use super::{
     meter::{Counted, Meter, Metric},
     recovery::{Recovery, Wait},
     reporter,
-    writes::Origin,
+    writes::{Origin, Plan, WithdrawOnDrop},
 };
 use crate::{
     client::{
@@ -289,6 +290,9 @@ pub(super) struct Attempt {
     wait: Option<Arc<Wait>>,
     /// See [`Request::on_blocked`].
     on_blocked: Option<Latch<()>>,
+    /// The latest transaction that creates a claim. It has no timeout, so the transactions of
+    /// cancelled calls would otherwise pile up during an outage.
+    claiming: Mutex<Option<WithdrawOnDrop>>,
 }
 
 impl Attempt {
@@ -301,6 +305,7 @@ impl Attempt {
             timeout: None,
             wait: None,
             on_blocked: None,
+            claiming: Mutex::new(None),
         })
     }
 
@@ -378,7 +383,9 @@ impl Attempt {
         txn: Txn,
     ) -> impl Future<Output = Result<(Vec<Outcome>, Adoption), Error>> + Send + use<> {
         let session = self.session.clone();
-        let written = self.inner().txn(Origin::Claim(Arc::clone(session.cell())), txn);
+        let origin = Origin::Claim(Arc::clone(session.cell()));
+        let (written, withdrawal) = self.inner().submit_withdrawable(origin, Plan::Txn(txn));
+        *self.claiming.lock() = Some(withdrawal);
         async move {
             let Outcome::Txn { results, .. } = written.await?.outcome else {
                 return Ok((Vec::new(), Ok(None)));
@@ -400,6 +407,3 @@ fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
 const HOLDERS: Metric = Metric::new("quorate_recipe_holders", "calls that hold a claim");
 const WAITERS: Metric = Metric::new("quorate_recipe_waiters", "calls that are waiting");
 const WAIT: Metric = Metric::new("quorate_recipe_wait_seconds", "duration of a successful wait");
-
-/// The interval at which a waiter looks again, because an ACL can hide a deletion from a watch.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -264,11 +264,11 @@ mod tests {
 
     #[test]
     fn a_lock_that_begins_on_another_thread_as_the_notice_ends_gets_notice_and_its_time() {
-        let mut trio = sole_member();
-        let service = Service::new(trio.client(1));
+        let mut testbed = sole_member();
+        let service = Service::new(testbed.client(1));
         let guards = ["/outer", "/inner"].map(|path| {
             let mut acquire = service.lock(path).acquire();
-            trio.until("the lock", |_| (&mut acquire).now_or_never()).unwrap()
+            testbed.until("the lock", |_| (&mut acquire).now_or_never()).unwrap()
         });
         let [outer, inner] = guards.each_ref().map(HeldLock::term);
         outer.give_notice();

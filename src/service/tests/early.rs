@@ -6,7 +6,7 @@ use super::{id, path, remote::RemoteClient};
 use crate::{
     client::Error,
     config::Config,
-    driver::{Host, MemoryNetwork, tests::Trio},
+    driver::{Host, MemoryNetwork, tests::Testbed},
     id::ClusterId,
     op::{CreateMode, Op},
     release::Release,
@@ -19,9 +19,10 @@ use crate::{
 /// Returns a sole founder of `release`, which listens for other members first, and accepts clients
 /// meanwhile.
 fn founder(release: Release) -> RemoteClient {
-    let mut trio = Trio { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
+    let mut testbed =
+        Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
     let config = Config::founding(ClusterId::named("new"), id(1), [id(1)]).build().unwrap();
-    let now = Arc::clone(&trio.now);
+    let now = Arc::clone(&testbed.now);
     let host = Host::manual(Config { release, ..config }, MemoryStore::new()).unwrap();
     let mut draws = 0_u128;
     let entropy = move || {
@@ -29,16 +30,16 @@ fn founder(release: Release) -> RemoteClient {
         draws.to_le_bytes()
     };
     let host = host.simulated(Clock::new(move || *now.lock().unwrap()), entropy);
-    trio.hosts = vec![Some(host), None, None];
-    RemoteClient::of(trio)
+    testbed.hosts = vec![Some(host), None, None];
+    RemoteClient::of(testbed)
 }
 
 /// Returns the results of a put on such a founder, and of one through a remote client.
 fn early_puts(release: Release) -> [Result<(), Error>; 2] {
     let mut world = founder(release);
     let put = Op::Put { path: path("/a"), data: "1".into() };
-    let puts =
-        [world.trio.client(1), world.client.clone()].map(|client| client.txn(put.clone().into()));
+    let puts = [world.testbed.client(1), world.client.clone()]
+        .map(|client| client.txn(put.clone().into()));
     world.run(Duration::from_secs(1));
     assert!(puts.iter().all(|put| !put.is_done()), "there is no leader yet");
     puts.map(|put| world.wait(put).map(drop))
@@ -59,7 +60,7 @@ fn an_early_put_is_refused_once_the_rules_turn_out_to_be_older() {
 fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
     let mut world = founder(Release::V0_4);
     world.run(Duration::from_secs(6));
-    for (client, at) in [(world.trio.client(1), "/local"), (world.client.clone(), "/remote")] {
+    for (client, at) in [(world.testbed.client(1), "/local"), (world.client.clone(), "/remote")] {
         world.wait(client.create(&path(at), "", CreateMode::Container)).unwrap();
         let service = Service::new(client.clone());
         let rival = Service::new(client);

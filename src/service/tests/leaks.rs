@@ -44,7 +44,7 @@ struct Harness {
 impl Harness {
     fn new(client: fn(&RemoteClient) -> Client) -> Self {
         let mut world = RemoteClient::new();
-        let admin = world.trio.client(1);
+        let admin = world.testbed.client(1);
         let mut limits = world.wait(admin.status()).unwrap().limits;
         limits.container_grace = Duration::from_millis(100);
         world.wait(admin.set_limits(limits)).unwrap();
@@ -66,7 +66,7 @@ impl Harness {
 
     fn counts(&mut self) -> Counts {
         self.world.run(Duration::from_millis(800));
-        let hosts = self.world.trio.hosts.iter().flatten();
+        let hosts = self.world.testbed.hosts.iter().flatten();
         let statuses: Vec<_> = hosts.map(|host| host.node().status()).collect();
         let shared = self.service.client().shared();
         Counts {
@@ -269,7 +269,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
 #[test]
 #[ignore = "slow"]
 fn recipes_on_a_member_leave_nothing_behind() {
-    check_all_recipes(|world| world.trio.client(2));
+    check_all_recipes(|world| world.testbed.client(2));
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn recipes_on_a_remote_client_leave_nothing_behind() {
 #[test]
 #[ignore = "slow"]
 fn calls_on_a_member_leave_nothing_behind() {
-    check_all_calls(|world| world.trio.client(2));
+    check_all_calls(|world| world.testbed.client(2));
 }
 
 #[test]

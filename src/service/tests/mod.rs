@@ -42,7 +42,7 @@ use crate::{
         },
     },
     config::{AnchoredStart, Config},
-    driver::{Host, MemoryNetwork, tests::Trio},
+    driver::{Host, MemoryNetwork, tests::Testbed},
     id::{ClusterId, NodeId},
     op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
     request::Consistency,
@@ -64,33 +64,34 @@ fn path(text: &str) -> Path {
 }
 
 /// Returns a cluster with the single member 1. It starts much faster than three members do.
-pub(super) fn sole_member() -> Trio {
+pub(super) fn sole_member() -> Testbed {
     sole_member_with(None)
 }
 
 /// Like [`sole_member`], for a cluster that an anchor may have named.
-pub(super) fn sole_member_with(anchored: Option<AnchoredStart>) -> Trio {
-    let mut trio = Trio { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
+pub(super) fn sole_member_with(anchored: Option<AnchoredStart>) -> Testbed {
+    let mut testbed =
+        Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
     let config = Config::founding(ClusterId::named("sole"), id(1), [id(1)]).found_at_once(true);
     let config = Config { anchored, ..config.build().unwrap() };
     let host = Host::manual(config, MemoryStore::new()).unwrap();
-    let now = Arc::clone(&trio.now);
+    let now = Arc::clone(&testbed.now);
     let mut draws = 0_u128;
     let entropy = move || {
         draws += 1;
         draws.to_le_bytes()
     };
-    trio.hosts.push(Some(host.simulated(Clock::new(move || *now.lock().unwrap()), entropy)));
-    trio.leader();
-    trio
+    testbed.hosts.push(Some(host.simulated(Clock::new(move || *now.lock().unwrap()), entropy)));
+    testbed.leader();
+    testbed
 }
 
-fn service(trio: &Trio, n: u64) -> Service {
-    Service::with_ttl(trio.client(n), TTL)
+fn service(testbed: &Testbed, n: u64) -> Service {
+    Service::with_ttl(testbed.client(n), TTL)
 }
 
 /// Polls a future once, with a waker that does nothing, for a test of what each poll does.
-/// To wait for the output, use [`Trio::finish`], which notices a lost wakeup.
+/// To wait for the output, use [`Testbed::finish`], which notices a lost wakeup.
 fn poll<F: Future>(future: &mut Pin<&mut F>) -> Option<F::Output> {
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
@@ -163,52 +164,53 @@ impl Wake for WakeCounter {
 
 #[test]
 fn after_a_pause_the_old_job_is_not_polled_again() {
-    let mut trio = Trio::new();
+    let mut testbed = Testbed::new();
     let (one, two) = (Trace::default(), Trace::default());
-    let (first, second) = (service(&trio, 1), service(&trio, 2));
+    let (first, second) = (service(&testbed, 1), service(&testbed, 2));
     let mut first = pin!(first.lead("/app/leader", |term| one.begin(term)));
     let mut leads = Box::new(second.lead("/app/leader", |term| two.begin(term)));
     let mut second = Pin::new(&mut *leads);
-    trio.until("the first leads", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
-    trio.until("the other one waits", |_| {
+    testbed.until("the first leads", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
+    testbed.until("the other one waits", |_| {
         assert!(poll(&mut second).is_none());
         (poll(&mut first).is_none() && one.polls() > 100).then_some(())
     });
     assert!(!two.lives() && one.term(0).is_held());
 
     // Pause its process, which stops both the member and the job.
-    let stopped = trio.hosts[0].take();
-    trio.until("another one leads", |_| (poll(&mut second).is_none() && two.lives()).then_some(()));
+    let stopped = testbed.hosts[0].take();
+    testbed
+        .until("another one leads", |_| (poll(&mut second).is_none() && two.lives()).then_some(()));
     let polls = one.polls();
     assert!(one.lives(), "nobody has told it");
     assert!(poll(&mut first).is_none());
     assert_eq!(one.polls(), polls, "it is not polled before it hears from the cluster");
     assert!(!one.lives(), "and it is gone");
 
-    trio.hosts[0] = stopped;
+    testbed.hosts[0] = stopped;
     for _ in 0..500 {
-        trio.step();
+        testbed.step();
         assert!(poll(&mut first).is_none() && poll(&mut second).is_none());
     }
     assert_eq!(one.polls(), polls, "the other one leads");
     assert!(two.term(0).token() > one.term(0).token() && two.term(0).is_held());
     let fenced = Op::Set { path: Path::root(), data: "stale".into(), version: None };
-    let stale = trio.wait(one.term(0).txn(fenced.clone().into()));
+    let stale = testbed.wait(one.term(0).txn(fenced.clone().into()));
     assert!(stale.is_err(), "the cluster refuses it");
     // The transaction's other branch does not bypass the fence either.
     let never = Guard { path: Path::root(), check: Check::Version(u64::MAX >> 2) };
     let branches = || Txn::all([]).guard(never.clone()).or_else([fenced.clone()]);
-    let stale = trio.wait(one.term(0).txn(branches()));
+    let stale = testbed.wait(one.term(0).txn(branches()));
     assert!(stale.is_err(), "{stale:?}");
-    let written = trio.wait(two.term(0).txn(branches())).expect("it leads");
+    let written = testbed.wait(two.term(0).txn(branches())).expect("it leads");
     assert!(
         matches!(&written.outcome, Outcome::Txn { held: false, results } if results.len() == 1),
         "{written:?}"
     );
-    trio.wait(two.term(0).txn(fenced.into())).expect("it leads");
+    testbed.wait(two.term(0).txn(fenced.into())).expect("it leads");
     drop(leads);
     assert!(two.held_at_end.load(Ordering::SeqCst), "the job goes first");
-    trio.until("it leads again", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
+    testbed.until("it leads again", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
     assert_eq!(one.term(0).state(), LeaseState::Lost, "for ever");
 }
 
@@ -216,8 +218,8 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
 /// deadlines must be shortened.
 #[test]
 fn a_paused_machine_suspends_its_leases() {
-    let mut trio = Trio::new();
-    let (now, paused) = (Arc::clone(&trio.now), Arc::new(Mutex::new(Duration::ZERO)));
+    let mut testbed = Testbed::new();
+    let (now, paused) = (Arc::clone(&testbed.now), Arc::new(Mutex::new(Duration::ZERO)));
     let shown = Arc::clone(&paused);
     let clock = Clock::new(move || *now.lock().expect("nobody panics"))
         .with_pauses(move |_| *shown.lock().expect("nobody panics"));
@@ -226,10 +228,10 @@ fn a_paused_machine_suspends_its_leases() {
         draws += 1;
         [draws; 16]
     };
-    trio.hosts[0] = trio.hosts[0].take().map(|it| it.simulated(clock, draw));
-    let session = trio.session(1);
+    testbed.hosts[0] = testbed.hosts[0].take().map(|it| it.simulated(clock, draw));
+    let session = testbed.session(1);
     let mut lock = session.lock(&"/lock".parse().expect("valid"));
-    let lock: LockGuard = trio.until("its turn", |_| lock.try_take()).expect("it is free");
+    let lock: LockGuard = testbed.until("its turn", |_| lock.try_take()).expect("it is free");
     assert!(matches!(lock.state(), crate::recipes::State::Held { .. }));
     *paused.lock().expect("nobody panics") = LONG;
     assert!(matches!(lock.state(), crate::recipes::State::Suspended { .. }));
@@ -238,27 +240,27 @@ fn a_paused_machine_suspends_its_leases() {
 
 #[test]
 fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
-    let mut trio = Trio::new();
-    let (trace, service) = (Trace::default(), service(&trio, 1));
+    let mut testbed = Testbed::new();
+    let (trace, service) = (Trace::default(), service(&testbed, 1));
     let mut lead = pin!(service.lead("/leader", |term| trace.begin(term)));
     // Advance to a point between two ticks, so that later renewals also fall between ticks.
-    *trio.now.lock().expect("nobody panics") += Duration::from_millis(3);
-    trio.until("it leads", |_| (poll(&mut lead).is_none() && trace.lives()).then_some(()));
-    trio.board.isolate(id(1));
-    trio.run(Duration::from_millis(200));
+    *testbed.now.lock().expect("nobody panics") += Duration::from_millis(3);
+    testbed.until("it leads", |_| (poll(&mut lead).is_none() && trace.lives()).then_some(()));
+    testbed.board.isolate(id(1));
+    testbed.run(Duration::from_millis(200));
     let wakes = Arc::new(WakeCounter::default());
     let waker = Waker::from(Arc::clone(&wakes));
     assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     let LeaseState::Held { until } = trace.term(0).state() else { panic!("it is held") };
     // Advance virtual time from one requested turn to the next.
-    let mut host = trio.hosts[0].take().expect("it runs");
+    let mut host = testbed.hosts[0].take().expect("it runs");
     while wakes.0.load(Ordering::SeqCst) == 0 {
-        let mono = *trio.now.lock().expect("nobody panics");
+        let mono = *testbed.now.lock().expect("nobody panics");
         assert!(mono <= until, "nobody was woken");
         let turn = host.turn(Now { mono, wall_ms: 7 });
         let rings = wakes.0.load(Ordering::SeqCst) > 0;
         assert_eq!((rings, rings && turn.told), (mono == until, mono == until));
-        *trio.now.lock().expect("nobody panics") = turn.next_tick;
+        *testbed.now.lock().expect("nobody panics") = turn.next_tick;
     }
     assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     assert!(!trace.lives(), "it is dropped");
@@ -266,34 +268,35 @@ fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
 
 #[test]
 fn states_are_delivered_once_each_and_only_the_newest() {
-    let mut trio = Trio::new();
-    let session = trio.session(1);
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
     let (mut states, mut late) = (session.states(), session.states());
-    let mut next = |trio: &mut Trio| trio.until("a state", |_| states.next_timeout(Duration::ZERO));
-    assert!(is_held(next(&mut trio)));
+    let mut next =
+        |testbed: &mut Testbed| testbed.until("a state", |_| states.next_timeout(Duration::ZERO));
+    assert!(is_held(next(&mut testbed)));
     assert!(late.next_timeout(Duration::ZERO).is_some_and(is_held));
     // Without a quorum, the session can be neither expired nor renewed.
-    let others = [trio.hosts[1].take(), trio.hosts[2].take()];
-    assert_eq!(next(&mut trio), LeaseState::Suspended);
+    let others = [testbed.hosts[1].take(), testbed.hosts[2].take()];
+    assert_eq!(next(&mut testbed), LeaseState::Suspended);
     assert_eq!(session.state(), LeaseState::Suspended);
     let [two, three] = others;
-    (trio.hosts[1], trio.hosts[2]) = (two, three);
-    assert!(is_held(next(&mut trio)), "it lives on");
+    (testbed.hosts[1], testbed.hosts[2]) = (two, three);
+    assert!(is_held(next(&mut testbed)), "it lives on");
     assert_eq!(late.next_timeout(Duration::ZERO), None, "what has passed is not told");
     let closed = session.close();
-    assert_eq!(next(&mut trio), LeaseState::Lost);
-    trio.wait(closed).expect("closed");
+    assert_eq!(next(&mut testbed), LeaseState::Lost);
+    testbed.wait(closed).expect("closed");
     assert_eq!(late.next_timeout(Duration::ZERO), Some(LeaseState::Lost));
     assert_eq!(late.next(), None, "nothing follows");
 }
 
 #[test]
 fn the_states_of_a_lease_and_a_lock_end_with_them_and_with_the_member() {
-    let mut trio = Trio::new();
-    let session = trio.session(1);
-    let lease = trio.wait(session.grant_lease(TTL)).expect("granted");
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
+    let lease = testbed.wait(session.grant_lease(TTL)).expect("granted");
     let mut lock = session.lock(&"/lock".parse().expect("valid"));
-    let lock = trio.until("its turn", |_| lock.try_take()).expect("it is free");
+    let lock = testbed.until("its turn", |_| lock.try_take()).expect("it is free");
     let mut of_member = session.states();
     let mut all = [lease.states(), lock.states()];
     for states in &mut all {
@@ -306,78 +309,79 @@ fn the_states_of_a_lease_and_a_lock_end_with_them_and_with_the_member() {
     assert!(of_member.next_timeout(Duration::ZERO).is_some_and(is_held), "the session lives");
     let mut lost = pin!(of_member.lost());
     assert_eq!(poll(&mut lost), None);
-    trio.hosts[0] = None;
+    testbed.hosts[0] = None;
     assert_eq!(poll(&mut lost), Some(()), "nobody would tell it later");
 }
 
 #[test]
 fn a_job_that_returns_resigns_first() {
-    let mut trio = Trio::new();
-    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let mut testbed = Testbed::new();
+    let (one, two) = (service(&testbed, 1), service(&testbed, 2));
     let mut first = pin!(one.lead("/leader", |term| async move { term.token() }));
-    let (token, left) = trio.until("it is done", |trio| {
+    let (token, left) = testbed.until("it is done", |testbed| {
         let token = poll(&mut first)?;
-        let view = trio.hosts[0].as_ref()?.node().view();
+        let view = testbed.hosts[0].as_ref()?.node().view();
         Some((token, view.stat(&Path::new("/leader").ok()?).ok()??.children))
     });
     let token = token.expect("it returned");
     assert_eq!(left, 0, "nobody stands for election any more");
     let mut second = pin!(two.lead("/leader", |term| async move { term.token() }));
-    let next = trio.finish(&mut second).expect("it is free");
+    let next = testbed.finish(&mut second).expect("it is free");
     assert!(next > token);
 }
 
 #[test]
 fn work_under_a_lock_is_exclusive_and_reports_a_lost_lock() {
-    let mut trio = Trio::new();
-    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let mut testbed = Testbed::new();
+    let (one, two) = (service(&testbed, 1), service(&testbed, 2));
     let (first, second) = (Trace::default(), Trace::default());
     let mut holder = pin!(one.with_lock("/lock", |held| first.begin(held)));
-    trio.until("it holds", |_| (poll(&mut holder).is_none() && first.lives()).then_some(()));
+    testbed.until("it holds", |_| (poll(&mut holder).is_none() && first.lives()).then_some(()));
     let mut waiting = pin!(two.with_lock("/lock", |held| second.begin(held)));
-    trio.until("time passes", |trio| {
+    testbed.until("time passes", |testbed| {
         assert!(poll(&mut waiting).is_none() && poll(&mut holder).is_none());
-        (first.polls() > 500).then(|| trio.board.isolate(id(1)))
+        (first.polls() > 500).then(|| testbed.board.isolate(id(1)))
     });
     assert!(!second.lives());
-    let lost = trio.finish(&mut holder);
+    let lost = testbed.finish(&mut holder);
     assert_eq!(lost, Err(Error::LockLost));
     assert!(!first.lives());
-    trio.until("the next", |_| (poll(&mut waiting).is_none() && second.lives()).then_some(()));
+    testbed.until("the next", |_| (poll(&mut waiting).is_none() && second.lives()).then_some(()));
 }
 
 #[test]
 fn a_term_puts_a_value_only_while_it_leads() {
-    let mut trio = Trio::new();
-    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let mut testbed = Testbed::new();
+    let (one, two) = (service(&testbed, 1), service(&testbed, 2));
     let (first, second) = (Trace::default(), Trace::default());
     let mut leads = pin!(one.lead("/leader", |term| first.begin(term)));
-    trio.until("it leads", |_| (poll(&mut leads).is_none() && first.lives()).then_some(()));
-    trio.wait(first.term(0).put("/new/parents/value", "1")).expect("they are made");
-    trio.wait(first.term(0).put("/new/parents/value", "2")).expect("it is there");
-    assert!(trio.wait(first.term(0).put("no path", "")).is_err());
-    let stopped = trio.hosts[0].take();
+    testbed.until("it leads", |_| (poll(&mut leads).is_none() && first.lives()).then_some(()));
+    testbed.wait(first.term(0).put("/new/parents/value", "1")).expect("they are made");
+    testbed.wait(first.term(0).put("/new/parents/value", "2")).expect("it is there");
+    assert!(testbed.wait(first.term(0).put("no path", "")).is_err());
+    let stopped = testbed.hosts[0].take();
     let mut next = pin!(two.lead("/leader", |term| second.begin(term)));
-    trio.until("another leads", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));
-    trio.hosts[0] = stopped;
+    testbed.until("another leads", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));
+    testbed.hosts[0] = stopped;
     for path in ["/new/parents/value", "/new/parents/other", "/other/parents/value"] {
-        assert!(trio.wait(first.term(0).put(path, "stale")).is_err(), "{path}");
+        assert!(testbed.wait(first.term(0).put(path, "stale")).is_err(), "{path}");
     }
-    trio.wait(second.term(0).put("/new/parents/other", "3")).expect("it leads");
-    let values = ["/new/parents/value", "/new/parents/other"].map(|it| trio.wait(two.get(it)));
+    testbed.wait(second.term(0).put("/new/parents/other", "3")).expect("it leads");
+    let values = ["/new/parents/value", "/new/parents/other"].map(|it| testbed.wait(two.get(it)));
     assert_eq!(values, ["2", "3"].map(|it| Ok(Some(it.into()))));
-    assert_eq!(trio.wait(two.client().exists(&path("/other"), Consistency::Local)), Ok(None));
+    assert_eq!(testbed.wait(two.client().exists(&path("/other"), Consistency::Local)), Ok(None));
 }
 
 #[test]
 fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
-    let mut trio = Trio::new();
-    let service = service(&trio, 1);
+    let mut testbed = Testbed::new();
+    let service = service(&testbed, 1);
     for (layout, mark) in [(Layout::Curator, "-latch-"), (Layout::Kazoo, "__lock__")] {
         let (trace, service) = (Trace::default(), service.with_layout(layout));
         let mut leads = pin!(service.lead("/leader", |term| trace.begin(term)));
-        trio.until("it leads", |_| (poll(&mut leads).is_none() && trace.lives()).then_some(()));
-        let list = trio.wait(service.client().list(List::of(path("/leader")), Consistency::Local));
+        testbed.until("it leads", |_| (poll(&mut leads).is_none() && trace.lives()).then_some(()));
+        let list =
+            testbed.wait(service.client().list(List::of(path("/leader")), Consistency::Local));
         let names: Vec<_> =
             list.expect("it is there").children.into_iter().map(|it| it.name).collect();
         assert!(names.last().is_some_and(|it| it.contains(mark)), "{names:?}");
@@ -386,13 +390,13 @@ fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
 
 #[test]
 fn only_the_ephemeral_children_of_a_parent_are_living() {
-    let mut trio = Trio::new();
-    let service = service(&trio, 1);
-    let early = trio.wait(service.living("/workers")).unwrap();
-    trio.wait(service.put("/workers/config", "persistent")).unwrap();
-    let _nested = trio.wait(service.register("/workers/eu", "grandchild")).unwrap();
-    let _direct = trio.wait(service.register("/workers", "child")).unwrap();
-    let late = trio.wait(service.living("/workers")).unwrap();
+    let mut testbed = Testbed::new();
+    let service = service(&testbed, 1);
+    let early = testbed.wait(service.living("/workers")).unwrap();
+    testbed.wait(service.put("/workers/config", "persistent")).unwrap();
+    let _nested = testbed.wait(service.register("/workers/eu", "grandchild")).unwrap();
+    let _direct = testbed.wait(service.register("/workers", "child")).unwrap();
+    let late = testbed.wait(service.living("/workers")).unwrap();
     assert_eq!(early.get(), ["child"]);
     assert_eq!(late.get(), ["child"]);
 }
@@ -400,85 +404,85 @@ fn only_the_ephemeral_children_of_a_parent_are_living() {
 #[test]
 #[ignore = "slow"]
 fn a_registration_is_recreated_after_its_deletion() {
-    let mut trio = Trio::new();
-    let (one, two) = (service(&trio, 1), service(&trio, 2));
-    let here = trio.wait(one.register("/workers", "one")).expect("made");
-    trio.wait(here.update("newer")).expect("written");
-    let living = trio.wait(two.living("/workers")).expect("watched");
+    let mut testbed = Testbed::new();
+    let (one, two) = (service(&testbed, 1), service(&testbed, 2));
+    let here = testbed.wait(one.register("/workers", "one")).expect("made");
+    testbed.wait(here.update("newer")).expect("written");
+    let living = testbed.wait(two.living("/workers")).expect("watched");
     for _ in 0..2 {
-        let list = trio.wait(two.client().list(List::of(path("/workers")), Consistency::Local));
+        let list = testbed.wait(two.client().list(List::of(path("/workers")), Consistency::Local));
         let name = list.expect("it is there").children.remove(0).name;
-        trio.wait(two.delete(format!("/workers/{name}"))).expect("it is there");
-        trio.until("it has gone", |_| living.get().is_empty().then_some(()));
-        trio.until("it is back", |_| (living.get() == ["newer"]).then_some(()));
+        testbed.wait(two.delete(format!("/workers/{name}"))).expect("it is there");
+        testbed.until("it has gone", |_| living.get().is_empty().then_some(()));
+        testbed.until("it is back", |_| (living.get() == ["newer"]).then_some(()));
     }
     let mut states = here.states();
-    trio.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)));
+    testbed.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)));
     drop(here);
-    trio.until("removed", |_| living.get().is_empty().then_some(()));
-    trio.run(LONG);
+    testbed.until("removed", |_| living.get().is_empty().then_some(()));
+    testbed.run(LONG);
     assert!(living.get().is_empty(), "for good");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_registration_is_recreated_after_a_lost_session() {
-    let mut trio = Trio::new();
-    let (one, two) = (service(&trio, 1), service(&trio, 2));
-    let here = trio.wait(one.register("/a/workers", "one")).expect("made");
-    let other = trio.wait(two.register(Path::new("/a/workers").expect("valid"), "two"));
+    let mut testbed = Testbed::new();
+    let (one, two) = (service(&testbed, 1), service(&testbed, 2));
+    let here = testbed.wait(one.register("/a/workers", "one")).expect("made");
+    let other = testbed.wait(two.register(Path::new("/a/workers").expect("valid"), "two"));
     let other = other.expect("made");
-    let living = trio.wait(two.living("/a/workers")).expect("watched");
+    let living = testbed.wait(two.living("/a/workers")).expect("watched");
     assert_eq!(living.get(), ["one", "two"]);
     let mut states = here.states();
     assert!(states.next_timeout(Duration::ZERO).is_some_and(is_held));
 
-    trio.board.isolate(id(1));
-    trio.run(LONG);
+    testbed.board.isolate(id(1));
+    testbed.run(LONG);
     assert_eq!(living.get(), ["two"], "its session is over");
     assert_eq!(states.next_timeout(Duration::ZERO), Some(LeaseState::Suspended));
-    trio.board.heal();
-    trio.until("it is back", |_| (living.get() == ["two", "one"]).then_some(()));
+    testbed.board.heal();
+    testbed.until("it is back", |_| (living.get() == ["two", "one"]).then_some(()));
     assert!(
-        trio.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)))
+        testbed.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)))
             != LeaseState::Lost
     );
-    trio.run(LONG);
+    testbed.run(LONG);
     assert_eq!(living.get(), ["two", "one"], "once");
 
-    trio.wait(here.update("moved")).expect("written");
+    testbed.wait(here.update("moved")).expect("written");
     let (first, last) = (here.update("1"), here.update("2"));
-    trio.wait(first).expect("replaced by the next");
-    trio.wait(last).expect("written");
-    trio.until("told", |_| (living.get() == ["two", "2"]).then_some(()));
+    testbed.wait(first).expect("replaced by the next");
+    testbed.wait(last).expect("written");
+    testbed.until("told", |_| (living.get() == ["two", "2"]).then_some(()));
     let long = vec![0; 2 << 20];
-    let refused = trio.wait(here.update(long)).expect_err("it is too long");
+    let refused = testbed.wait(here.update(long)).expect_err("it is too long");
     assert!(refused.to_string().contains("limited"), "{refused}");
     assert_eq!(living.get(), ["two", "2"], "it keeps what it had");
     drop(other);
-    trio.until("removed", |_| (living.get() == ["2"]).then_some(()));
+    testbed.until("removed", |_| (living.get() == ["2"]).then_some(()));
     assert_eq!(states.next_timeout(Duration::ZERO), None);
 }
 
 /// A member delivers many responses in one turn. A followed value must be at least as new as each.
 #[test]
 fn a_followed_value_is_as_new_as_any_answer() {
-    let mut trio = Trio::new();
-    let service = service(&trio, 1);
-    let (path, client) = (Path::new("/value").expect("valid"), trio.client(1));
-    let followed = trio.wait(service.follow(&path)).expect("armed");
-    let tree = trio.wait(service.follow_tree("/")).expect("armed");
+    let mut testbed = Testbed::new();
+    let service = service(&testbed, 1);
+    let (path, client) = (Path::new("/value").expect("valid"), testbed.client(1));
+    let followed = testbed.wait(service.follow(&path)).expect("armed");
+    let tree = testbed.wait(service.follow_tree("/")).expect("armed");
     assert_eq!((followed.get(), tree.get().len()), (None, 1));
-    trio.wait(service.put("/once", "")).expect("made");
+    testbed.wait(service.put("/once", "")).expect("made");
     let mut made = client.create(&path, "0", CreateMode::Persistent);
     for n in 1..3_000_u32 {
         let mut answered = None;
         while answered.is_none() {
-            let mut now = trio.now.lock().expect("nobody panics");
+            let mut now = testbed.now.lock().expect("nobody panics");
             *now += Duration::from_millis(1);
             let mono = *now;
             drop(now);
-            for host in trio.hosts.iter_mut().flatten() {
+            for host in testbed.hosts.iter_mut().flatten() {
                 host.turn(Now { mono, wall_ms: 7 });
                 answered = answered.or_else(|| made.try_take());
                 if answered.is_some() {
@@ -501,15 +505,15 @@ fn a_followed_value_is_as_new_as_any_answer() {
 /// A reader that has started over is ahead of the events that are still in flight.
 #[test]
 fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
-    let mut trio = Trio::new();
-    let (path, client) = (Path::new("/value").expect("valid"), trio.client(1));
-    trio.wait(client.create(&path, "old", CreateMode::Persistent)).expect("made");
+    let mut testbed = Testbed::new();
+    let (path, client) = (Path::new("/value").expect("valid"), testbed.client(1));
+    testbed.wait(client.create(&path, "old", CreateMode::Persistent)).expect("made");
     let who = client.identities().clone();
     let cell = FollowedCell::new(1, path.clone(), Scope::Value, Freshness::Local, who);
-    let mut watcher = trio.wait(client.watch_with(cell.watch())).expect("armed");
-    trio.wait(client.set(&path, "older", None)).expect("set");
-    trio.wait(client.set(&path, "new", None)).expect("set");
-    let view = trio.wait(client.view()).expect("there");
+    let mut watcher = testbed.wait(client.watch_with(cell.watch())).expect("armed");
+    testbed.wait(client.set(&path, "older", None)).expect("set");
+    testbed.wait(client.set(&path, "new", None)).expect("set");
+    let view = testbed.wait(client.view()).expect("there");
     let feed = Arc::new(Feed::after(view.zxid()));
     cell.join(&feed, Some(cell.snapshot_of(view)));
     while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
@@ -522,24 +526,24 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
 
 #[test]
 fn changes_reach_each_reader_and_end_with_the_member() {
-    let mut trio = Trio::new();
-    let (service, writer) = (service(&trio, 1), service(&trio, 2));
-    let mut config = trio.wait(service.follow("/a/b")).expect("armed");
+    let mut testbed = Testbed::new();
+    let (service, writer) = (service(&testbed, 1), service(&testbed, 2));
+    let mut config = testbed.wait(service.follow("/a/b")).expect("armed");
     let second = config.clone();
     assert_eq!(config.next_timeout(Duration::ZERO), Some(Ok(None)), "what is there comes first");
     assert_eq!(config.next_timeout(Duration::ZERO), None);
     for value in ["1", "2"] {
-        trio.wait(writer.put("/a/b", value)).expect("written");
-        let told = trio.until("told", |_| config.next_timeout(Duration::ZERO));
+        testbed.wait(writer.put("/a/b", value)).expect("written");
+        let told = testbed.until("told", |_| config.next_timeout(Duration::ZERO));
         assert_eq!(told, Ok(Some(value.into())));
     }
     let mut changed = pin!(second.changed());
     assert_eq!(poll(&mut changed), Some(Ok(Some("2".into()))), "the newest only");
     let mut changed = pin!(second.changed());
     assert_eq!(poll(&mut changed), None);
-    trio.wait(writer.delete("/a/b")).expect("removed");
-    assert_eq!(trio.finish(&mut changed), Ok(None));
-    trio.hosts[0] = None;
+    testbed.wait(writer.delete("/a/b")).expect("removed");
+    assert_eq!(testbed.finish(&mut changed), Ok(None));
+    testbed.hosts[0] = None;
     assert!(matches!(config.next(), Some(Ok(None))));
     assert!(matches!(config.next(), Some(Err(Error::Closed { .. }))));
     assert_eq!(config.next(), None);
@@ -547,18 +551,18 @@ fn changes_reach_each_reader_and_end_with_the_member() {
 
 #[test]
 fn values_are_written_read_and_removed_by_text() {
-    let mut trio = Trio::new();
-    let service = service(&trio, 3);
-    assert_eq!(trio.wait(service.get("/a/b/c")), Ok(None));
-    assert_eq!(trio.wait(service.delete("/a/b/c")), Ok(()));
+    let mut testbed = Testbed::new();
+    let service = service(&testbed, 3);
+    assert_eq!(testbed.wait(service.get("/a/b/c")), Ok(None));
+    assert_eq!(testbed.wait(service.delete("/a/b/c")), Ok(()));
     for value in ["1", "2"] {
-        assert_eq!(trio.wait(service.put("/a/b/c", value)), Ok(()));
-        assert_eq!(trio.wait(service.get("/a/b/c")), Ok(Some(value.into())));
+        assert_eq!(testbed.wait(service.put("/a/b/c", value)), Ok(()));
+        assert_eq!(testbed.wait(service.get("/a/b/c")), Ok(Some(value.into())));
     }
-    let refused = trio.wait(service.delete("/a/b")).expect_err("it has a child");
+    let refused = testbed.wait(service.delete("/a/b")).expect_err("it has a child");
     assert!(refused.to_string().contains("children"), "{refused}");
-    assert_eq!(trio.wait(service.delete("/a/b/c")), Ok(()));
-    assert_eq!(trio.wait(service.get("/a/b/c")), Ok(None));
+    assert_eq!(testbed.wait(service.delete("/a/b/c")), Ok(()));
+    assert_eq!(testbed.wait(service.get("/a/b/c")), Ok(None));
     let wrong = "path must start with '/'";
     assert_eq!(service.put("x", "").wait().expect_err("relative").to_string(), wrong);
     assert_eq!(service.follow("x").wait().expect_err("relative").to_string(), wrong);
@@ -570,58 +574,58 @@ fn values_are_written_read_and_removed_by_text() {
 
 #[test]
 fn a_permanent_failure_is_an_error() {
-    let mut trio = Trio::new();
-    let (service, client) = (service(&trio, 1), trio.client(1));
+    let mut testbed = Testbed::new();
+    let (service, client) = (service(&testbed, 1), testbed.client(1));
     let (path, read) = (Path::new("/mine").expect("valid"), crate::Rights::READ);
-    trio.wait(client.create(&path, "", CreateMode::Persistent)).expect("made");
+    testbed.wait(client.create(&path, "", CreateMode::Persistent)).expect("made");
     let acl = crate::Acl::new([crate::Grant { principal: crate::Principal::World, rights: read }]);
-    trio.wait(client.set_acl(&path, acl.expect("valid"), None)).expect("set");
-    let refused = trio.wait(service.register("/mine", "")).expect_err("no right");
+    testbed.wait(client.set_acl(&path, acl.expect("valid"), None)).expect("set");
+    let refused = testbed.wait(service.register("/mine", "")).expect_err("no right");
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
     let mut lead = pin!(service.lead("/mine/leader", |_| async {}));
-    let refused = trio.finish(&mut lead).expect_err("no right");
+    let refused = testbed.finish(&mut lead).expect_err("no right");
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
 }
 
 #[test]
 fn one_session_has_all_and_closing_it_hands_all_over() {
-    let mut trio = Trio::new();
-    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let mut testbed = Testbed::new();
+    let (one, two) = (service(&testbed, 1), service(&testbed, 2));
     let (first, second) = (Trace::default(), Trace::default());
     let mut lead = pin!(one.lead("/leader", |term| first.begin(term)));
-    let here = trio.wait(one.register("/workers", "")).expect("made");
-    trio.wait(one.put("/x", "")).expect("written");
-    trio.until("it leads", |_| (poll(&mut lead).is_none() && first.lives()).then_some(()));
-    let sessions = |trio: &Trio| {
-        let view = trio.hosts[0].as_ref().expect("it runs").node().view();
+    let here = testbed.wait(one.register("/workers", "")).expect("made");
+    testbed.wait(one.put("/x", "")).expect("written");
+    testbed.until("it leads", |_| (poll(&mut lead).is_none() && first.lives()).then_some(()));
+    let sessions = |testbed: &Testbed| {
+        let view = testbed.hosts[0].as_ref().expect("it runs").node().view();
         view.leases(None).expect("it sees all").len()
     };
-    assert_eq!(sessions(&trio), 1);
+    assert_eq!(sessions(&testbed), 1);
     let mut next = pin!(two.lead("/leader", |term| second.begin(term)));
-    trio.until("it waits", |trio| {
+    testbed.until("it waits", |testbed| {
         assert!(poll(&mut next).is_none());
-        (sessions(trio) == 2).then_some(())
+        (sessions(testbed) == 2).then_some(())
     });
     let closed = one.close();
     assert_eq!(poll(&mut lead), Some(Err(Error::ServiceClosed)));
-    trio.wait(closed).expect("closed");
-    assert!(!first.lives() && sessions(&trio) == 1);
-    let began = trio.client(2).now();
-    trio.until("the next", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));
-    assert!(trio.client(2).now() - began < Duration::from_secs(1), "at once");
-    assert_eq!(trio.wait(one.put("/x", "")), Err(Error::ServiceClosed));
+    testbed.wait(closed).expect("closed");
+    assert!(!first.lives() && sessions(&testbed) == 1);
+    let began = testbed.client(2).now();
+    testbed.until("the next", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));
+    assert!(testbed.client(2).now() - began < Duration::from_secs(1), "at once");
+    assert_eq!(testbed.wait(one.put("/x", "")), Err(Error::ServiceClosed));
     drop(here);
-    let here = trio.client(2).exists(&"/workers".parse().expect("valid"), Consistency::Local);
-    assert_eq!(trio.wait(here).expect("read").map(|it| it.children), Some(0));
+    let here = testbed.client(2).exists(&"/workers".parse().expect("valid"), Consistency::Local);
+    assert_eq!(testbed.wait(here).expect("read").map(|it| it.children), Some(0));
 }
 
 /// An application that stops drops its handles and then its member. The other members must not have
 /// to wait for its session to expire.
 #[test]
 fn dropping_everything_closes_the_session() {
-    let mut trio = Trio::new();
-    let one = service(&trio, 1);
-    let here = trio.wait(one.register("/workers", "")).expect("made");
+    let mut testbed = Testbed::new();
+    let one = service(&testbed, 1);
+    let here = testbed.wait(one.register("/workers", "")).expect("made");
     drop((here, one));
-    assert!(trio.hosts[0].as_mut().expect("it runs").prepare_to_stop());
+    assert!(testbed.hosts[0].as_mut().expect("it runs").prepare_to_stop());
 }

@@ -17,18 +17,18 @@ use crate::{
 
 /// A service with an open session and a lock, whose host takes no further turn.
 struct Queue {
-    trio: Trio,
+    testbed: Testbed,
     service: Service,
     lock: HeldLock,
 }
 
 impl Queue {
     fn new() -> Self {
-        let mut trio = sole_member();
-        let service = service(&trio, 1);
+        let mut testbed = sole_member();
+        let service = service(&testbed, 1);
         let mut acquire = pin!(service.lock("/lock").acquire());
-        let lock = trio.finish(&mut acquire).unwrap();
-        Self { trio, service, lock }
+        let lock = testbed.finish(&mut acquire).unwrap();
+        Self { testbed, service, lock }
     }
 
     fn put(&self) -> Completion<()> {
@@ -61,7 +61,7 @@ impl Queue {
     }
 
     fn pass(&self, time: Duration) {
-        *self.trio.now.lock().unwrap() += time;
+        *self.testbed.now.lock().unwrap() += time;
     }
 
     fn pass_timeout(&self) {
@@ -223,7 +223,7 @@ fn a_flush_waits_for_earlier_writes_of_both_kinds_and_ends_with_the_host() {
     assert!(!first_flush.is_done());
     queue.succeed(1);
     assert!(first_flush.is_done() && !second_flush.is_done());
-    queue.trio.hosts[0] = None;
+    queue.testbed.hosts[0] = None;
     assert_eq!(second_flush.try_take(), Some(Ok(())));
 }
 
@@ -271,10 +271,10 @@ fn the_write_of_a_term_fails_when_its_lease_runs_out() {
 
 #[test]
 fn after_a_shutdown_has_ended_all_terms_only_a_job_that_still_runs_may_write() {
-    let Queue { mut trio, service, lock } = Queue::new();
+    let Queue { mut testbed, service, lock } = Queue::new();
     service.inner.closing.set(Error::ServiceClosed);
-    assert_eq!(trio.wait(service.put("/value", "")), Err(Error::ServiceClosed));
-    assert_eq!(trio.wait(lock.term().put("/progress", "")), Ok(()));
+    assert_eq!(testbed.wait(service.put("/value", "")), Err(Error::ServiceClosed));
+    assert_eq!(testbed.wait(lock.term().put("/progress", "")), Ok(()));
 
     // The znode of the lock still exists, so the fence alone would let this write pass.
     lock.term().end();
@@ -284,11 +284,11 @@ fn after_a_shutdown_has_ended_all_terms_only_a_job_that_still_runs_may_write() {
 
 #[test]
 fn a_write_reports_why_the_cluster_refuses_it_a_session() {
-    let Queue { mut trio, service, lock: _lock } = Queue::new();
+    let Queue { mut testbed, service, lock: _lock } = Queue::new();
     let client = service.client();
-    let mut limits = trio.wait(client.status()).unwrap().limits;
+    let mut limits = testbed.wait(client.status()).unwrap().limits;
     limits.sessions_max = 1;
-    trio.wait(client.set_limits(limits)).unwrap();
-    let refusal = trio.wait(client.open_session(TTL)).unwrap_err();
-    assert_eq!(trio.wait(Service::new(client.clone()).put("/value", "")), Err(refusal));
+    testbed.wait(client.set_limits(limits)).unwrap();
+    let refusal = testbed.wait(client.open_session(TTL)).unwrap_err();
+    assert_eq!(testbed.wait(Service::new(client.clone()).put("/value", "")), Err(refusal));
 }

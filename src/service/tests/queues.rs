@@ -19,7 +19,7 @@ use crate::{
 };
 
 fn open_session(world: &mut RemoteClient, member: u64) -> Session {
-    let opened = world.trio.client(member).open_session(Duration::from_secs(60));
+    let opened = world.testbed.client(member).open_session(Duration::from_secs(60));
     world.wait(opened).unwrap()
 }
 
@@ -123,7 +123,7 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
         mode: CreateMode::PersistentSequential,
         acl,
     };
-    let admin = world.trio.client(2).with_identities(Identities::superuser());
+    let admin = world.testbed.client(2).with_identities(Identities::superuser());
     let hidden = world.wait(admin.txn(hidden.into())).unwrap();
     let mut last = enqueue(&mut world, &session);
     assert_eq!(last.ahead(), Some(5));

@@ -33,7 +33,7 @@ const FAIL: Fates = [Fate::Fails; 3];
 fn refusals() -> Vec<SubmitError> {
     let session = SessionId::new(1).unwrap();
     let second = Duration::from_secs(1);
-    let invalid = Config::founding(ClusterId::named("trio"), id(1), []).build().unwrap_err();
+    let invalid = Config::founding(ClusterId::named("testbed"), id(1), []).build().unwrap_err();
     vec![
         SubmitError::NotAttached { session, epoch: 1 },
         SubmitError::NoLease { session, lease: LeaseId::new(2).unwrap() },
@@ -98,7 +98,7 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
 }
 
 fn refuse(world: &mut RemoteClient, refusal: Option<&SubmitError>) {
-    for host in world.trio.hosts.iter_mut().flatten() {
+    for host in world.testbed.hosts.iter_mut().flatten() {
         host.node_mut().forced_refusal = refusal.cloned();
     }
 }
@@ -130,7 +130,7 @@ fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [
 
 /// Checks the table for `client`. `is_exact` is set if each refusal reaches it unchanged.
 fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
-    let leader = world.trio.client(2).open_session(Duration::from_secs(60));
+    let leader = world.testbed.client(2).open_session(Duration::from_secs(60));
     let leader = world.wait(leader).unwrap();
     let mut campaign = leader.campaign(&path("/election"), "");
     let _guard = world.until("a leader", |_| campaign.try_take()).unwrap();
@@ -163,7 +163,7 @@ fn a_refusal_on_a_member_is_retried_or_reported() {
     let kinds: HashSet<_> = refusals().iter().map(discriminant).collect();
     assert_eq!(kinds.len(), refusals().len());
     let world = RemoteClient::new();
-    let client = world.trio.client(1);
+    let client = world.testbed.client(1);
     check_table(world, client, true);
 }
 
@@ -204,12 +204,12 @@ fn an_observer_that_a_remote_client_cannot_serve_ends() {
 #[ignore = "slow"]
 fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() {
     let mut world = RemoteClient::new();
-    let session = world.trio.session(1);
+    let session = world.testbed.session(1);
     let guard = world.lock(&session);
-    let other = world.trio.session(2);
+    let other = world.testbed.session(2);
     let mut waiter = other.lock(&path("/lock"));
     // Its znode is on the way, and the listing that follows is refused.
-    world.trio.hosts[1]
+    world.testbed.hosts[1]
         .as_mut()
         .unwrap()
         .turn(crate::Now { mono: other.client().now(), wall_ms: 7 });

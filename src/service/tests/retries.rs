@@ -7,7 +7,7 @@ use crate::{
     Consistency, CreateMode, List,
     client::Error,
     client::{Completion, Session, Written},
-    driver::tests::Trio,
+    driver::tests::Testbed,
     op::{LimitName, Op, Txn},
     request::SubmitError,
     service::Service,
@@ -16,7 +16,7 @@ use crate::{
 #[test]
 #[ignore = "slow"]
 fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member() {
-    let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 5)));
+    let mut world = RemoteClient::of(Testbed::configured(|config| config.session_rate(100, 5)));
     let session = world.session(30);
     let _guards: Vec<_> = (0..20)
         .map(|number| {
@@ -34,18 +34,18 @@ fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member
 #[test]
 #[ignore = "slow"]
 fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
-    let mut trio = Trio::configured(|config| config.session_rate(100, 1));
-    let service = Service::new(trio.client(1));
+    let mut testbed = Testbed::configured(|config| config.session_rate(100, 1));
+    let service = Service::new(testbed.client(1));
     let mut waiters: Vec<_> = (0..10)
         .map(|_| Box::pin(service.with_lock("/lock", |_| std::future::pending::<()>())))
         .collect();
     for _ in 0..300 {
         assert!(waiters.iter_mut().all(|waiter| super::poll(&mut waiter.as_mut()).is_none()));
-        trio.step();
+        testbed.step();
     }
-    trio.wait(service.put("/value", "")).unwrap();
+    testbed.wait(service.put("/value", "")).unwrap();
     // One for each own znode, one for each predecessor, and the shared queue's.
-    assert_eq!(trio.wait(service.client().status()).unwrap().watches, 20);
+    assert_eq!(testbed.wait(service.client().status()).unwrap().watches, 20);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_write_that_a_stopped_node_refused_is_retried_in_a_new_session() {
 
 /// Returns a remote session with `count` writes behind a limit of 100 per second, after an outage.
 fn with_backlog(ttl: u64, count: usize) -> (RemoteClient, Session, Vec<Completion<Written>>) {
-    let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 20)));
+    let mut world = RemoteClient::of(Testbed::configured(|config| config.session_rate(100, 20)));
     let session = world.session(ttl);
     world.go_offline();
     let writes = (0..count).map(|_| session.set(&path("/"), "", None)).collect();
@@ -119,7 +119,7 @@ fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_th
 #[test]
 #[ignore = "slow"]
 fn a_lease_lasts_while_the_close_of_its_session_waits_behind_a_backlog() {
-    let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 20)));
+    let mut world = RemoteClient::of(Testbed::configured(|config| config.session_rate(100, 20)));
     let session = world.session(30);
     let lease = world.wait(session.grant_lease(Duration::from_secs(3))).expect("a leader");
     world.go_offline();

@@ -11,14 +11,14 @@ use crate::{
 
 #[test]
 fn a_host_knows_its_services_and_whether_one_is_shutting_down() {
-    let mut trio = sole_member();
-    let client = trio.client(1);
+    let mut testbed = sole_member();
+    let client = testbed.client(1);
     let services = &client.shared().services;
-    let service = service(&trio, 1);
+    let service = service(&testbed, 1);
     assert!(!services.is_empty());
     let closed = service.close();
     assert!(services.is_shutting_down());
-    trio.wait(closed).unwrap();
+    testbed.wait(closed).unwrap();
     assert!(!services.is_shutting_down());
     drop(service);
     assert!(services.is_empty());
@@ -26,9 +26,9 @@ fn a_host_knows_its_services_and_whether_one_is_shutting_down() {
 
 #[test]
 fn a_service_without_jobs_refuses_all_calls_as_soon_as_it_is_closed() {
-    let mut trio = sole_member();
-    let service = service(&trio, 1);
-    trio.wait(service.put("/value", "")).unwrap();
+    let mut testbed = sole_member();
+    let service = service(&testbed, 1);
+    testbed.wait(service.put("/value", "")).unwrap();
     let _closed = service.close();
     assert_eq!(service.put("/value", "").try_take(), Some(Err(Error::ServiceClosed)));
     assert!(matches!(poll(&mut pin!(service.inner.session())), Some(Err(Error::ServiceClosed))));
@@ -37,17 +37,17 @@ fn a_service_without_jobs_refuses_all_calls_as_soon_as_it_is_closed() {
 
 #[test]
 fn a_job_that_outlasts_its_term_can_save_its_progress_and_is_awaited_until_it_ends() {
-    let Holder { mut trio, service, lock } = Holder::new();
+    let Holder { mut testbed, service, lock } = Holder::new();
     let shut_down = || Arc::clone(&service.inner).shut_down(Error::ServiceClosed);
     let closing = shut_down();
     assert_eq!(closing.jobs_timeout, 3 * JOB_GRACE);
-    trio.until("the end of the term", |_| (!lock.term().is_held()).then_some(()));
+    testbed.until("the end of the term", |_| (!lock.term().is_held()).then_some(()));
     assert_eq!(shut_down().jobs_timeout, JOB_GRACE);
-    assert_eq!(trio.wait(lock.term().put("/progress", "")), Ok(()));
+    assert_eq!(testbed.wait(lock.term().put("/progress", "")), Ok(()));
     assert!(!closing.jobs.is_done());
 
     drop(lock);
-    trio.run(SECOND / 10);
+    testbed.run(SECOND / 10);
     assert!(closing.jobs.is_done() && closing.session.is_done());
 }
 
@@ -72,9 +72,9 @@ fn each_run_with_a_long_notice_is_awaited_until_it_ends_or_its_own_limit_has_pas
 
 #[test]
 fn a_retry_ends_when_the_host_has_stopped() {
-    let mut trio = sole_member();
-    let service = service(&trio, 1);
-    trio.hosts[0] = None;
+    let mut testbed = sole_member();
+    let service = service(&testbed, 1);
+    testbed.hosts[0] = None;
     let result = poll(&mut pin!(service.inner.back_off(Error::PlaceLost)));
     assert!(matches!(result, Some(Err(Error::Closed { .. }))), "{result:?}");
 }

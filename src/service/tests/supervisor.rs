@@ -11,8 +11,8 @@ fn supervisor(service: &Service, at: &str) -> Supervisor {
 
 #[test]
 fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
-    let trio = sole_member();
-    let supervisor = supervisor(&service(&trio, 1), "/job");
+    let testbed = sole_member();
+    let supervisor = supervisor(&service(&testbed, 1), "/job");
     let mut streak = Streak::default();
     for (seconds, millis) in [(0, 100), (0, 200), (59, 400), (60, 100), (0, 200)] {
         let ran_for = seconds * SECOND;
@@ -25,10 +25,10 @@ fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
 
 #[test]
 fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_not() {
-    let mut trio = sole_member();
-    let service = service(&trio, 1);
+    let mut testbed = sole_member();
+    let service = service(&testbed, 1);
     for parent in ["/supervised", "/unsupervised", "/run"] {
-        trio.wait(service.put(parent, "")).unwrap();
+        testbed.wait(service.put(parent, "")).unwrap();
     }
     for (at, subject) in
         [("/supervised/job", Subject::Leader), ("/run/job", Subject::Run(SystemTime::UNIX_EPOCH))]
@@ -36,11 +36,11 @@ fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_no
         supervisor(&service, at).report(subject, FailureCause::Returned, 1, SECOND);
     }
     let mut call = pin!(service.lead("/unsupervised/job", async |term: Term| term.fail("broken")));
-    trio.finish(&mut call).unwrap_err();
-    trio.run(SECOND / 10);
+    testbed.finish(&mut call).unwrap_err();
+    testbed.run(SECOND / 10);
 
     for (parent, expected) in [("/supervised", 1), ("/unsupervised", 1), ("/run", 0)] {
-        let list = trio.wait(service.client().list(List::of(path(parent)), Consistency::Local));
+        let list = testbed.wait(service.client().list(List::of(path(parent)), Consistency::Local));
         let failures = list.unwrap().children.into_iter().filter(|child| child.name != "job");
         assert_eq!(failures.count(), expected, "{parent}");
     }

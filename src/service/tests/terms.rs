@@ -14,23 +14,23 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// A service that holds a lock, under a lease that outlasts any notice.
 pub(super) struct Holder {
-    pub(super) trio: Trio,
+    pub(super) testbed: Testbed,
     pub(super) service: Service,
     pub(super) lock: HeldLock,
 }
 
 impl Holder {
     pub(super) fn new() -> Self {
-        let mut trio = sole_member();
-        let service = Service::with_ttl(trio.client(1), 60 * SECOND);
+        let mut testbed = sole_member();
+        let service = Service::with_ttl(testbed.client(1), 60 * SECOND);
         let mut acquire = pin!(service.lock("/lock").acquire());
-        let lock = trio.finish(&mut acquire).unwrap();
-        Self { trio, service, lock }
+        let lock = testbed.finish(&mut acquire).unwrap();
+        Self { testbed, service, lock }
     }
 
     /// Advances the clock, without a turn of any host.
     pub(super) fn pass(&self, time: Duration) {
-        *self.trio.now.lock().unwrap() += time;
+        *self.testbed.now.lock().unwrap() += time;
     }
 
     /// Returns a new term under the lock's claim.
@@ -205,7 +205,7 @@ fn a_shutdown_cuts_off_a_leader_for_good_as_soon_as_it_holds_no_lock() {
 fn a_shutdown_waits_for_a_leader_that_has_checked_for_notice_and_has_not_ended() {
     let checks: [fn(&Term); 2] = [|term| _ = term.is_stopping(), |term| drop(term.stopping())];
     for check in checks {
-        let Holder { trio: _trio, service, lock } = Holder::new();
+        let Holder { testbed: _trio, service, lock } = Holder::new();
         let claim = lock.term();
         // The lock itself must not delay the shutdown.
         claim.end();
@@ -251,9 +251,9 @@ fn a_term_whose_lease_has_run_out_is_interrupted_before_its_job_has_looked() {
 
 #[test]
 fn a_claim_that_another_client_removes_is_reported_as_deleted() {
-    let Holder { mut trio, service, lock } = Holder::new();
-    trio.wait(service.client().delete(&lock.term().fence().path, None)).unwrap();
-    assert_eq!(trio.until("the loss", |_| lock.term().loss()), Loss::Deleted);
+    let Holder { mut testbed, service, lock } = Holder::new();
+    testbed.wait(service.client().delete(&lock.term().fence().path, None)).unwrap();
+    assert_eq!(testbed.until("the loss", |_| lock.term().loss()), Loss::Deleted);
 }
 
 #[test]
@@ -293,9 +293,9 @@ fn every_failure_ends_the_term_and_a_timeout_outranks_a_later_panic() {
 
 #[test]
 fn the_end_of_all_terms_wakes_a_job_and_makes_its_release_fail() {
-    let Holder { mut trio, service, lock } = Holder::new();
+    let Holder { mut testbed, service, lock } = Holder::new();
     let (wakes, _states) = observe(lock.term());
     service.inner.closing.set(Error::ServiceClosed);
     assert!(wakes.count() > 0);
-    assert_eq!(trio.wait(lock.release()), Err(Error::LockLost));
+    assert_eq!(testbed.wait(lock.release()), Err(Error::LockLost));
 }

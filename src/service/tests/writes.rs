@@ -7,37 +7,37 @@ use crate::{
 };
 
 /// Returns a service on the leader, whose session is open.
-fn on_leader(trio: &mut Trio) -> (Service, usize) {
-    let leader = trio.leader();
-    let service = Service::with_ttl(trio.client(leader), Duration::from_secs(60));
-    trio.wait(service.put("/value", "first")).unwrap();
+fn on_leader(testbed: &mut Testbed) -> (Service, usize) {
+    let leader = testbed.leader();
+    let service = Service::with_ttl(testbed.client(leader), Duration::from_secs(60));
+    testbed.wait(service.put("/value", "first")).unwrap();
     (service, leader as usize - 1)
 }
 
 #[test]
 fn a_write_reaches_the_node_in_the_next_turn_and_needs_no_task() {
-    let mut trio = Trio::new();
-    let (service, leader) = on_leader(&mut trio);
+    let mut testbed = Testbed::new();
+    let (service, leader) = on_leader(&mut testbed);
     let put = service.put("/value", "second");
-    let mono = *trio.now.lock().unwrap();
-    let host = trio.hosts[leader].as_mut().unwrap();
+    let mono = *testbed.now.lock().unwrap();
+    let host = testbed.hosts[leader].as_mut().unwrap();
     host.turn(Now { mono, wall_ms: 7 });
     assert_eq!(host.node().status().pending, 1);
     assert_eq!(service.client().shared().tasks.len(), 1, "only the check for an unused session");
-    trio.wait(put).unwrap();
+    testbed.wait(put).unwrap();
     assert_eq!(service.client().shared().writes.len(), 0);
 }
 
 #[test]
 fn a_write_does_not_overtake_an_earlier_release() {
-    let mut trio = Trio::new();
-    let (service, _) = on_leader(&mut trio);
-    let session = trio.wait(service.client().run(session_of(&service))).unwrap();
+    let mut testbed = Testbed::new();
+    let (service, _) = on_leader(&mut testbed);
+    let session = testbed.wait(service.client().run(session_of(&service))).unwrap();
     let mut lock = session.lock(&path("/lock"));
-    let guard = trio.until("the lock", |_| lock.try_take()).unwrap();
+    let guard = testbed.until("the lock", |_| lock.try_take()).unwrap();
     let is_released = Guard { path: guard.fence().path, check: Check::Exists(false) };
     drop(guard);
-    trio.wait(service.txn(Txn::all([]).guard(is_released))).unwrap();
+    testbed.wait(service.txn(Txn::all([]).guard(is_released))).unwrap();
 }
 
 fn session_of(
@@ -50,32 +50,32 @@ fn session_of(
 #[test]
 #[ignore = "slow"]
 fn writes_time_out_while_the_disk_hangs_and_an_unsent_one_is_never_applied() {
-    let (mut trio, _disks) = on_disks();
-    let (service, leader) = on_leader(&mut trio);
-    let mut disk = trio.hosts[leader].as_mut().unwrap().simulated_writer().unwrap();
+    let (mut testbed, _disks) = on_disks();
+    let (service, leader) = on_leader(&mut testbed);
+    let mut disk = testbed.hosts[leader].as_mut().unwrap().simulated_writer().unwrap();
     let _sent = service.put("/sent", "");
-    trio.until("a blocked node", |trio| {
-        trio.hosts[leader].as_ref()?.node().is_blocked().then_some(())
+    testbed.until("a blocked node", |testbed| {
+        testbed.hosts[leader].as_ref()?.node().is_blocked().then_some(())
     });
     let start = service.now();
-    let error = trio.wait(service.put("/value", "unsent")).unwrap_err();
+    let error = testbed.wait(service.put("/value", "unsent")).unwrap_err();
     assert!(matches!(error, Error::Submit(SubmitError::DiskHangs { .. })), "{error:?}");
     let one_step = Duration::from_millis(10);
     assert_eq!(service.now() - start, service.client().call_timeout() + one_step);
 
     let mut later = service.put("/later", "");
-    let mut step = |trio: &mut Trio| {
+    let mut step = |testbed: &mut Testbed| {
         disk.work();
         disk.publish_results();
-        trio.step();
+        testbed.step();
     };
     for _ in 0..500 {
-        step(&mut trio);
+        step(&mut testbed);
     }
     assert_eq!(later.try_take(), Some(Ok(())));
     let mut value = service.get("/value");
     for _ in 0..100 {
-        step(&mut trio);
+        step(&mut testbed);
     }
     assert_eq!(value.try_take(), Some(Ok(Some("first".into()))));
 }
@@ -100,13 +100,13 @@ fn a_write_times_out_while_the_member_has_no_node() {
 
 #[test]
 fn a_stopped_host_fails_all_writes_and_frees_their_service() {
-    let mut trio = Trio::new();
-    let (service, leader) = on_leader(&mut trio);
+    let mut testbed = Testbed::new();
+    let (service, leader) = on_leader(&mut testbed);
     let sent = service.put("/value", "sent");
-    let mono = *trio.now.lock().unwrap();
-    trio.hosts[leader].as_mut().unwrap().turn(Now { mono, wall_ms: 7 });
+    let mono = *testbed.now.lock().unwrap();
+    testbed.hosts[leader].as_mut().unwrap().turn(Now { mono, wall_ms: 7 });
     let queued = service.put("/value", "queued");
-    trio.hosts[leader] = None;
+    testbed.hosts[leader] = None;
     let late = service.put("/value", "late");
     for (mut put, was_sent) in [(sent, true), (queued, false), (late, false)] {
         let error = put.try_take().expect("it has a result").unwrap_err();

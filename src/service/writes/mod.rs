@@ -8,6 +8,7 @@
 mod creation;
 mod pipeline;
 mod plan;
+mod withdrawal;
 mod write;
 
 use std::{
@@ -21,9 +22,10 @@ use parking_lot::{Mutex, MutexGuard};
 pub(super) use self::{
     creation::Creation,
     plan::{Plan, unchanged},
+    withdrawal::WithdrawOnDrop,
     write::Origin,
 };
-use self::{pipeline::Pipeline, write::Write};
+use self::{pipeline::Pipeline, withdrawal::Position, write::Write};
 use super::inner::Inner;
 use crate::{
     client::{
@@ -59,6 +61,8 @@ enum Arrival {
     Write(Box<Write>),
     /// Called when all earlier writes are resolved.
     Callback(Callback),
+    /// The earlier write at this position is no longer wanted.
+    Withdrawal(Arc<Position>),
 }
 
 type Callback = Box<dyn FnOnce() + Send>;

@@ -41,6 +41,9 @@ pub(super) struct Pipeline {
     fenced: BTreeSet<u64>,
     /// The callbacks that wait for the writes at earlier positions.
     callbacks: BTreeMap<u64, Callback>,
+    /// The writes that have been withdrawn, and that the next turn resolves unless they are in
+    /// flight.
+    withdrawn: Vec<u64>,
     last_position: u64,
     /// The attempts whose result is not handled yet, including those whose write has timed out.
     /// Their positions grow.
@@ -101,7 +104,11 @@ impl Pipeline {
                 Arrival::Callback(callback) => {
                     self.callbacks.insert(position, callback);
                 }
+                Arrival::Withdrawal(position) => self.withdrawn.extend(position.get()),
                 Arrival::Write(write) => {
+                    if let Some(shared) = &write.position {
+                        shared.get_or_init(|| position);
+                    }
                     match write.origin {
                         // This write has no timeout. It fails when the term's lease runs out.
                         Origin::Term(_) => {
@@ -136,6 +143,7 @@ impl Pipeline {
         };
         let waits_for_host = self.waits_for_host(blocked.is_some(), client, now);
 
+        self.resolve_withdrawn(wakers);
         self.time_out(client, now, blocked, wakers);
         loop {
             self.fail_lost_terms(client, wakers);
@@ -280,8 +288,21 @@ impl Pipeline {
         // The write has already been resolved if it has timed out, or its term was lost.
         let Some(write) = self.writes.get_mut(&position) else { return };
         write.is_in_flight = false;
-        if !write.plan.advance(&result) {
+        if write.is_withdrawn {
+            self.resolve(position, result, wakers);
+        } else if !write.plan.advance(&result) {
             self.retry_or_resolve(position, result, &service.client, wakers);
+        }
+    }
+
+    /// Fails the withdrawn writes that have had no effect so far.
+    fn resolve_withdrawn(&mut self, wakers: &mut Vec<Waker>) {
+        for position in std::mem::take(&mut self.withdrawn) {
+            let Some(write) = self.writes.get_mut(&position) else { continue };
+            write.is_withdrawn = true;
+            if !write.is_in_flight {
+                self.resolve(position, Err(Error::Withheld), wakers);
+            }
         }
     }
 

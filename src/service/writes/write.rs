@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
-use super::Plan;
+use super::{Plan, Position};
 use crate::{
     client::{
         Error, Written, completion::Promise, ownership::without_fence, state::session::SessionCell,
@@ -19,6 +19,10 @@ pub(super) struct Write {
     /// Whether an attempt may still be applied. The outcome is unknown if the write fails while
     /// this is set.
     pub(super) is_in_flight: bool,
+    /// Present if the caller can withdraw the write.
+    pub(super) position: Option<Arc<Position>>,
+    /// Whether the caller has withdrawn the write, which must then not be sent again.
+    pub(super) is_withdrawn: bool,
     /// Whether the fence was added as the first operation, rather than as a guard.
     has_fence_op: bool,
     promise: Promise<Written>,
@@ -41,7 +45,15 @@ pub(in crate::service) enum Origin {
 
 impl Write {
     pub(super) fn new(origin: Origin, plan: Plan, promise: Promise<Written>) -> Self {
-        Self { origin, plan, is_in_flight: false, has_fence_op: false, promise }
+        Self {
+            origin,
+            plan,
+            is_in_flight: false,
+            position: None,
+            is_withdrawn: false,
+            has_fence_op: false,
+            promise,
+        }
     }
 
     pub(super) fn term(&self) -> Option<&Term> {

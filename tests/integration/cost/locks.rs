@@ -24,6 +24,19 @@ fn every_kind_of_lock_takes_two_writes_with_a_new_name_of_any_depth_and_with_a_u
 }
 
 #[test]
+fn an_unused_lock_stays_in_the_layout_of_kazoo_which_creates_its_path_only_once() {
+    let mut world = World::new();
+    let [service, _] = world.warm_services();
+    world.set_step_ms(250);
+    for lock in all_kinds(&service.with_layout(Layout::Kazoo), |kind| format!("/orders/{kind}")) {
+        writes_of(&mut world, &lock);
+    }
+    let before = world.wait(service.list("/orders")).unwrap();
+    world.run(70);
+    assert_eq!(world.wait(service.list("/orders")).unwrap(), before);
+}
+
+#[test]
 fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
     let mut world = World::new();
     let [service, _] = world.warm_services();

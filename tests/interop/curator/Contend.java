@@ -69,6 +69,8 @@ final class Contend {
         Map<String, InterProcessReadWriteLock> locks = new HashMap<>();
         Map<String, Lease> leases = new HashMap<>();
         Map<String, InterProcessMutex> mutexes = new HashMap<>();
+        Map<String, InterProcessSemaphoreV2> semaphores = new HashMap<>();
+        LeaderLatch latch = null;
         String downgraded = null;
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -84,6 +86,15 @@ final class Contend {
                         client.create().withProtection().withMode(CreateMode.EPHEMERAL).forPath(reader);
             } else if (words[1].equals("Downgraded")) {
                 client.delete().forPath(downgraded);
+            } else if (words[1].equals("Leader") && acquires) {
+                latch = new LeaderLatch(client, path);
+                latch.start();
+                result = latch.await(milliseconds, TimeUnit.MILLISECONDS);
+                if (!result) {
+                    latch.close();
+                }
+            } else if (words[1].equals("Leader")) {
+                latch.close();
             } else if (!words[1].equals("Permit")) {
                 InterProcessReadWriteLock both =
                         locks.computeIfAbsent(path, it -> new InterProcessReadWriteLock(client, it));
@@ -97,7 +108,8 @@ final class Contend {
                     lock.release();
                 }
             } else if (acquires) {
-                InterProcessSemaphoreV2 semaphore = new InterProcessSemaphoreV2(client, path, limit);
+                InterProcessSemaphoreV2 semaphore = semaphores.computeIfAbsent(
+                        path, key -> new InterProcessSemaphoreV2(client, key, limit));
                 leases.put(path, semaphore.acquire(milliseconds, TimeUnit.MILLISECONDS));
                 result = leases.get(path) != null;
             } else {

@@ -306,3 +306,30 @@ fn a_key_of_the_holder_that_this_link_is_trying_is_checked_like_any_other() {
     let number = take_over(&mut link, session, tried + 9);
     assert_eq!(attach_request(&all_sent(&mut link)), (number, 1));
 }
+
+#[test]
+fn a_takeover_that_has_timed_out_is_remembered_only_while_its_session_can_live() {
+    let mut link = connected_link();
+    take_over_with_valid_key(&mut link, SessionId::new(7).unwrap(), 5);
+    for (minutes, remembered) in [(30, 1), (90, 0)] {
+        link.begin_turn(minutes * 60 * SECOND);
+        link.tick();
+        assert!(link.pending.is_empty());
+        assert_eq!(link.takeovers.len(), remembered);
+    }
+}
+
+#[test]
+fn a_link_without_a_member_forgets_only_the_reads_that_nobody_waits_for() {
+    let mut link = connected_link();
+    let read =
+        Read { caller: Caller::world(), op: ReadOp::Barrier, consistency: Consistency::Local };
+    let [_abandoned, awaited] = [(); 2].map(|()| link.read(read.clone()).unwrap());
+    link.forget_abandoned_reads(|ticket| ticket != awaited);
+    assert_eq!(link.pending.len(), 2);
+
+    link.disconnected();
+    let write = request_session(&mut link, TTL);
+    link.forget_abandoned_reads(|ticket| ticket != awaited);
+    assert!(link.pending.keys().eq(&[awaited.0, write]));
+}

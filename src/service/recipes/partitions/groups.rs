@@ -142,7 +142,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::{driver::tests::Trio, service::Service};
+    use crate::{driver::tests::Testbed, service::Service};
 
     struct WakeFlag(AtomicBool);
 
@@ -154,11 +154,11 @@ mod tests {
 
     #[test]
     fn the_end_of_a_job_ends_its_term_and_removes_only_its_own_entry() {
-        let mut trio = Trio::new();
-        let service = Service::new(trio.client(1));
+        let mut testbed = Testbed::new();
+        let service = Service::new(testbed.client(1));
         let [old, new] = ["/old", "/new"].map(|path| {
             let mut acquired = pin!(service.lock(path).acquire());
-            trio.until("a lock", |_| acquired.as_mut().now_or_never()).unwrap()
+            testbed.until("a lock", |_| acquired.as_mut().now_or_never()).unwrap()
         });
         let groups = Groups::default();
         let group = Path::new("/group").unwrap();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_lite::future::or;
 use futures_util::future::BoxFuture;
 
@@ -15,13 +16,13 @@ use crate::{
     service::{
         FailureCause, Followed,
         failure::{Failure, Payload, Streak, Subject, panic_cause},
+        hidden::{WAITER_INTERVAL, deleted, recheck},
         inner::Latch,
         job::{JobGuard, check_released},
         meter::Metric,
         operating::{FailedJob, PARTITIONS_MARKER},
-        recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
+        recipes::{Attempt, Claim, Recipe, Request, definition::foreign},
         recovery::Recovery,
-        registration::deleted,
         reporter::Role,
     },
     task::Until,
@@ -72,9 +73,20 @@ impl Owner {
             }
 
             attempt.set_blocked(true);
-            or(deleted(client, &self.path, &followed), client.sleep(RECHECK_INTERVAL)).await;
+            // A denial needs no report, because the deletion is found even then.
+            let rechecks = recheck(client, WAITER_INTERVAL, || vec![followed.subject()], |_| {});
+            or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;
             attempt.set_blocked(false);
         }
+    }
+}
+
+/// Waits for a change after the initial load, or until the member stops. A follower may skip a
+/// deletion if another znode, which need not be a claim, takes the place at once.
+async fn replaced(followed: Followed<Option<Bytes>>) {
+    if followed.changed().await.is_ok() {
+        // The next attempt reports a stopped member.
+        let _ = followed.changed().await;
     }
 }
 

@@ -164,7 +164,7 @@ const TOLERANCE_MS: i128 = 10_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::tests::Trio;
+    use crate::driver::tests::Testbed;
 
     const HOUR: i128 = 3_600_000;
 
@@ -197,8 +197,8 @@ mod tests {
 
     #[test]
     fn a_time_is_refuted_only_if_it_was_unconfirmed_and_others_outvote_this_machine() {
-        let trio = Trio::new();
-        let service = Service::new(trio.client(1));
+        let testbed = Testbed::new();
+        let service = Service::new(testbed.client(1));
         for (was_confirmed, own, is_confirmed, expected) in [
             (false, 0, true, true),
             (true, 0, true, false),

@@ -166,7 +166,7 @@ const TURN_RUN_TIME: Duration = Duration::from_secs(5);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::tests::Trio;
+    use crate::driver::tests::Testbed;
 
     fn add_short_runs(turn: &mut Turn<'_>, count: u64) {
         for _ in 0..count {
@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn a_turn_is_over_after_32_runs_or_after_5_s_in_runs() {
-        let trio = Trio::new();
-        let share = Share::new(&trio.client(1));
+        let testbed = Testbed::new();
+        let share = Share::new(&testbed.client(1));
         for (runs, duration) in [(32, Duration::ZERO), (5, Duration::from_secs(1))] {
             let mut turn = share.begin_turn();
             for run in 1..=runs {
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn a_host_hands_over_only_the_schedules_beyond_its_share() {
-        let trio = Trio::new();
-        let client = trio.client(1);
+        let testbed = Testbed::new();
+        let client = testbed.client(1);
         // A call that has ended counts neither as a call nor as a leader.
         drop(Share::new(&client).begin_turn());
         let shares = [(); 4].map(|()| Share::new(&client));
@@ -213,8 +213,8 @@ mod tests {
 
     #[test]
     fn a_host_keeps_its_share_of_the_heavy_schedules_whatever_else_it_leads() {
-        let trio = Trio::new();
-        let client = trio.client(1);
+        let testbed = Testbed::new();
+        let client = testbed.client(1);
         Share::new(&client).set_heavy(true);
         let _light = [(); 20].map(|()| Share::new(&client));
         let elsewhere = [(); 2].map(|()| Share::new(&client));
@@ -232,8 +232,8 @@ mod tests {
 
     #[test]
     fn a_call_ends_a_turn_early_once_in_32_runs_or_when_its_candidates_change() {
-        let trio = Trio::new();
-        let client = trio.client(1);
+        let testbed = Testbed::new();
+        let client = testbed.client(1);
         let [other, share] = [(); 2].map(|()| Share::new(&client));
         let _other_turn = other.begin_turn();
         let ends_early = |candidates| share.begin_turn().begin_handover(candidates);

@@ -143,8 +143,7 @@ impl Semaphore {
         };
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
         let parts = parts.map(|part| (part.clone(), Bytes::new())).collect();
-        // A kazoo client creates the znodes only once, so the cluster must not delete them.
-        let is_container = layout == Layout::Curator;
+        let is_container = layout.uses_containers();
         let definition =
             Definition { path, marker, size: Some(limit), is_container, is_shared: true, parts };
         let last_stored = Mutex::new(definition.data());

@@ -27,11 +27,9 @@ use crate::{
     request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
     service::{
         RETRY_DELAY,
+        hidden::WAITER_INTERVAL,
         inner::{Inner, Latch},
-        recipes::{
-            RECHECK_INTERVAL,
-            definition::{Size, foreign},
-        },
+        recipes::definition::{Size, foreign},
         registry::Registered,
     },
     task::{Notify, Until},
@@ -259,7 +257,7 @@ impl Task {
             // An ACL can also hide a deletion, which only another listing reveals.
             let reload_at = self.client.now() + REPLICA_AGE_MAX;
             while self.client.now() < reload_at && listing_request.get().is_none() {
-                let quiet = or(self.client.sleep(RECHECK_INTERVAL), listing_request.wait());
+                let quiet = or(self.client.sleep(WAITER_INTERVAL), listing_request.wait());
                 let Ok(events) = next_events(&mut watchers).until(quiet).await else { break };
                 let Some(events) = events? else { return Ok(Restart::AfterWatchEnded) };
                 if !self.apply(&events, &mut cursor) {
@@ -566,10 +564,10 @@ mod tests {
     /// Checks that `waiter` has no standing until `step` of its task wakes it with `expected`.
     #[track_caller]
     fn assert_woken(waiter: &Waiter, step: impl FnOnce(&Task), expected: Standing) {
-        let trio = sole_member();
+        let testbed = sole_member();
         let znodes = Semaphore::new(Layout::Curator, "/s".parse().unwrap(), 1, 1).unwrap().znodes;
         let task =
-            Task { client: trio.client(1), znodes, state: Arc::clone(&waiter.monitor.state) };
+            Task { client: testbed.client(1), znodes, state: Arc::clone(&waiter.monitor.state) };
         let flag = Arc::new(Flag::default());
         let waker = Waker::from(Arc::clone(&flag));
         let mut context = Context::from_waker(&waker);

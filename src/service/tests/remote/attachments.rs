@@ -22,8 +22,8 @@ fn open_again(client: &Client, _: &Session) -> Completion<Session> {
 /// later does not supersede an earlier one by luck.
 fn holding_client() -> (RemoteClient, Session) {
     let mut out = RemoteClient::new();
-    out.trio.leader();
-    let now = Arc::clone(&out.trio.now);
+    out.testbed.leader();
+    let now = Arc::clone(&out.testbed.now);
     let context = HostContext::simulated(Inbox::new(), Clock::new(move || *now.lock().unwrap()));
     let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(1) };
     let mut byte = u8::MAX;
@@ -102,7 +102,7 @@ fn a_session_is_taken_back_before_the_client_has_noticed_that_it_moved() {
     out.disconnect();
     out.wait(old.create(&path("/a"), "", CreateMode::Ephemeral)).expect("it is attached again");
     out.loses = |message| matches!(message.what, ServerPayload::Detached { .. });
-    let other = out.wait(attach(&out.trio.client(1), &old)).expect("it has the key");
+    let other = out.wait(attach(&out.testbed.client(1), &old)).expect("it has the key");
     let new = out.wait(attach(&out.client, &other)).expect("its key is the newest");
     assert_replaced(&mut out, old, &new);
 }
@@ -119,13 +119,13 @@ fn an_attach_with_a_wrong_secret_leaves_the_handle_alone() {
 
 /// Returns a client of the member with this id, or the remote client, which begins at member 1.
 fn client_at(out: &RemoteClient, member: Option<u64>) -> Client {
-    member.map_or(out.client.clone(), |member| out.trio.client(member))
+    member.map_or(out.client.clone(), |member| out.testbed.client(member))
 }
 
 #[test]
 fn a_repeated_open_gets_no_reply_to_a_write_of_the_earlier_handle() {
     let mut out = RemoteClient::new();
-    out.trio.leader();
+    out.testbed.leader();
     let mut case = 0;
     for first in [Some(1), None] {
         for second in [Some(1), Some(2), None] {
@@ -165,13 +165,13 @@ fn a_remote_client_that_has_missed_a_repeated_open_does_not_take_its_session_bac
 
 #[test]
 fn an_open_of_an_idle_session_can_be_repeated_any_number_of_times_on_its_member() {
-    let mut trio = Trio::new();
-    trio.leader();
+    let mut testbed = Testbed::new();
+    testbed.leader();
     let mut handles = Vec::new();
     for _ in 0..3 {
-        let session = trio.wait(trio.client(1).open_session_with(SECRET, TTL)).unwrap();
+        let session = testbed.wait(testbed.client(1).open_session_with(SECRET, TTL)).unwrap();
         assert_eq!(session.key().epoch, 1);
-        trio.wait(session.set(&Path::root(), "", None)).unwrap();
+        testbed.wait(session.set(&Path::root(), "", None)).unwrap();
         handles.push(session);
     }
 }
@@ -179,10 +179,10 @@ fn an_open_of_an_idle_session_can_be_repeated_any_number_of_times_on_its_member(
 #[test]
 fn a_key_attaches_its_session_only_once() {
     let mut out = RemoteClient::new();
-    out.trio.leader();
+    out.testbed.leader();
     for first in [Some(1), None] {
         for second in [Some(2), None] {
-            let opened = out.wait(out.trio.client(3).open_session(TTL)).unwrap();
+            let opened = out.wait(out.testbed.client(3).open_session(TTL)).unwrap();
             let holder = out.wait(attach(&client_at(&out, first), &opened)).unwrap();
             let error = out.wait(attach(&client_at(&out, second), &opened)).unwrap_err();
             assert!(matches!(error.op(), Some(OpError::Moved { .. })), "{error}");

@@ -6,7 +6,7 @@ use super::{RemoteClient, held, path};
 use crate::{
     CreateMode, Limits,
     client::{Error, LockGuard, Session, call::Start},
-    driver::tests::Trio,
+    driver::tests::Testbed,
     op::{Acl, Grant, Principal, Rights},
     recipes::{State, contender::OwnZnode},
     remote::{PROTOCOL_VERSION, ServerMessage, ServerPayload},
@@ -28,10 +28,10 @@ struct Holder {
 impl Holder {
     /// The history has a few changes, and a session may make few requests.
     fn new(version: u32) -> Self {
-        let trio = Trio::configured(|config| {
+        let testbed = Testbed::configured(|config| {
             config.limits(Limits { history_count_max: 8, ..Limits::default() }).session_rate(5, 5)
         });
-        let mut out = RemoteClient::of(trio);
+        let mut out = RemoteClient::of(testbed);
         out.version = version;
         let session = out.session(12);
         let [removed, kept] = ["/removed", "/kept"].map(|at| {
@@ -42,7 +42,7 @@ impl Holder {
     }
 
     fn remove(&mut self) {
-        let operator = self.out.trio.client(1);
+        let operator = self.out.testbed.client(1);
         self.out.wait(operator.delete(&self.removed.fence().path, None)).unwrap();
     }
 
@@ -83,7 +83,7 @@ fn a_confirmation_does_not_extend_a_removed_claim_although_no_message_of_a_watch
 #[test]
 fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_first() {
     let Holder { mut out, session, removed, kept } = Holder::new(PROTOCOL_VERSION);
-    let leader = out.trio.leader();
+    let leader = out.testbed.leader();
     let member = leader % 3 + 1;
     out.members = vec![member];
     out.disconnect();
@@ -96,10 +96,10 @@ fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_fi
     out.told.clear();
     out.run(Duration::from_millis(50));
 
-    let paused = out.trio.hosts[member as usize - 1].take();
-    out.trio.wait(out.trio.client(leader).delete(&removed.fence().path, None)).unwrap();
-    out.trio.run(Duration::from_millis(600));
-    out.trio.hosts[member as usize - 1] = paused;
+    let paused = out.testbed.hosts[member as usize - 1].take();
+    out.testbed.wait(out.testbed.client(leader).delete(&removed.fence().path, None)).unwrap();
+    out.testbed.run(Duration::from_millis(600));
+    out.testbed.hosts[member as usize - 1] = paused;
     out.run(Duration::from_millis(100));
     let mut told: Vec<_> = out.told.iter().map(|message| message.what.clone()).collect();
     told.retain(|what| matches!(what, ServerPayload::ClaimRemoved | ServerPayload::Renewed));
@@ -113,7 +113,7 @@ fn a_new_attachment_does_not_extend_a_claim_whose_removal_has_left_the_history()
         holder.out.go_offline();
         let promised = holder.removed.state();
         holder.remove();
-        let writer = holder.out.trio.client(1);
+        let writer = holder.out.testbed.client(1);
         for _ in 0..20 {
             holder.out.wait(writer.set(&path("/"), "", None)).unwrap();
         }
@@ -130,7 +130,7 @@ fn a_holder_that_may_not_read_its_claim_learns_of_its_removal() {
         let mut holder = Holder::new(version);
         let only_admin =
             Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
-        let operator = holder.out.trio.client(1);
+        let operator = holder.out.testbed.client(1);
         holder.out.wait(operator.set_acl(&holder.removed.fence().path, only_admin, None)).unwrap();
         let promised = holder.removed.state();
         holder.remove();
@@ -162,7 +162,7 @@ fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_g
         let Holder { mut out, session, removed, kept } = Holder::new(version);
         let tracked = |out: &mut RemoteClient| -> usize {
             out.run(SECOND);
-            out.trio.hosts.iter().flatten().map(|host| host.node().status().watches).sum()
+            out.testbed.hosts.iter().flatten().map(|host| host.node().status().watches).sum()
         };
         assert_eq!(tracked(&mut out), 2);
         out.wait(removed.release()).unwrap();
@@ -173,7 +173,7 @@ fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_g
         assert_eq!(tracked(&mut out), 1);
         assert!(held(kept.state()));
         let key = session.key();
-        let _moved = out.wait(out.trio.client(3).attach(key)).unwrap();
+        let _moved = out.wait(out.testbed.client(3).attach(key)).unwrap();
         assert_eq!(tracked(&mut out), 0);
         assert_eq!(kept.state(), State::Lost);
     }

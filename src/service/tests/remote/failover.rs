@@ -6,7 +6,7 @@ use super::{RemoteClient, path};
 use crate::{
     CreateMode, Filter, List, Path,
     client::{Error, LeaseState, Watcher},
-    driver::tests::Trio,
+    driver::tests::Testbed,
     node::{Consistency, Detach, Watch, WatchEnd},
     remote::ServerPayload,
     service::Service,
@@ -69,9 +69,9 @@ fn a_lease_is_renewed_as_soon_as_its_session_is_attached_again() {
 #[test]
 #[ignore = "slow"]
 fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_order() {
-    let rate_limited = Trio::configured(|config| config.session_rate(200, 10));
-    for (trio, per_second) in [(rate_limited, 20), (Trio::new(), 250)] {
-        let mut out = RemoteClient::of(trio);
+    let rate_limited = Testbed::configured(|config| config.session_rate(200, 10));
+    for (testbed, per_second) in [(rate_limited, 20), (Testbed::new(), 250)] {
+        let mut out = RemoteClient::of(testbed);
         let session = out.session(60);
         out.wait(session.create(&path("/n"), "", CreateMode::Persistent)).expect("a leader");
         out.go_offline();
@@ -137,7 +137,7 @@ fn no_read_overtakes_the_watch_of_a_session_after_a_move() {
     let session = out.session(60);
     let mut watcher = out.wait(session.watch(Filter::Node(path("/a")), None)).expect("it lives");
     out.go_offline();
-    let write = out.trio.client(1).create(&path("/a"), "", CreateMode::Persistent);
+    let write = out.testbed.client(1).create(&path("/a"), "", CreateMode::Persistent);
     out.wait(write).expect("a leader");
     let read = client.exists(&path("/a"), Consistency::Local);
     out.run(Duration::from_millis(100));
@@ -173,11 +173,11 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
     let mut observation = client.observe(&path("/election"));
     out.run(Duration::from_millis(200));
 
-    // Each trio has the same beginning, so a new one is a copy from before all of the above.
+    // Each testbed has the same beginning, so a new one is a copy from before all of the above.
     out.disconnect();
-    let copy = Trio::new();
-    out.trio.hosts = copy.hosts;
-    out.trio.board = copy.board;
+    let copy = Testbed::new();
+    out.testbed.hosts = copy.hosts;
+    out.testbed.board = copy.board;
 
     let root = out.wait(client.list(List::of(Path::root()), Consistency::Local));
     assert_eq!(root.expect("the client goes on").children, []);
@@ -204,9 +204,9 @@ fn a_registration_returns_after_a_rollback_that_gives_its_session_the_same_id() 
     let workers = || client.list(List::of(path("/workers")), Consistency::Linearizable);
     let before = out.wait(workers()).expect("it is registered").children;
     out.disconnect();
-    let copy = Trio::new();
-    out.trio.hosts = copy.hosts;
-    out.trio.board = copy.board;
+    let copy = Testbed::new();
+    out.testbed.hosts = copy.hosts;
+    out.testbed.board = copy.board;
     out.run(Duration::from_secs(3));
     assert_eq!(out.wait(workers()).expect("it is registered again").children, before);
 }
@@ -232,7 +232,7 @@ fn a_watch_that_cannot_keep_up_does_not_hold_requests_back_after_a_move() {
     out.wait(client.create(&path("/a"), "", CreateMode::Persistent)).expect("a leader");
     let watch = Watch::of(Filter::Node(path("/a")), 8);
     let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
-    let writer = out.trio.client(1);
+    let writer = out.testbed.client(1);
     out.go_offline();
     let mut writes: Vec<_> = (0..500).map(|_| writer.set(&path("/a"), "", None)).collect();
     out.wait(writes.pop().expect("there are some")).expect("a leader");
@@ -265,7 +265,7 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
     assert_eq!(announced(&mut out), [("host-2 host-3".to_owned(), 2)]);
     assert_eq!(announced(&mut out), []);
 
-    let admin = out.trio.client(1);
+    let admin = out.testbed.client(1);
     let _added = admin.add_learner(super::id(4));
     assert_eq!(announced(&mut out), [("host-2 host-3 host-4".to_owned(), 2)]);
     let _removed = admin.remove(super::id(4));
@@ -279,18 +279,18 @@ fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() 
     let short_history = |config: crate::ConfigBuilder| {
         config.limits(crate::Limits { history_count_max: 10, ..crate::Limits::default() })
     };
-    let mut out = RemoteClient::of(Trio::configured(short_history));
+    let mut out = RemoteClient::of(Testbed::configured(short_history));
     let mut watcher = out.wait(out.client.watch(Filter::Node(path("/quiet")), None)).unwrap();
     let member = out.line.as_ref().unwrap().member;
-    let writer = Service::new(out.trio.client(member % 3 + 1));
+    let writer = Service::new(out.testbed.client(member % 3 + 1));
     for _ in 0..30 {
         out.wait(writer.put("/elsewhere", "")).unwrap();
     }
     let host = member as usize - 1;
     out.until("it may stop", |out| {
-        (!out.trio.hosts[host].as_mut()?.prepare_to_stop()).then_some(())
+        (!out.testbed.hosts[host].as_mut()?.prepare_to_stop()).then_some(())
     });
-    out.trio.hosts[host] = None;
+    out.testbed.hosts[host] = None;
     out.wait(writer.put("/quiet", "")).unwrap();
     let changes = out.until("an event", |_| watcher.next_timeout(Duration::ZERO));
     assert_eq!(changes.unwrap().events[0].path, path("/quiet"));

@@ -15,7 +15,7 @@ use crate::{
     driver::{
         HostContext, Inbox, LinkLoop,
         tests::{
-            Trio,
+            Testbed,
             failures::{fill_up, on_disks},
         },
     },
@@ -45,7 +45,7 @@ fn held(state: State) -> bool {
 
 /// A remote client, connected to one of three members.
 pub(super) struct RemoteClient {
-    pub(super) trio: Trio,
+    pub(super) testbed: Testbed,
     pub(super) host: LinkLoop,
     pub(super) client: Client,
     line: Option<Connection>,
@@ -70,11 +70,11 @@ struct Connection {
 
 impl RemoteClient {
     pub(super) fn new() -> Self {
-        Self::of(Trio::new())
+        Self::of(Testbed::new())
     }
 
-    pub(super) fn of(trio: Trio) -> Self {
-        let now = Arc::clone(&trio.now);
+    pub(super) fn of(testbed: Testbed) -> Self {
+        let now = Arc::clone(&testbed.now);
         let clock = Clock::new(move || *now.lock().unwrap());
         let host_context = HostContext::simulated(Inbox::new(), clock);
         let options =
@@ -90,7 +90,7 @@ impl RemoteClient {
         let (loses, is_black_hole): (fn(&ServerMessage) -> bool, _) = (|_| false, false);
         let who = Identities::none();
         Self {
-            trio,
+            testbed,
             host,
             client,
             line: None,
@@ -105,11 +105,11 @@ impl RemoteClient {
     }
 
     fn now(&self) -> Duration {
-        *self.trio.now.lock().unwrap()
+        *self.testbed.now.lock().unwrap()
     }
 
     fn connection_events(&self, line: &Connection, connection_events: Vec<ConnectionEvent>) {
-        if let Some(host) = &self.trio.hosts[line.member as usize - 1] {
+        if let Some(host) = &self.testbed.hosts[line.member as usize - 1] {
             let (remote_queue, number) = (Arc::clone(&line.remote_queue), line.number);
             let connection_events = connection_events
                 .into_iter()
@@ -128,7 +128,7 @@ impl RemoteClient {
     }
 
     fn connect(&mut self) {
-        let runs = |it: &u64| self.trio.hosts[*it as usize - 1].is_some();
+        let runs = |it: &u64| self.testbed.hosts[*it as usize - 1].is_some();
         let Some(at) = self.members.iter().position(runs) else { return };
         let member = self.members.remove(at);
         self.members.push(member);
@@ -141,11 +141,12 @@ impl RemoteClient {
     }
 
     pub(super) fn step(&mut self) {
-        self.trio.step();
+        self.testbed.step();
         let now = self.now();
         self.host.begin_turn(now);
         let is_over = |it: &Connection| {
-            it.remote_queue.outgoing.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
+            it.remote_queue.outgoing.is_over()
+                || self.testbed.hosts[it.member as usize - 1].is_none()
         };
         if self.line.as_ref().is_some_and(is_over) || self.host.link.reason_to_leave().is_some() {
             self.disconnect();
@@ -254,7 +255,7 @@ fn remote_handles_behave_like_those_of_a_member() {
 #[test]
 fn an_election_with_more_than_a_page_of_candidates_is_observed_during_constant_writes() {
     let mut out = RemoteClient::new();
-    let member = out.trio.client(1);
+    let member = out.testbed.client(1);
     out.wait(member.create(&path("/election"), "", CreateMode::Persistent)).unwrap();
     let campaigns: Vec<_> = (0..=List::LIMIT_MAX)
         .map(|number| {
@@ -302,8 +303,8 @@ fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
         out.wait(client.create(&path(name), data, CreateMode::Persistent)).expect("a leader");
     }
     let told = out.wait(client.status()).expect("it is asked");
-    let own = out.trio.client(told.id.as_u64());
-    let known = out.trio.wait(own.status()).expect("it runs");
+    let own = out.testbed.client(told.id.as_u64());
+    let known = out.testbed.wait(own.status()).expect("it runs");
     assert_eq!((&told.members, &told.incarnation), (&known.members, &known.incarnation));
     assert_eq!(
         (&told.limits, told.digest, told.leader),
@@ -319,8 +320,8 @@ fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
     let (image, known) = (0..50)
         .find_map(|_| {
             let image = out.wait(client.image()).expect("it may");
-            let own = out.trio.client(out.line.as_ref().map_or(1, |it| it.member));
-            let known = out.trio.wait(own.image()).expect("it runs");
+            let own = out.testbed.client(out.line.as_ref().map_or(1, |it| it.member));
+            let known = out.testbed.wait(own.image()).expect("it runs");
             (image.index() == known.index()).then_some((image, known))
         })
         .expect("it rests at times");
@@ -332,10 +333,10 @@ fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
 #[test]
 fn a_member_without_a_leader_reports_its_status() {
     let mut out = RemoteClient::new();
-    let leader = out.trio.leader();
+    let leader = out.testbed.leader();
     for n in 1..=3 {
         if n != leader % 3 + 1 {
-            out.trio.hosts[n as usize - 1] = None;
+            out.testbed.hosts[n as usize - 1] = None;
         }
     }
     out.run(Duration::from_secs(8));
@@ -359,12 +360,12 @@ fn watches_and_followers_resume_on_the_next_member() {
     for round in 2..=7 {
         out.disconnect();
         let (at, made) = (1 + round % 3, path(&format!("/t/{round}")));
-        let other = out.trio.client(at);
+        let other = out.testbed.client(at);
         // Write while the client is disconnected.
         let set = other.set(&path("/t/a"), round.to_string(), None);
-        out.trio.wait(set).expect("a leader");
-        out.trio.wait(other.create(&made, "", CreateMode::Persistent)).expect("a leader");
-        out.trio.wait(other.delete(&made, None)).expect("a leader");
+        out.testbed.wait(set).expect("a leader");
+        out.testbed.wait(other.create(&made, "", CreateMode::Persistent)).expect("a leader");
+        out.testbed.wait(other.delete(&made, None)).expect("a leader");
         let mut told = Vec::new();
         out.until("three events", |_| {
             while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
@@ -421,7 +422,7 @@ fn a_guard_is_not_held_for_longer_than_its_session_lasts() {
     let mut out = RemoteClient::new();
     let session = out.session(4);
     let lock = out.lock(&session);
-    let other = out.trio.session(2);
+    let other = out.testbed.session(2);
     let mut next = other.lock(&path("/lock"));
     out.is_black_hole = true;
     let mut left = false;
@@ -446,8 +447,8 @@ fn a_client_leaves_a_member_without_a_quorum_in_time() {
     let session = out.session(6);
     let at = out.line.as_ref().expect("it is connected").member;
     for other in (1..=3).filter(|it| *it != at) {
-        out.trio.board.cut(id(at), id(other));
-        out.trio.board.cut(id(other), id(at));
+        out.testbed.board.cut(id(at), id(other));
+        out.testbed.board.cut(id(other), id(at));
     }
     let set = session.create(&path("/a"), "", CreateMode::Persistent);
     let begun = out.now();
@@ -470,7 +471,7 @@ fn a_quiet_watch_outlives_its_member_and_the_history() {
     for round in 1..=2 {
         // More than the history keeps.
         for _ in 0..100 {
-            let busy = out.trio.client(1);
+            let busy = out.testbed.client(1);
             let set = busy.set(&path("/busy"), vec![round; 200_000], None);
             out.wait(set).expect("a leader");
         }
@@ -500,7 +501,7 @@ fn a_link_distinguishes_its_own_lost_attempts_from_another_client() {
     made.expect("the session lives");
     let key = session.key();
     let rival = SessionKey::new(key.session, key.secret, key.epoch + 1);
-    let taken = out.trio.client(2).attach(rival);
+    let taken = out.testbed.client(2).attach(rival);
     let taken = out.wait(taken).expect("it has the key");
     out.until("the end", |_| session.over());
     assert_eq!(session.over(), Some(Detach::Moved));
@@ -536,8 +537,8 @@ fn nothing_after_a_refused_write_takes_effect() {
 /// move on to a member with free space.
 #[test]
 fn a_member_with_a_full_disk_repeats_responses_and_is_left_for_new_writes() {
-    let (mut trio, disks) = on_disks();
-    let (leader, mut out) = (trio.leader(), RemoteClient::of(trio));
+    let (mut testbed, disks) = on_disks();
+    let (leader, mut out) = (testbed.leader(), RemoteClient::of(testbed));
     out.members = [leader % 3 + 1, leader, (leader + 1) % 3 + 1].into();
     let session = out.session(6);
     out.loses = |tell| matches!(tell.what, ServerPayload::Reply { .. });
@@ -545,7 +546,7 @@ fn a_member_with_a_full_disk_repeats_responses_and_is_left_for_new_writes() {
     out.run(Duration::from_secs(1));
     assert!(done.try_take().is_none());
     out.loses = |_| false;
-    fill_up(&mut out.trio, &disks, leader);
+    fill_up(&mut out.testbed, &disks, leader);
     out.disconnect();
     out.wait(done).expect("it was done once");
     let new = session.create(&path("/new"), "", CreateMode::Persistent);
@@ -574,7 +575,7 @@ fn a_plain_write_that_may_have_left_is_not_repeated() {
 #[test]
 fn a_client_that_reaches_no_member_lists_the_addresses_tried() {
     let mut out = RemoteClient::new();
-    for host in &mut out.trio.hosts {
+    for host in &mut out.testbed.hosts {
         drop(host.take());
     }
     out.step();

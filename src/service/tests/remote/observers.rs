@@ -13,8 +13,8 @@ fn acl(rights: Rights) -> Acl {
 #[test]
 fn an_observer_notices_each_change_that_an_acl_has_hidden() {
     let mut out = RemoteClient::new();
-    out.trio.leader();
-    let admin = out.trio.client(1).with_identities(Identities::superuser());
+    out.testbed.leader();
+    let admin = out.testbed.client(1).with_identities(Identities::superuser());
     let write = |out: &mut RemoteClient, ops: Vec<Op>| {
         for op in ops {
             out.wait(admin.txn(Txn::new(op))).unwrap();
@@ -35,7 +35,7 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
         if change != "first-leader" {
             write(&mut out, vec![put(&first, "old"), put(&second, "new")]);
         }
-        for client in [out.trio.client(2), out.client.clone()] {
+        for client in [out.testbed.client(2), out.client.clone()] {
             let mut observation = client.observe(&election);
             out.run(Duration::from_millis(100));
             let has_leader = observation.next_timeout(Duration::ZERO).is_some();
@@ -71,14 +71,15 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
 #[test]
 fn an_observer_of_a_quiet_election_makes_one_read_in_each_check() {
     let mut out = RemoteClient::new();
-    out.trio.leader();
+    out.testbed.leader();
     for name in ["/led/c-latch-0000000001", "/vacant"] {
         out.wait(out.client.txn(Op::Put { path: path(name), data: "".into() }.into())).unwrap();
     }
     let _observations =
-        ["/led", "/vacant", "/missing"].map(|name| out.trio.client(2).observe(&path(name)));
+        ["/led", "/vacant", "/missing"].map(|name| out.testbed.client(2).observe(&path(name)));
     out.run(Duration::from_millis(200));
-    let reads = |out: &RemoteClient| out.trio.hosts[1].as_ref().unwrap().node().local_load().reads;
+    let reads =
+        |out: &RemoteClient| out.testbed.hosts[1].as_ref().unwrap().node().local_load().reads;
     let before = reads(&out);
     out.run(CHECK);
     assert_eq!(reads(&out) - before, 3);

@@ -3,6 +3,7 @@
 mod access;
 mod at_rest;
 mod barriers;
+mod cancellations;
 mod claims;
 #[cfg(feature = "metrics")]
 mod counters;
@@ -13,6 +14,7 @@ mod fitness;
 mod fixtures;
 mod followers;
 mod handles;
+mod hidden;
 mod inner_locks;
 mod life_cycle;
 mod load;

@@ -17,7 +17,10 @@ use crate::{
     namespace::may_have_been_restored,
     op::{Op, OpError, Stat, Txn},
     path::Path,
-    service::{Followed, Term},
+    service::{
+        Followed, Term,
+        hidden::{REST_INTERVAL, recheck},
+    },
 };
 
 /// The followed values of the znodes through which an operator controls the schedule.
@@ -59,6 +62,20 @@ impl Controls {
         Ok(Self { paused, request, rerun })
     }
 
+    /// Finds the end of a pause that an ACL has hidden, and never completes. A schedule that is not
+    /// paused costs no read.
+    pub(in crate::service::recipes::schedule) async fn recheck<T>(
+        &self,
+        scheduler: &Scheduler,
+    ) -> T {
+        let Scheduler { service, recovery, .. } = scheduler;
+        let subjects = || match self.paused.latest() {
+            Some(_) => vec![self.paused.subject()],
+            None => Vec::new(),
+        };
+        recheck(service.client(), REST_INTERVAL, subjects, |error| recovery.report(error)).await
+    }
+
     pub(super) async fn changed(&self) -> Result<(), Error> {
         or(self.paused.changed(), or(self.request.changed(), self.rerun.changed())).await.map(drop)
     }
@@ -92,7 +109,7 @@ impl Leader<'_> {
         if command.mzxid != stat.mzxid {
             return false;
         }
-        if self.scheduler.service.now() < command.checked_at + CHECK_INTERVAL {
+        if self.scheduler.service.now() < command.checked_at + REST_INTERVAL {
             return true;
         }
 
@@ -179,8 +196,5 @@ impl Leader<'_> {
     }
 }
 
-/// The interval at which a paused leader reads the znode of its pause, and at which a leader checks
-/// whether it can now delete a request.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A requested time may be this far ahead of the leader's clock, because the clocks differ.
 const REQUEST_AHEAD_MAX_MS: u64 = 60_000;

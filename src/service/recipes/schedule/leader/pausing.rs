@@ -3,11 +3,9 @@
 //! Times that were due before a pause still run after it. A resumption therefore stays in its znode
 //! until the record has reached the pause, and has skipped it.
 
-use std::time::Duration;
-
 use slog::info;
 
-use super::{Leader, Pauses, Scheduler, controls::CHECK_INTERVAL, put};
+use super::{Leader, Pauses, Scheduler, put};
 use crate::{
     client::Error,
     id::Zxid,
@@ -35,7 +33,6 @@ struct PauseCheck {
     is_paused: bool,
     /// The version of the followed value that has caused the read.
     version: u64,
-    expires_at: Duration,
 }
 
 impl Pausing {
@@ -47,11 +44,7 @@ impl Pausing {
 
 impl Leader<'_> {
     /// Returns whether the schedule is paused.
-    ///
-    /// No event reports the change or the deletion of a znode that has become unreadable. While the
-    /// followed value shows a pause, the znode is therefore also read from time to time.
     pub(super) async fn check_pause(&mut self) -> Result<bool, Error> {
-        let service = &self.scheduler.service;
         if self.controls.paused.get().is_none() {
             self.pausing.resumption = None;
             self.pausing.running_at = self.clock.now();
@@ -61,14 +54,13 @@ impl Leader<'_> {
         loop {
             let (_, version) = self.controls.paused.read();
             if let Some(check) = self.pausing.check {
-                if check.version == version && service.now() < check.expires_at {
+                if check.version == version {
                     return Ok(check.is_paused);
                 }
             }
             // This may wait for writes, so the next round looks for a command that came meanwhile.
             let is_paused = self.read_pause().await?;
-            let expires_at = service.now() + CHECK_INTERVAL;
-            self.pausing.check = Some(PauseCheck { is_paused, version, expires_at });
+            self.pausing.check = Some(PauseCheck { is_paused, version });
         }
     }
 

@@ -1,0 +1,54 @@
+//! The transactions that create a contender's znode and its parents.
+
+use bytes::Bytes;
+
+use super::{Failure, Layout};
+use crate::{
+    op::{Check, CreateMode, Guard, Op, OpError, Outcome, Txn},
+    path::Path,
+};
+
+/// Returns the transaction that adds a contender to `queue`, or `None` if its path is too long.
+/// A cluster under the rules of 0.6 or later also creates the missing parents.
+pub(super) fn join(layout: Layout, queue: &Path, prefix: &str, data: &Bytes) -> Option<Txn> {
+    let create = Op::Create {
+        path: Path::sequential_prefix(&prefixed(queue, prefix)).ok()?,
+        data: data.clone(),
+        mode: CreateMode::EphemeralSequential,
+        acl: None,
+    };
+    if layout.uses_containers() || queue.is_root() {
+        return Some(Txn::new(create).with_parents(true));
+    }
+    // The cluster would create the queue as a container.
+    let is_absent = Guard { path: queue.clone(), check: Check::Exists(false) };
+    let both = Txn::all([parent(layout, queue, 0)?, create.clone()]);
+    Some(both.guard(is_absent).or_else([create]).with_parents(true))
+}
+
+/// Returns the operation that creates the znode this many `levels` above `queue`.
+pub(super) fn parent(layout: Layout, queue: &Path, levels: usize) -> Option<Op> {
+    // A container above a persistent queue is never empty, and so stays too.
+    let is_container = layout.uses_containers() || levels > 0;
+    Some(Op::Create {
+        path: Path::new(queue.upward().nth(levels)?).ok()?.into(),
+        data: Bytes::new(),
+        mode: if is_container { CreateMode::Container } else { CreateMode::Persistent },
+        acl: None,
+    })
+}
+
+/// Reduces the result of several operations to that of the last one that was tried, so that both
+/// forms of [`join`] have the same results.
+pub(super) fn last_result(result: Result<Outcome, Failure>) -> Result<Outcome, Failure> {
+    match result {
+        Ok(Outcome::Txn { results, .. }) => results.into_iter().next_back().ok_or(Failure::Unknown),
+        Err(Failure::Op(OpError::InTxn { cause, .. })) => Err(Failure::Op(*cause)),
+        result => result,
+    }
+}
+
+/// Returns the path of a contender's znode without its sequence number.
+pub(super) fn prefixed(queue: &Path, prefix: &str) -> String {
+    [queue.as_str().trim_end_matches('/'), "/", prefix].concat()
+}

@@ -1,0 +1,79 @@
+//! Finds the changes that an ACL hides from a follower (docs/design/service.md, "Hidden changes").
+//!
+//! No event reports that a znode has become unreadable, or that an unreadable znode was deleted. A
+//! recipe that depends on a [`Followed`] therefore runs [`recheck`] beside it.
+
+use std::{future::pending, time::Duration};
+
+use bytes::Bytes;
+use futures_lite::future::or;
+
+use super::{Followed, RETRY_DELAY};
+use crate::{
+    client::{Client, Error, call::Call},
+    op::OpError,
+    path::Path,
+    request::Consistency,
+};
+
+/// A znode that [`recheck`] looks at. [`Followed::subject`] describes that of a follower.
+pub(super) struct Subject {
+    pub(super) path: Path,
+    /// The id of a follower whose copy has the znode.
+    pub(super) shown_by: Option<u64>,
+}
+
+/// Reads the `subjects` after each `interval`, and never completes. Each costs one local read.
+///
+/// If an ACL denies a read, `on_denied` gets the error. If a follower shows a znode that is gone,
+/// the follower is loaded again, and so reports the deletion as an ordinary change.
+pub(super) async fn recheck<T>(
+    client: &Client,
+    interval: Duration,
+    mut subjects: impl FnMut() -> Vec<Subject>,
+    on_denied: impl Fn(&Error),
+) -> T {
+    // The sleep of a stopped host ends at once. Its followers report the stop.
+    while !client.is_stopped() {
+        client.sleep(interval).await;
+        for subject in subjects() {
+            match (client.exists(&subject.path, Consistency::Local).await, subject.shown_by) {
+                (Ok(None), Some(follower)) => client.call(Call::Reload(follower)),
+                (Err(error), _) if is_denied(&error) => on_denied(&error),
+                // After any other error, the next round asks again.
+                (Ok(_) | Err(_), _) => {}
+            }
+        }
+    }
+    pending().await
+}
+
+/// Waits until the znode of `followed` has been deleted. Never completes if the member stops first.
+///
+/// This also works for a znode that was never readable. If the znode may become unreadable during
+/// the wait, [`recheck`] must run too.
+pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
+    let path = followed.subject().path;
+    while followed.changed().await.is_ok() {
+        // A znode that this service may not read appears as absent, too.
+        while followed.get().is_none() && !client.is_stopped() {
+            let delay = match client.exists(&path, Consistency::Linearizable).await {
+                Ok(None) => return,
+                Err(error) if error.is_transient() => RETRY_DELAY,
+                Ok(Some(_)) | Err(_) => WAITER_INTERVAL,
+            };
+            or(client.sleep(delay), async { drop(followed.changed().await) }).await;
+        }
+    }
+    pending().await
+}
+
+/// Returns whether an ACL has denied a request.
+pub(super) fn is_denied(error: &Error) -> bool {
+    matches!(error.op(), Some(OpError::NoAuth { .. }))
+}
+
+/// The interval of the checks while a job waits for a deletion.
+pub(super) const WAITER_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval of the checks that a recipe makes at rest.
+pub(super) const REST_INTERVAL: Duration = Duration::from_secs(10);

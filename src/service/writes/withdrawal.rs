@@ -1,0 +1,49 @@
+//! Takes a write out of the queue when the call that needs it has been cancelled
+//! (docs/design/service.md, "Cancelled calls").
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use super::{Arrival, Origin, Plan, write::Write};
+use crate::{
+    client::{Completion, Written},
+    service::inner::Inner,
+};
+
+/// Dropping this withdraws a write, which then fails with `Error::Withheld`. A write that is in
+/// flight gets the result of that attempt instead, and is not sent again.
+#[must_use = "dropping it withdraws the write"]
+pub(in crate::service) struct WithdrawOnDrop {
+    service: Weak<Inner>,
+    /// Dangles once the write is resolved.
+    position: Weak<Position>,
+}
+
+/// The position of a write in the pipeline, once the host has accepted the write.
+pub(super) type Position = OnceLock<u64>;
+
+impl Inner {
+    /// Like [`submit`](Self::submit), for a write that is useless without its caller.
+    pub(in crate::service) fn submit_withdrawable(
+        self: &Arc<Self>,
+        origin: Origin,
+        plan: Plan,
+    ) -> (Completion<Written>, WithdrawOnDrop) {
+        let (completion, promise) = self.client.promise();
+        let mut write = Write::new(origin, plan, promise);
+        let position = Arc::downgrade(write.position.insert(Arc::default()));
+        self.push_write(write);
+        (completion, WithdrawOnDrop { service: Arc::downgrade(self), position })
+    }
+}
+
+impl Drop for WithdrawOnDrop {
+    fn drop(&mut self) {
+        let Some(position) = self.position.upgrade() else { return };
+        let Some(service) = self.service.upgrade() else { return };
+        let intake = service.writes.intake.lock();
+        // The write may have been resolved just now, and the host would not visit the queue again.
+        if intake.is_registered {
+            service.push(intake, Arrival::Withdrawal(position));
+        }
+    }
+}

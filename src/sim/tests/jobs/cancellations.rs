@@ -1,0 +1,88 @@
+//! Calls that wait or are cancelled while nothing commits (docs/design/service.md, "Cancelled
+//! calls"). tests/outage.rs measures the cost of all calls together.
+
+use testkit::log::LogCapture;
+
+use super::{fixtures::children, *};
+
+/// Returns a service whose session outlasts the outage that has just begun.
+fn cut_off() -> (Fleet, Service) {
+    let mut fleet = Fleet::of(Cluster::builder());
+    let service = Service::with_ttl(fleet.client(0), 600 * SECOND);
+    fleet.wait(service.put("/workers", "")).unwrap();
+    fleet.isolate(0);
+    fleet.run_for(SECOND);
+    (fleet, service)
+}
+
+fn heal(fleet: &mut Fleet, service: &Service) {
+    fleet.cluster.heal();
+    fleet.wait(service.with_lock("/live", |_| async {})).unwrap();
+    fleet.run_for(SECOND);
+}
+
+#[test]
+fn only_the_locks_that_were_sent_are_written_and_a_waiting_caller_gets_its_lock() {
+    let (mut fleet, service) = cut_off();
+    let locks = (0..600).map(|order| service.lock(format!("/orders/{order}")));
+    let mut calls: Vec<_> = locks.map(|lock| fleet.spawn(lock.acquire())).collect();
+    fleet.run_for(PROMPT);
+    let last = calls.pop().unwrap();
+    drop(calls);
+    heal(&mut fleet, &service);
+    assert!(last.take().is_ok());
+    assert!(children(&fleet, "/orders") < 550);
+    assert_eq!(children(&fleet, "/orders/0"), 0);
+}
+
+#[test]
+fn claims_and_registrations_are_undone_if_they_were_sent_and_withdrawn_if_not() {
+    for is_window_full in [false, true] {
+        let (mut fleet, service) = cut_off();
+        if is_window_full {
+            (0..1_100).for_each(|_| drop(service.delete("/absent")));
+        }
+        let permit = fleet.spawn(service.semaphore("/permits", 1).acquire());
+        let registration = service.register("/workers", "me");
+        fleet.run_for(PROMPT);
+        drop((permit, registration));
+        fleet.run_for(PROMPT);
+        heal(&mut fleet, &service);
+        assert_eq!(children(&fleet, "/workers") + children(&fleet, "/permits/leases"), 0);
+        assert_eq!(fleet.wait(service.get("/permits")).unwrap().is_none(), is_window_full);
+    }
+}
+
+#[test]
+fn calls_that_begin_with_a_read_write_nothing_after_their_callers_have_left() {
+    let (mut fleet, service) = cut_off();
+    let before = fixtures::writes(&service);
+    let calls = (
+        fleet.spawn(service.barrier("/barrier", 2)),
+        fleet.spawn(service.ids("/ids", 10).next()),
+        service.grant_lease(10 * SECOND),
+    );
+    fleet.run_for(PROMPT);
+    drop(calls);
+    fleet.cluster.heal();
+    fleet.wait(service.ready()).unwrap();
+    fleet.run_for(SECOND);
+    assert_eq!(fixtures::writes(&service), before);
+}
+
+#[test]
+fn the_log_names_a_few_locks_each_minute_in_turn_and_always_the_election() {
+    let (mut fleet, service) = cut_off();
+    let log = LogCapture::default();
+    service.client().shared().set_logger(log.logger());
+    let locks = (0..15).map(|order| service.lock(format!("/orders/{order}/lock")));
+    let _calls: Vec<_> = locks.map(|lock| fleet.spawn(lock.acquire())).collect();
+    let _leader = fleet.lead(&service, "/leader", &Log::new());
+    let count = |text: &str| log.text().matches(text).count();
+    for (minutes, wait) in [(1, 20), (2, 60)] {
+        fleet.run_for(wait * SECOND);
+        assert_eq!(count("path=/orders"), 10 * minutes);
+        assert_eq!([count("path=/leader"), count("than the log names")], [minutes; 2]);
+    }
+    assert!((0..15).all(|order| count(&format!("/orders/{order}/")) > 0));
+}
