@@ -6,16 +6,17 @@
 //!
 //! 1. [`concepts`]: the cluster, sessions and fencing tokens.
 //! 2. [`service`]: a complete service, and a checklist for production.
-//! 3. [`jobs`]: what happens to your work in a crash or a shutdown.
-//! 4. [`securing`]: secrets and certificates. This page is built with the feature `tls`.
-//! 5. [`storage`]: disks, sizing and restores.
-//! 6. [`deploying`]: Kubernetes, systemd and rolling updates.
+//! 3. [`anchors`] or [`deploying`]: a Deployment with an anchor, or founders with disks.
+//! 4. [`jobs`]: what happens to your work in a crash or a shutdown.
+//! 5. [`securing`]: secrets and certificates. This page is built with the feature `tls`.
+//! 6. [`storage`], with founders: disks, sizing and restores.
 //!
 //! # Other pages
 //!
-//! - Build your service: [`recipes`], [`schedules`], [`data_model`], [`clients`], [`testing`],
-//!   [`building`].
-//! - Operate: [`recovery`], [`observing`], [`configuration`], [`upgrading`].
+//! - Build your service: [`recipes`], [`schedules`], [`fencing`], [`data_model`], [`clients`],
+//!   [`testing`], [`building`].
+//! - Operate: [`recovery`], [`anchor_events`], [`anchor_platforms`], [`observing`],
+//!   [`configuration`], [`upgrading`].
 //! - Repair: [`on_call`], [`problems`], [`split_brain`].
 //! - Embed without `Member`: [`embedding`], [`members`].
 //! - Serve ZooKeeper clients: [`sharing`].
@@ -52,7 +53,7 @@ pub mod readme {}
 #[doc = link_script!()]
 pub mod concepts {}
 
-// The programs of this page and of `observing` are tested in examples/service.
+// This page quotes the example of `quorate-anchors`, and tests/tidy compares the two.
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/service.md")]
 #[doc = link_script!()]
@@ -61,6 +62,10 @@ pub mod service {}
 #[doc = include_str!("../docs/jobs.md")]
 #[doc = link_script!()]
 pub mod jobs {}
+
+#[doc = include_str!("../docs/fencing.md")]
+#[doc = link_script!()]
+pub mod fencing {}
 
 #[cfg(any(not(doctest), all(feature = "cron", feature = "sim")))]
 #[doc = include_str!("../docs/schedules.md")]
@@ -109,11 +114,19 @@ pub mod configuration {}
 #[doc = link_script!()]
 pub mod deploying {}
 
-// The programs of this page are tested in the package `quorate-anchors`.
-#[cfg(not(doctest))]
 #[doc = include_str!("../docs/anchors.md")]
 #[doc = link_script!()]
 pub mod anchors {}
+
+#[doc = include_str!("../docs/anchor-events.md")]
+#[doc = link_script!()]
+pub mod anchor_events {}
+
+// The programs of this page are tested in the package `quorate-anchors`.
+#[cfg(not(doctest))]
+#[doc = include_str!("../docs/anchor-platforms.md")]
+#[doc = link_script!()]
+pub mod anchor_platforms {}
 
 #[doc = include_str!("../docs/recovery.md")]
 #[doc = link_script!()]
@@ -136,6 +149,7 @@ pub mod upgrading {}
 #[doc = link_script!()]
 pub mod split_brain {}
 
+// The program of this page is tested in examples/service.
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/observing.md")]
 #[doc = link_script!()]

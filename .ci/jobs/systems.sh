@@ -13,6 +13,13 @@ chaos() {
     tests/chaos/run.py "$@"
 }
 
+# The steps `anchors` and `anchored-deployment` reuse this build.
+deploying() {
+    cargo build --manifest-path anchors/Cargo.toml --all-features --example orders \
+        --target-dir "$output/anchors"
+    chaos --scenarios deploying --jobs 4
+}
+
 # Compares imported trees with those that Apache ZooKeeper loads from the same files.
 import_differential() {
     local python=${INTEROP_PYTHON:-python3}
@@ -84,7 +91,7 @@ deployment_files() {
 job systems
 step processes --reads code processes
 step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
-step deploying --reads code chaos --scenarios deploying --jobs 4
+step deploying --reads code deploying
 step kubernetes --reads deployment_files kubernetes
 step anchors --reads code_and_manual anchors
 step anchored-deployment --reads code_and_manual anchored_deployment

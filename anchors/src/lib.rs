@@ -31,5 +31,5 @@ mod readme {}
 
 /// The page of quorate's manual whose examples need this crate.
 #[cfg(all(doctest, unix, feature = "kubernetes", feature = "postgres"))]
-#[doc = include_str!("../../docs/anchors.md")]
+#[doc = include_str!("../../docs/anchor-platforms.md")]
 mod manual {}

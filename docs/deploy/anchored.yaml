@@ -1,10 +1,10 @@
 # A service with an anchor: no volumes, no stable names, and ordinary updates (docs/anchors.md).
-# Replace the image, which stands for anchors/examples/orders.rs, and run:
+# Replace the image, which stands for the service of docs/service.md, and run:
 #
 #   kubectl apply -f anchored.yaml
 #
 # The pods create their Lease, so that an uninstall leaves it alone. If your installed manifest has
-# a Lease, first read docs/anchors.md, "Taking the Lease out of a manifest".
+# a Lease, first read docs/upgrading.md, "Taking the Lease out of a manifest".
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -44,8 +44,12 @@ spec:
     # plugin enforces policies, so add a secret too: see SECRET_FILE below.
     - ports: [{ port: 7001 }]
       from: [{ podSelector: { matchLabels: { app: orders } } }]
-    # HTTP, with the probes. Add your application's other ports here.
+    # The probes and the metrics, within the namespace. A pod's own node is always admitted. Add
+    # the namespace of your Prometheus here.
     - ports: [{ port: 8080 }]
+      from: [{ podSelector: {} }]
+    # The application. Add its other ports here.
+    - ports: [{ port: 8000 }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -115,7 +119,7 @@ spec:
             # To authenticate members, enable this line before the first start, and run:
             #   openssl rand -hex 32 | kubectl create secret generic orders --from-file=secret=/dev/stdin
             # - { name: SECRET_FILE, value: /secret/secret }
-          ports: [{ containerPort: 7001 }, { containerPort: 8080 }]
+          ports: [{ containerPort: 7001 }, { containerPort: 8000 }, { containerPort: 8080 }]
           # A pod that is due to vote is not ready until it does, which paces an update. It then
           # stays ready even without a quorum, because the route answers with `has_been_ready`.
           readinessProbe:

@@ -1,5 +1,5 @@
-# examples/service with Docker Compose. To keep the quorum, update one service at a time, and only
-# with its permission:
+# The service of docs/service.md with Docker Compose. To keep the quorum, update one instance at a
+# time, and only with its permission:
 #
 #   docker compose exec orders-0 curl -sf -X POST http://127.0.0.1:8080/may_stop &&
 #       docker compose up -d --no-deps --wait orders-0
@@ -9,6 +9,7 @@ x-orders: &orders
   environment:
     # After the first start, change this to "yes". Empty volumes then never start a second cluster.
     NEVER_FOUND: "no"
+    HTTP: "0.0.0.0:8000"
     PROBES: "127.0.0.1:8080"
     SECRET_FILE: /run/secrets/orders
     CLIENT_SECRET_FILE: /run/secrets/clients

@@ -1,4 +1,4 @@
-# The founders of examples/service on Kubernetes. Create its secret first:
+# The founders of the service of docs/service.md, on Kubernetes. Create its secret first:
 #
 #   umask 077
 #   for name in secret client-secret admin.password; do openssl rand -hex 32 > $name; done
@@ -87,11 +87,13 @@ spec:
             - { name: SECRET_FILE, value: /secret/secret }
             - { name: CLIENT_SECRET_FILE, value: /secret/client-secret }
             - { name: ADMIN_PASSWORD_FILE, value: /secret/admin.password }
+            - { name: HTTP, value: "0.0.0.0:8000" }
             # The kubelet must reach this port. Do not publish it, because it also serves may_stop.
             - { name: PROBES, value: "0.0.0.0:8080" }
           ports: [{ containerPort: 7001 }, { containerPort: 8080 }]
+          # This route answers with `Health::ready`, so the budget notices a voter that falls behind.
           readinessProbe:
-            httpGet: { path: /ready, port: 8080 }
+            httpGet: { path: /quorum, port: 8080 }
             periodSeconds: 2
             timeoutSeconds: 3
           # Six failures are allowed, so that a short disk stall causes no restart.

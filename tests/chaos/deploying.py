@@ -8,7 +8,8 @@ import subprocess
 from time import monotonic as now
 
 from common import Failure, require, stays, until
-from machine import MEMBER_PORT, PROBE_PORT
+from machine import MEMBER_PORT, PROBE_PORT, Machine
+from world import World
 
 # The preStop hook of the StatefulSet.
 PRE_STOP = [
@@ -49,6 +50,40 @@ def first_start(world):
     for pod in world.learners[0], first:
         pre_stop(pod)
         pod.stop()
+
+
+def complete_service(world: World) -> None:
+    """The service of docs/service.md takes orders through an update and the loss of a founder."""
+    tokens = [0]
+
+    def start_service(pod: Machine, *arguments: str, never_found: str = "yes") -> None:
+        listen = f"0.0.0.0:{MEMBER_PORT}"
+        command = [world.program("orders"), listen, pod.data, world.founder_list(), *arguments]
+        pod.spawn(*command, NEVER_FOUND=never_found)
+
+    def order(pod: Machine) -> None:
+        pod.await_probe("/quorum")
+        url = "http://127.0.0.1:8000/orders/acme"
+        curl = ["curl", "-sf", "--retry", "30", "--retry-delay", "1", "--noproxy", "*"]
+        tokens.append(int(subprocess.check_output([*pod.nsenter, *curl, "-X", "POST", url])))
+        require(tokens[-1] > tokens[-2], f"the fencing tokens must grow: {tokens}")
+
+    world.use_secret()
+    world.create_cluster(learners=1)
+    [learner] = world.learners
+    for pod in world.founders:
+        start_service(pod, never_found="no")
+    start_service(learner, "leave")
+    for pod in world.members:
+        order(pod)
+    for pod in world.founders:
+        pre_stop(pod)
+        pod.stop()
+        start_service(pod)
+        order(pod)
+    world.founders[0].kill()
+    order(learner)
+    learner.stop()
 
 
 def rolling_update(world):
@@ -234,6 +269,7 @@ def await_voters(world, seconds=30):
 
 SCENARIOS = [
     first_start,
+    complete_service,
     rolling_update,
     empty_disk,
     replace_founder,

@@ -17,6 +17,11 @@ for latency, and the programs that this command builds:
 
     cargo build --profile checked --workspace --all-features \\
         --example chaos_worker --example zookeeper_server --bin service
+
+The scenario complete_service needs this one:
+
+    cargo build --manifest-path anchors/Cargo.toml --all-features --example orders \\
+        --target-dir target/anchors
 """
 
 import sys
@@ -45,9 +50,10 @@ from world import World
 GROUPS = {"deploying": deploying.SCENARIOS, "regressions": regressions.SCENARIOS}
 SCENARIOS = {it.__name__: it for group in GROUPS.values() for it in group}
 PROGRAMS = {
-    "worker": "examples/chaos_worker",
-    "server": "examples/zookeeper_server",
-    "service": "service",
+    "worker": "checked/examples/chaos_worker",
+    "server": "checked/examples/zookeeper_server",
+    "service": "checked/service",
+    "orders": "anchors/debug/examples/orders",
 }
 TOOLS = {
     "ip": "iproute2",
@@ -98,8 +104,8 @@ def parse_arguments():
     target = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).parents[2] / "target"))
     for name, file in PROGRAMS.items():
         group.add_argument(f"--{name}", type=os.path.abspath, metavar="PATH",
-                           default=os.environ.get(name.upper(), str(target / "checked" / file)),
-                           help=f"default: ${name.upper()}, or target/checked/{file}")
+                           default=os.environ.get(name.upper(), str(target / file)),
+                           help=f"default: ${name.upper()}, or target/{file}")
     # The name and the directory of a run, for the child process.
     parser.add_argument("--child", nargs=2, help=argparse.SUPPRESS)
 

@@ -87,7 +87,7 @@ class World:
         return self.members + self.clients
 
     def program(self, name):
-        """Returns the path of the `worker`, `server` or `service` binary."""
+        """Returns the path of the `worker`, `server`, `service` or `orders` binary."""
         path = self._programs[name]
         require(os.access(path, os.X_OK), f"{path} is missing: build it, or pass --{name}")
         return path

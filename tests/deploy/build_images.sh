@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Builds the programs that the pods of anchored.py run, into target/anchors/debug/examples:
 #
-#   orders         anchors/examples/orders.rs
+#   orders         anchors/examples/orders
 #   orders-0_6     the same example of release 0.6, with the libraries of that release
-#   orders-manual  the program of docs/anchors.md, whose job panics while the file /broken exists
+#   orders-manual  the copy that docs/service.md makes, whose leader ends if the file /broken exists
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . .ci/cargo.sh
@@ -35,13 +35,11 @@ rm -rf "$copies"
 mkdir -p "$copies"/{manual,released}
 
 cp -rp anchors/{src,examples,tests} "$copies/manual"
-program=$copies/manual/examples/orders-manual.rs
-echo '//! The program of the manual.' >"$program"
-readme_program docs/anchors.md >>"$program"
-edit 's|term.stopping().await;|while !term.is_stopping() {\
-    assert!(!std::path::Path::new("/broken").exists(), "the job is broken");\
-    tokio::time::sleep(Duration::from_millis(200)).await;\
-}|' "$program"
+program=$copies/manual/examples/orders-manual
+cp -r anchors/examples/orders "$program"
+edit '/testbed/d' "$program/main.rs"
+edit '/^async fn dispatch/,/^}/s|while |while !std::path::Path::new("/broken").exists() \&\& |' \
+    "$program/app.rs"
 build_copy "$copies/manual" orders-manual "$tree"
 
 git archive "$commit" | tar -x -C "$copies/released"

@@ -1,4 +1,4 @@
-"""Checks the history of lock holders that the pods of anchors/examples/orders.rs have printed.
+"""Checks the history of lock holders that the pods of anchors/examples/orders have printed.
 
 All pods read the same clock, so their times can be compared.
 """

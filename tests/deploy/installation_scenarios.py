@@ -1,13 +1,18 @@
-"""Helm, an upgrade from release 0.6, and the program of docs/anchors.md."""
+"""Helm, an upgrade from release 0.6, and the steps of the manual."""
 
+import re
 import subprocess
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from anchored_scenarios import lose
 from deployment import MANIFEST, Deployment
 from kubelet import MANUAL_IMAGE, RELEASED_IMAGE, RESTART_SECONDS
 from recovery_scenarios import RECOVER_AFTER_SECONDS, await_setting, recovery
+
+JOB_START = re.compile(r"^(dispatching|shipping partition=\d) token=(\d+)\n", re.MULTILINE)
 
 
 def upgrade(service: Deployment) -> None:
@@ -69,6 +74,48 @@ def reinstall(service: Deployment, recovers: bool = True, keeps_account: bool = 
     service.settle(founded="empty")
 
 
+def manual_chart(service: Deployment) -> None:
+    """The chart of docs/anchors.md runs one and then three replicas, whose jobs outlast kills."""
+    manual = (MANIFEST.parents[1] / "anchors.md").read_text()
+    [commands] = re.findall(r"```sh\n(mkdir -p chart.*?)```", manual, re.DOTALL)
+    service.start_traffic()
+    with TemporaryDirectory() as directory:
+        Path(directory, "quorate").symlink_to(MANIFEST.parents[2])
+        project = Path(directory, "orders")
+        project.mkdir()
+        subprocess.run(["sh", "-ec", commands], cwd=project, check=True)
+        for replicas, founded in (1, "empty"), (3, None):
+            values = f"image=orders:1,replicas={replicas}"
+            service.run("helm", "upgrade", "--install", "orders", f"{project}/chart", "--set", values)
+            service.settle(founded)
+            assert len(service.pods()) == replicas
+            await_jobs(service)
+    service.expect_no_warning()
+    lose(service, service.pods()[:1])
+    service.settle()
+    await_jobs(service)
+    with recovery(service, "survivor"):
+        lose(service, service.pods()[:2])
+    await_jobs(service)
+
+
+def await_jobs(service: Deployment) -> None:
+    """Waits until a running pod has the dispatcher, and each has its share of six partitions."""
+
+    def are_placed() -> bool:
+        starts = [
+            (int(token), job, pod.name)
+            for pod in service.kubelet.pods
+            for job, token in JOB_START.findall(pod.log.read_text())
+        ]
+        owners = {job: name for _, job, name in sorted(starts)}
+        names = [pod.name for pod in service.pods()]
+        dispatcher = owners.pop("dispatching", None)
+        return dispatcher in names and sorted(owners.values()) == sorted(names * (6 // len(names)))
+
+    service.until("the jobs of the service", are_placed)
+
+
 def manual_program(service: Deployment) -> None:
     """It runs on IPv6 pods, and keeps the tree while its job fails on one pod after another."""
     service.kubelet.uses_ipv6 = True
@@ -88,7 +135,7 @@ def manual_program(service: Deployment) -> None:
     service.kubelet.restart_seconds = RESTART_SECONDS
     service.until("the restarts", service.is_rolled_out)
     service.kubelet.allows_failures = False
-    # Only the example prints a history.
+    # Only the module `testbed` prints a history.
     service.update()
     service.settle(founded="survivor")
 
@@ -100,6 +147,7 @@ def released_manifest() -> str:
 
 SCENARIOS: dict[str, Callable[[Deployment], None]] = {
     "upgrade": upgrade,
+    "manual_chart": manual_chart,
     "manual_program": manual_program,
     "reinstall": reinstall,
     "reinstall_without_account": partial(reinstall, keeps_account=False),

@@ -22,6 +22,8 @@ from sandbox import PATH, Sandbox
 NODES = ("node-a", "node-b", "node-c")
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 RESTART_SECONDS = 2
+HTTP_PORT = 8000
+PROBE_PORT = 8080
 RELEASED_IMAGE = "orders:0.6"
 MANUAL_IMAGE = "orders:manual"
 # The programs of build_images.sh. Every other image is the program `service`.
@@ -139,8 +141,8 @@ class Pod:
     def is_running(self) -> bool:
         return not self.was_killed and not self.is_terminating and self.process.poll() is None
 
-    def http(self, method: str, path: str) -> tuple[int, str]:
-        return fetch(HTTPConnection(self.ip, 8080, timeout=10), method, path)
+    def http(self, method: str, path: str, port: int = PROBE_PORT) -> tuple[int, str]:
+        return fetch(HTTPConnection(self.ip, port, timeout=10), method, path)
 
     def execute(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Acts as `kubectl exec`."""

@@ -1,4 +1,4 @@
-"""The events of docs/anchors.md, "What happens", with `recover_after` and under HTTP traffic.
+"""The events of docs/anchor-events.md, "What happens", with `recover_after` and under HTTP traffic.
 
 No scenario calls a rescue. Pauses are only reported, because they depend on the load of the
 machine. The simulator checks their bounds.
@@ -232,7 +232,7 @@ def database(service: Deployment, host: str = HOST) -> Iterator[Postgres]:
     """Makes a new PostgreSQL server the anchor, with the table of the manual."""
     with ExitStack() as cleanup:
         server = Postgres(cleanup, HOST)
-        manual = (MANIFEST.parents[1] / "anchors.md").read_text()
+        manual = (MANIFEST.parents[1] / "anchor-platforms.md").read_text()
         [setup] = re.findall(r"```sql\n(.*?)```", manual, re.DOTALL)
         server.execute(f"CREATE USER orders; {setup}")
         service.add_variable("DATABASE_URL", f"postgres://orders@{host}:{server.port}/postgres")

@@ -1,9 +1,9 @@
-"""HTTP clients of anchors/examples/orders.rs. A failed check ends up in `Kubelet.failures`."""
+"""HTTP clients of anchors/examples/orders. A failed check ends up in `Kubelet.failures`."""
 
 import random
 import threading
 
-from kubelet import Kubelet, Pod
+from kubelet import HTTP_PORT, Kubelet, Pod
 
 
 class Traffic:
@@ -36,7 +36,7 @@ class Traffic:
                     ready_start[pod] = start
                 if not has_survived(pod):
                     continue
-                status, body = pod.http("GET", "/prices")
+                status, body = pod.http("GET", "/prices", HTTP_PORT)
                 if has_survived(pod):
                     assert is_ready, f"{pod.name} is no longer ready: {pod.readiness.answer}"
                     assert status == 200, f"{pod.name} has no prices: {status} {body}"
@@ -48,7 +48,7 @@ class Traffic:
             ready = [pod for pod in self.kubelet.running() if pod.is_ready and pod.is_running()]
             if not ready:
                 continue
-            status, body = random.choice(ready).http("POST", "/orders")
+            status, body = random.choice(ready).http("POST", "/orders/acme", HTTP_PORT)
             if status == 200:
                 previous = max(self.tokens, default=0)
                 assert int(body) > previous, f"an order has the token {body}, after {previous}"

@@ -1,5 +1,6 @@
 //! HTTP health probes for an orchestrator. `GET /alive`, `GET /ready` and `POST /may_stop` respond
 //! with 200, or with 503 and the reason. So does `GET /votes`, which is meant for operators.
+//! `/quorum` is the same as `/ready`.
 //!
 //! `/may_stop` reserves the permission to stop, so keep this port private.
 
@@ -36,7 +37,7 @@ fn answer(mut connection: &TcpStream, member: &Member) -> io::Result<()> {
     let mut words = request.split(' ');
     let answer = match (words.next(), words.next()) {
         (Some("GET"), Some("/alive")) => member.health().alive,
-        (Some("GET"), Some("/ready")) => member.health().ready,
+        (Some("GET"), Some("/ready" | "/quorum")) => member.health().ready,
         (Some("GET"), Some("/votes")) => votes(member),
         (Some("POST"), Some("/may_stop")) => member.may_stop(),
         _ => Err("unknown request: use GET /alive, /ready or /votes, or POST /may_stop".to_owned()),

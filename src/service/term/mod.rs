@@ -197,7 +197,7 @@ impl Term {
     ///
     /// The guide shows how this [cancels a `CancellationToken`][recipe].
     ///
-    /// [recipe]: crate::manual::service#stop-work-in-other-tasks
+    /// [recipe]: crate::manual::fencing#stop-work-in-other-tasks
     #[doc(alias = "revoked", alias = "cancelled")]
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         self.note_notice_check();

@@ -1,5 +1,5 @@
-//! Every way in which a process can end, in every phase of its instance (docs/anchors.md, "What
-//! happens").
+//! Every way in which a process can end, in every phase of its instance (docs/anchor-events.md,
+//! "What happens").
 //!
 //! The simulator has no threads, so it plays what `Member` does when it is stopped or dropped.
 //! `member::tests::endings` checks that with real members.

@@ -1,5 +1,5 @@
-//! The service of docs/service.md, which explains it. Its instances share the partitions of a
-//! source, limit their uploads, follow a setting, number their batches, and take turns to report.
+//! A service whose instances share the partitions of a source and route requests to their owners.
+//! They also limit their uploads, follow a setting, number their batches, and take turns to report.
 //!
 //! Start each instance with the same list, in a terminal of its own:
 //!

@@ -97,12 +97,6 @@ fn check_routes_and_probes(http: &[String], probes: &[String]) {
 }
 
 #[test]
-fn the_guide_shows_this_program() {
-    let (_, program) = include_str!("../../src/bin/ingest.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../../../docs/service.md").contains(program));
-}
-
-#[test]
 fn the_survivors_take_over_the_partitions_and_the_schedule() {
     let at = testkit::ports::addresses::<3>();
     let mut world = World::new(&at);
