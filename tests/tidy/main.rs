@@ -9,6 +9,7 @@ mod imports;
 mod invariants;
 mod manual;
 mod names;
+mod quotations;
 mod references;
 mod sizes;
 mod source;
@@ -138,6 +139,13 @@ fn references_lead_somewhere() {
     let files = all_code().iter().chain(&documents).filter(checked);
     found.extend(files.flat_map(|it| references::pages(it, read)));
     report(found);
+}
+
+#[test]
+fn quotations_are_true() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).ok();
+    let pages = documents().into_iter().filter(|page| page.path.ends_with(".md"));
+    report(pages.flat_map(|page| quotations::untrue(&page, read)).collect());
 }
 
 #[test]
