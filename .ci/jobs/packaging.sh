@@ -169,6 +169,7 @@ step anchors-lints --reads code_and_manual anchors_lints
 step fuzzed-code --reads library fuzzed_code
 # Uncommitted changes are allowed, because the checks also run before a commit.
 step package --reads all_files cargo package --package quorate --allow-dirty
+step package-links --reads all_files .ci/package_links.py
 step consumer --reads all_files .ci/consumer.sh
 step plain-tests --reads all_files cargo test
 step size --reads code_and_manual .ci/size.sh

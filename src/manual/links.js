@@ -3,13 +3,15 @@
 {
   const script = document.currentScript;
   const isLocal = location.protocol === "file:";
+  // Unlike a checkout, a package from a registry lacks the directories of the other packages.
+  const isUnpacked = script.dataset.package.endsWith(`quorate-${script.dataset.version}`);
   const source = (target) => {
     const { pathname, hash } = new URL(target, "file:///docs/");
-    if (isLocal) {
+    const [, companion, path] = /^\/(cli|anchors)(\/.*)$/.exec(pathname) ?? [];
+    if (isLocal && !(companion && isUnpacked)) {
       const root = script.dataset.package.replaceAll("\\", "/").replace(/^\/?/, "/");
       return `file://${encodeURI(root)}${pathname}${hash}`;
     }
-    const [, companion, path] = /^\/(cli|anchors)(\/.*)$/.exec(pathname) ?? [];
     return companion
       ? `https://docs.rs/crate/quorate-${companion}/latest/source${path}`
       : `https://docs.rs/crate/quorate/${script.dataset.version}/source${pathname}`;
