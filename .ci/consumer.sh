@@ -1,57 +1,80 @@
 #!/usr/bin/env bash
-# .ci/consumer.sh
+# .ci/consumer.sh [--resolve-only]
 #
-# Builds the README's program outside the checkout, from the packaged crate and from a Git URL, and
-# runs it as a sole founder until it leads.
+# Follows the commands of the README and of docs/service.md outside the checkout, with the packaged
+# crates and with a Git URL. Runs the README's program, and the guide's service with a Lease as its
+# anchor. That needs root, and the programs that tests/deploy/control_plane.py names.
+#
+# With `--resolve-only`, creates the projects and resolves their dependencies, but builds nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/steps.sh
 . .ci/cargo.sh
 
+mode=${1:-}
+if [ -n "$mode" ] && [ "$mode" != --resolve-only ]; then
+    echo "unknown option \"$mode\": the only option is --resolve-only" >&2
+    exit 2
+fi
+
 tree=$PWD
-CARGO_TARGET_DIR=$(realpath -m "$output")
-export CARGO_TARGET_DIR
+# The step `anchors` builds many of the same dependencies there, with this profile.
+CARGO_TARGET_DIR=$(realpath -m "$output/anchors")
+export CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=false
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-cargo package --package quorate --allow-dirty --no-verify
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-tar -xzf "$CARGO_TARGET_DIR/package/quorate-$version.crate" -C "$work"
-
-# A repository of its own, so that it has the uncommitted changes.
-copy_tree "$work/repository"
-git -C "$work/repository" init --quiet
-git -C "$work/repository" add --all --force
-git -C "$work/repository" -c user.name=ci -c user.email=ci@example.com -c commit.gpgsign=false \
-    commit --quiet --message "The working tree"
-
-# check NAME SOURCE: builds and runs the program with `quorate = { SOURCE }`.
-check() {
-    local app=$work/$1 process
-    mkdir -p "$app/src"
-    cat >"$app/Cargo.toml" <<MANIFEST
-[package]
-name = "readme"
-edition = "2024"
-
-[dependencies]
-quorate = { $2 }
-tokio = { version = "1", features = ["macros", "rt-multi-thread", "time"] }
-
-[profile.dev]
-debug = false
-MANIFEST
-    readme_program "$tree/README.md" |
-        sed -e 's/\.listen(.*)/.listen("127.0.0.1:0")/' \
-            -e 's/\.founders(.*)/.founders(["127.0.0.1:0"])/' >"$app/src/main.rs"
-    cd "$app"
-    cargo build
-    "$CARGO_TARGET_DIR/debug/readme" >output &
-    process=$!
-    eventually grep -q "fencing token" output || true
-    kill "$process"
-    grep -m 1 "fencing token" output
+# unpack PACKAGE DIRECTORY: packages the crate in the current directory, and unpacks it.
+unpack() {
+    local version
+    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+    cargo package --package "$1" --allow-dirty --no-verify --exclude-lockfile
+    mkdir -p "$2"
+    # All files of a package have one old date, so without -m Cargo could reuse an outdated build.
+    tar -xmzf "$CARGO_TARGET_DIR/package/$1-$version.crate" -C "$2" --strip-components 1
 }
 
-check packaged "path = \"$work/quorate-$version\""
-check git "git = \"file://$work/repository\""
+# The packages take the places that the crates have in a checkout, so the commands need no change.
+unpack quorate "$work/packaged/quorate"
+(cd anchors && unpack quorate-anchors "$work/packaged/quorate/anchors")
+# The library of this version may not be published yet, so its package stands in for the registry's.
+mkdir "$work/packaged/.cargo"
+echo 'patch.crates-io.quorate.path = "quorate"' >"$work/packaged/.cargo/config.toml"
+
+# A repository of its own, so that it has the uncommitted changes.
+repository=$work/git/quorate
+copy_tree "$repository"
+git -C "$repository" init --quiet
+git -C "$repository" add --all --force
+git -C "$repository" -c user.name=ci -c user.email=ci@example.com -c commit.gpgsign=false \
+    commit --quiet --message "The working tree"
+
+# check DIRECTORY SED_SCRIPT: runs each page's first `sh` block there, as the script changes it.
+check() {
+    local page process
+    cd "$1"
+    for page in README.md docs/service.md; do
+        awk '/^```sh/ { inside = 1; next } inside && /^```/ { exit } inside' "quorate/$page" |
+            sed "$2" | bash -e
+    done
+    readme_program quorate/README.md >hello/src/main.rs
+    # In one workspace, both programs use one build of the library.
+    printf '[workspace]\nresolver = "3"\nmembers = ["hello", "orders"]\nexclude = ["quorate"]\n' \
+        >Cargo.toml
+    # This fails if `quorate-anchors` brings in a second copy of the library.
+    cargo tree --workspace --invert quorate
+    [ "$mode" != --resolve-only ] || return 0
+
+    cargo build --workspace
+    cargo test --workspace
+    "$CARGO_TARGET_DIR/debug/hello" >output &
+    process=$!
+    eventually grep -q "writing report" output || true
+    kill "$process"
+    grep -m 1 "writing report" output
+    unshare --net python3 -B "$tree/tests/deploy/consumer.py" "$CARGO_TARGET_DIR/debug/orders"
+}
+
+check "$work/packaged" ""
+check "$work/git" "s|--path ../quorate/anchors|quorate-anchors --git file://$repository|
+    s|--path ../quorate|quorate --git file://$repository|"

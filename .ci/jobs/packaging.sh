@@ -170,7 +170,6 @@ step fuzzed-code --reads library fuzzed_code
 # Uncommitted changes are allowed, because the checks also run before a commit.
 step package --reads all_files cargo package --package quorate --allow-dirty
 step package-links --reads all_files .ci/package_links.py
-step consumer --reads all_files .ci/consumer.sh
 step plain-tests --reads all_files cargo test
 step size --reads code_and_manual .ci/size.sh
 step packaged-cli --reads all_files .ci/packaged-cli.sh

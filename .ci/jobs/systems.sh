@@ -84,6 +84,11 @@ anchored_deployment() {
         --quorate "$output/checked/quorate" --logs "$output/anchored"
 }
 
+consumer() {
+    require_kubernetes
+    .ci/consumer.sh
+}
+
 deployment_files() {
     files docs/deploy tests/deploy .ci/jobs/systems.sh
 }
@@ -95,6 +100,7 @@ step deploying --reads code deploying
 step kubernetes --reads deployment_files kubernetes
 step anchors --reads code_and_manual anchors
 step anchored-deployment --reads code_and_manual anchored_deployment
+step consumer --reads all_files consumer
 step regressions --reads code chaos --scenarios regressions --jobs 4
 # Every kind of fault once per seed.
 step chaos --reads code chaos --seed 1 2 --longest 15
