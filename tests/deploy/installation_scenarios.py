@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -9,8 +10,8 @@ from tempfile import TemporaryDirectory
 
 from anchored_scenarios import lose
 from deployment import MANIFEST, Deployment
-from kubelet import MANUAL_IMAGE, RELEASED_IMAGE, RESTART_SECONDS
-from recovery_scenarios import RECOVER_AFTER_SECONDS, await_setting, recovery
+from kubelet import MANUAL_IMAGE, RELEASED_IMAGE, RESTART_SECONDS, Pod
+from recovery_scenarios import RECOVER_AFTER_SECONDS, await_setting, has_quorum, recovery
 
 JOB_START = re.compile(r"^(dispatching|shipping partition=\d) token=(\d+)\n", re.MULTILINE)
 
@@ -86,7 +87,9 @@ def manual_chart(service: Deployment) -> None:
         subprocess.run(["sh", "-ec", commands], cwd=project, check=True)
         for replicas, founded in (1, "empty"), (3, None):
             values = f"image=orders:1,replicas={replicas}"
-            service.run("helm", "upgrade", "--install", "orders", f"{project}/chart", "--set", values)
+            service.run(
+                "helm", "upgrade", "--install", "orders", f"{project}/chart", "--set", values
+            )
             service.settle(founded)
             assert len(service.pods()) == replicas
             await_jobs(service)
@@ -103,17 +106,24 @@ def await_jobs(service: Deployment) -> None:
     """Waits until a running pod has the dispatcher, and each has its share of six partitions."""
 
     def are_placed() -> bool:
-        starts = [
-            (int(token), job, pod.name)
-            for pod in service.kubelet.pods
-            for job, token in JOB_START.findall(pod.log.read_text())
-        ]
-        owners = {job: name for _, job, name in sorted(starts)}
-        names = [pod.name for pod in service.pods()]
+        owners = job_owners(service)
+        pods = service.pods()
         dispatcher = owners.pop("dispatching", None)
-        return dispatcher in names and sorted(owners.values()) == sorted(names * (6 // len(names)))
+        return dispatcher in pods and Counter(owners.values()) == dict.fromkeys(
+            pods, 6 // len(pods)
+        )
 
     service.until("the jobs of the service", are_placed)
+
+
+def job_owners(service: Deployment) -> dict[str, Pod]:
+    """Returns the pod that has started each job with the highest token."""
+    starts = {
+        (int(token), job): pod
+        for pod in service.kubelet.pods
+        for job, token in JOB_START.findall(pod.log.read_text())
+    }
+    return {job: starts[token, job] for token, job in sorted(starts)}
 
 
 def manual_program(service: Deployment) -> None:
@@ -126,10 +136,13 @@ def manual_program(service: Deployment) -> None:
     pods = service.pods()
     service.kubelet.allows_failures = True
     service.kubelet.restart_seconds = float("inf")
-    for pod in pods:
-        (pod.sandbox.root / "broken").touch()
-    # The last one has no quorum, and so has to recover before its job can fail.
-    service.until("all jobs to fail", lambda: all(pod.exit_codes == [1] for pod in pods))
+    fail_dispatcher(service)
+    fail_dispatcher(service)
+    # The last pod has no quorum. Unless it recovers first, the restarts would race with a recovery.
+    [last] = [pod for pod in pods if pod.is_running()]
+    service.until("the recovery", lambda: "recovering automatically" in last.log.read_text())
+    service.until("its quorum", lambda: has_quorum(last))
+    fail_dispatcher(service)
     for pod in pods:
         (pod.sandbox.root / "broken").unlink()
     service.kubelet.restart_seconds = RESTART_SECONDS
@@ -138,6 +151,13 @@ def manual_program(service: Deployment) -> None:
     # Only the module `testbed` prints a history.
     service.update()
     service.settle(founded="survivor")
+
+
+def fail_dispatcher(service: Deployment) -> None:
+    service.until("a dispatcher", lambda: job_owners(service)["dispatching"].is_running())
+    pod = job_owners(service)["dispatching"]
+    (pod.sandbox.root / "broken").touch()
+    service.until("its job to fail", lambda: pod.exit_codes == [1])
 
 
 def released_manifest() -> str:
