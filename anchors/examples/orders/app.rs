@@ -76,7 +76,8 @@ async fn order(service: State<Service>, customer: Path<String>) -> (StatusCode, 
 /// Takes one order of a customer at a time, in the whole cluster. Returns its fencing token.
 async fn take_order(service: &Service, customer: &str) -> Result<u64, BoxError> {
     let path = format!("/locks/customers/{}", quorate::Path::encode_key(customer));
-    let acquired = timeout(Duration::from_secs(2), service.lock(path).acquire()).await;
+    let acquire = service.lock(path).timeout(Duration::from_secs(1)).acquire();
+    let acquired = timeout(Duration::from_secs(2), acquire).await;
     let lock = acquired.map_err(|_| "timed out waiting for the customer's lock")??;
     let token = lock.term().token().as_u64();
     println!("ordered customer={customer:?} token={token}"); // your work
