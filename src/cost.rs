@@ -12,7 +12,8 @@ pub(crate) enum Unit {
     /// A znode or a change that is examined.
     Visit,
     /// A znode that is created, changed or deleted, or whose change is undone. Passing the events
-    /// of one transaction to one reader takes about as long, and so does encoding them for a client.
+    /// of one transaction to one reader takes about as long, and so does encoding them for a
+    /// client.
     Change,
     /// An event that is built for a watch.
     Event,

@@ -1,7 +1,8 @@
 //! The concurrent handlers of quorate, which are tokio tasks on three members.
 //!
 //! Each new name leaves a container behind, which the cluster deletes a minute later. The
-//! measurement starts after that time, so it includes those deletions and the full size of the tree.
+//! measurement starts after that time, so it includes those deletions and the full size of the
+//! tree.
 
 use std::{
     path::Path,

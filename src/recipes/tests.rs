@@ -350,7 +350,7 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
     let Some(Action::Submit(txn)) = lock.action() else {
         panic!("it takes its place first");
     };
-    let Op::Create { path, .. } = txn.ops().next().unwrap() else {
+    let Op::Create { path, .. } = txn.ops().last().unwrap() else {
         panic!("{txn:?}");
     };
     let own: Path = format!("{path}0000000007").parse().expect("valid");

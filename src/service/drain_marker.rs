@@ -18,7 +18,7 @@ use slog::{info, warn};
 
 use super::{
     Followed,
-    hidden::{REST_INTERVAL, Subject, is_denied, recheck},
+    hidden::{REST_INTERVAL, Subject, check, is_denied, recheck},
     name,
     operating::{DrainScope, acl_in_force, drain_markers},
     registry::{Registered, Registry},
@@ -99,14 +99,14 @@ impl Markers {
         }
     }
 
-    /// Warns once if an ACL hides a marker, and never completes. Each check covers only the job that
-    /// `next_job` returns, which keeps the cost independent of their number.
+    /// Warns once if an ACL hides a marker, and never completes. Each check covers only the job
+    /// that `next_job` returns, which keeps the cost independent of their number.
     pub(super) async fn check_access(
         &self,
         client: &Client,
         mut next_job: impl FnMut() -> Option<Path>,
     ) {
-        let subjects = || {
+        let mut subjects = || {
             if self.has_warned_of_access.load(Ordering::Relaxed) {
                 return Vec::new();
             }
@@ -123,6 +123,7 @@ impl Markers {
                     drain may not move its jobs: give it the permission to read"; "why" => %error);
             }
         };
+        check(client, subjects(), &on_denied).await;
         recheck(client, REST_INTERVAL, subjects, on_denied).await
     }
 

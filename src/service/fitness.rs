@@ -329,6 +329,8 @@ impl SharedFitness {
             let (job, _) = later.next().or(state.jobs.first_key_value())?;
             Some(previous.insert(job.clone()).clone())
         };
+        // The call that has started the monitor has its entry by then.
+        client.sleep(CHECK_INTERVAL).await;
         self.markers.check_access(&client, next_job).await;
     }
 }

@@ -23,29 +23,38 @@ pub(super) struct Subject {
     pub(super) shown_by: Option<u64>,
 }
 
-/// Reads the `subjects` after each `interval`, and never completes. Each costs one local read.
-///
-/// If an ACL denies a read, `on_denied` gets the error. If a follower shows a znode that is gone,
-/// the follower is loaded again, and so reports the deletion as an ordinary change.
+/// Makes a [`check`] after each `interval`, and never completes.
 pub(super) async fn recheck<T>(
     client: &Client,
     interval: Duration,
     mut subjects: impl FnMut() -> Vec<Subject>,
-    on_denied: impl Fn(&Error),
+    on_denied: impl Fn(&Error) + Sync,
 ) -> T {
     // The sleep of a stopped host ends at once. Its followers report the stop.
     while !client.is_stopped() {
         client.sleep(interval).await;
-        for subject in subjects() {
-            match (client.exists(&subject.path, Consistency::Local).await, subject.shown_by) {
-                (Ok(None), Some(follower)) => client.call(Call::Reload(follower)),
-                (Err(error), _) if is_denied(&error) => on_denied(&error),
-                // After any other error, the next round asks again.
-                (Ok(_) | Err(_), _) => {}
-            }
-        }
+        check(client, subjects(), &on_denied).await;
     }
     pending().await
+}
+
+/// Makes one local read for each of the `subjects`.
+///
+/// If an ACL denies a read, `on_denied` gets the error. If a follower shows a znode that is gone,
+/// the follower is loaded again, and so reports the deletion as an ordinary change.
+pub(super) async fn check(
+    client: &Client,
+    subjects: Vec<Subject>,
+    on_denied: &(dyn Fn(&Error) + Sync),
+) {
+    for subject in subjects {
+        match (client.exists(&subject.path, Consistency::Local).await, subject.shown_by) {
+            (Ok(None), Some(follower)) => client.call(Call::Reload(follower)),
+            (Err(error), _) if is_denied(&error) => on_denied(&error),
+            // After any other error, the next check asks again.
+            (Ok(_) | Err(_), _) => {}
+        }
+    }
 }
 
 /// Waits until the znode of `followed` has been deleted. Never completes if the member stops first.

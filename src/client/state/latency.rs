@@ -16,7 +16,8 @@ pub(crate) struct WriteLatency {
     /// The time at which that write was answered.
     answered_at_us: AtomicU64,
     /// The latencies of two recent writes that were never in flight together, the newer one first.
-    /// One interruption delays all writes that are in flight, but cannot have delayed both of these.
+    /// One interruption delays all writes that are in flight, but cannot have delayed both of
+    /// these.
     samples_us: [AtomicU64; 2],
     /// The time at which the newer of those writes was answered.
     sampled_at_us: AtomicU64,

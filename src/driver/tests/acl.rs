@@ -68,7 +68,8 @@ fn a_handle_has_the_permissions_of_its_identities() {
             ask!(testbed, $owner, create(&below, "", CreateMode::Persistent)).expect("hers");
             let found = ask!(testbed, $owner, quota(&at, Linearizable)).expect("hers");
             assert_eq!(found.map(|(quota, usage)| (Some(quota), usage.nodes)), Some((quota, 2)));
-            let page = ask!(testbed, $owner, list(List::of(at.clone()), Linearizable)).expect("hers");
+            let page =
+                ask!(testbed, $owner, list(List::of(at.clone()), Linearizable)).expect("hers");
             assert_eq!(page.children.len(), 1);
             let count = ask!(testbed, $owner, descendants(&at, Linearizable)).expect("hers");
             assert_eq!(count, (1, false));

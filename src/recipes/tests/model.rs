@@ -59,6 +59,18 @@ impl Model {
     }
 
     pub(super) fn apply(&mut self, session: SessionId, txn: &Txn) -> Result<Outcome, OpError> {
+        // In kazoo's layout, both branches end with the same create.
+        if let [Guard { path, check: Check::Exists(false) }] = txn.guards() {
+            let held = !self.nodes.contains_key(path.as_str());
+            let ops = Vec::from_iter(txn.ops().cloned());
+            let mut results = Vec::new();
+            for (index, op) in (0..).zip(if held { &ops[..2] } else { &ops[2..] }) {
+                let result = self.apply(session, &op.clone().into());
+                results
+                    .push(result.map_err(|cause| OpError::InTxn { index, cause: cause.into() })?);
+            }
+            return Ok(Outcome::Txn { held, results });
+        }
         for (index, Guard { path, check }) in txn.guards().iter().enumerate() {
             let node = self.nodes.get(path.as_str());
             if !matches!(check, Check::Czxid(czxid) if node.is_some_and(|n| n.stat.czxid == *czxid))

@@ -115,8 +115,8 @@ pub(crate) struct Link {
     attempts: BTreeMap<u64, Attempt>,
     /// The link's latest attempt to attach each of its sessions again.
     reattachments: BTreeMap<SessionId, Reattachment>,
-    /// The latest attempt of a call to take over each session, until the result is known. It belongs
-    /// to a new holder, so it outlives an attachment that the link already has.
+    /// The latest attempt of a call to take over each session, until the result is known. It
+    /// belongs to a new holder, so it outlives an attachment that the link already has.
     takeovers: BTreeMap<SessionId, Takeover>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,

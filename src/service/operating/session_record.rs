@@ -141,8 +141,8 @@ impl SessionRecord {
     }
 }
 
-/// Returns the number that stands for the path of a recipe in a record, whether the recipe has failed
-/// or is contended.
+/// Returns the number that stands for the path of a recipe in a record, whether the recipe has
+/// failed or is contended.
 pub(in crate::service) fn recipe_checksum(path: &Path) -> u32 {
     crc32c::crc32c(path.as_str().as_bytes())
 }

@@ -46,9 +46,9 @@ struct Found {
 impl Definition {
     /// Creates the missing znodes, and returns the data at `path`. Fails if they serve another use.
     ///
-    /// This runs on the host. Dropping the result cancels it only until the cluster has answered its
-    /// first reads. Stopping halfway could leave a container that has never had a child, which the
-    /// cluster would never delete.
+    /// This runs on the host. Dropping the result cancels it only until the cluster has answered
+    /// its first reads. Stopping halfway could leave a container that has never had a child, which
+    /// the cluster would never delete.
     pub(super) fn ensure(&self, service: &Arc<Inner>) -> Completion<Bytes> {
         self.ensure_with(Writer::Service(Arc::clone(service)))
     }
@@ -91,8 +91,8 @@ impl Definition {
         Ok(Txn::all(ops).guard(is_absent).with_parents(self.is_container))
     }
 
-    /// Creates the znodes that were not `found`. Returns the data at `path`, or `None` if the znodes
-    /// must be read again.
+    /// Creates the znodes that were not `found`. Returns the data at `path`, or `None` if the
+    /// znodes must be read again.
     async fn complete(&self, found: Found, writer: &Writer) -> Result<Option<Bytes>, Error> {
         let service = &writer.service()?;
         let Found { own, present, missing } = found;

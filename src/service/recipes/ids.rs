@@ -299,6 +299,7 @@ mod tests {
         let ids = Service::new(testbed.client(1)).ids("/ids", 10);
         // The source first sees the allotment of another cluster, as if this one had replaced it.
         ids.lacks_anchor.store(true, Ordering::Relaxed);
+        let _application = ids.clone();
         let mut reserve = Box::pin(ids.reserve());
         assert!(reserve.as_mut().now_or_never().is_none());
         ids.lacks_anchor.store(false, Ordering::Relaxed);

@@ -28,7 +28,8 @@ use crate::{
 impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
-    /// Waits for the lock without a timeout; drop the future to cancel. If many calls contend, set a
+    /// Waits for the lock without a timeout; drop the future to cancel. If many calls contend, set
+    /// a
     /// [`Lock::timeout`]: if all waiters of an overloaded lock are dropped after the same time,
     /// each leaves before it learns that the lock is its own.
     ///

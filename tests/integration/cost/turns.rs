@@ -40,8 +40,9 @@ fn many_small_writes_for_many_workers_are_applied_and_sent_over_several_turns() 
         let before = [built(), sent()];
         world.step();
         // Each of the two takes more than a microsecond for an event, and has a budget of 16 ms.
+        // A turn after a disk write drains the node twice.
         let events = [built() - before[0], sent() - before[1]];
-        assert!(events.iter().all(|count| *count < 16_000), "one turn has handled {events:?}");
+        assert!(events[0] < 2 * 16_000 && events[1] < 16_000, "one turn has handled {events:?}");
     }
     assert_eq!(sent(), followers.len() * (WRITES + 1));
 }

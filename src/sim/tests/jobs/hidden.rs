@@ -62,6 +62,7 @@ fn a_partition_waits_for_a_hidden_owner_without_writes_and_then_starts() {
             if !is_hidden_first {
                 hide(fleet, OWNER);
             }
+            fleet.run_for(2 * SECOND);
             let before = writes(service);
             fleet.run_for(6 * SECOND);
             assert!(!call.is_finished() && writes(service) == before);
@@ -98,10 +99,10 @@ fn a_schedule_warns_of_a_hidden_pause_and_runs_after_its_deletion() {
         fleet.wait(service.schedule_control("/job").pause()).unwrap();
         fleet.run_for(2 * SECOND);
         runs.take();
-        hide(fleet, "/job/paused");
+        hide(fleet, "/job/quorate-paused");
         fleet.expect(Duration::ZERO..=11 * SECOND, || log.text().contains("check its permissions"));
         assert!(runs.is_empty());
-        delete(fleet, "/job/paused");
+        delete(fleet, "/job/quorate-paused");
         fleet.expect(Duration::ZERO..=12 * SECOND, || !runs.is_empty());
     });
 }
