@@ -20,6 +20,11 @@ pub(super) fn join(layout: Layout, queue: &Path, prefix: &str, data: &Bytes) -> 
     if layout.uses_containers() || queue.is_root() {
         return Some(Txn::new(create).with_parents(true));
     }
+    // The transaction below has the data twice, which must not halve its limit. After `NoNode`, the
+    // contender creates the parents one by one instead.
+    if data.len() > REPEATED_BYTES_MAX {
+        return Some(Txn::new(create));
+    }
     // The cluster would create the queue as a container.
     let is_absent = Guard { path: queue.clone(), check: Check::Exists(false) };
     let both = Txn::all([parent(layout, queue, 0)?, create.clone()]);
@@ -52,3 +57,6 @@ pub(super) fn last_result(result: Result<Outcome, Failure>) -> Result<Outcome, F
 pub(super) fn prefixed(queue: &Path, prefix: &str) -> String {
     [queue.as_str().trim_end_matches('/'), "/", prefix].concat()
 }
+
+/// The most data that a transaction has in both of its branches. It is enough for an address.
+const REPEATED_BYTES_MAX: usize = 256;

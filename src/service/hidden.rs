@@ -3,7 +3,7 @@
 //! No event reports that a znode has become unreadable, or that an unreadable znode was deleted. A
 //! recipe that depends on a [`Followed`] therefore runs [`recheck`] beside it.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, mem, time::Duration};
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -63,7 +63,10 @@ pub(super) async fn check(
 /// the wait, [`recheck`] must run too.
 pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
     let path = followed.subject().path;
-    while followed.changed().await.is_ok() {
+    // An earlier wait may have seen the initial load, after which a hidden znode has no change.
+    let (_, version) = followed.read();
+    let mut looks_at_once = version > 0;
+    while mem::take(&mut looks_at_once) || followed.changed().await.is_ok() {
         // A znode that this service may not read appears as absent, too.
         while followed.get().is_none() && !client.is_stopped() {
             let delay = match client.exists(&path, Consistency::Linearizable).await {

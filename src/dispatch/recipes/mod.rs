@@ -646,8 +646,11 @@ impl Recipe {
         let caller = match &self.machine {
             // `at_least` covers this contender's create. In the session, the listing would also
             // wait for the writes of all other contenders, which costs a busy service one more
-            // commit for each lock.
-            Machine::Contender(own) if own.contender.seeking().is_some() => {
+            // commit for each lock. A remote client keeps the session, whose share of the
+            // connection protects the listing from a backlog of other reads.
+            Machine::Contender(own)
+                if own.contender.seeking().is_some() && !own.session.client().is_remote() =>
+            {
                 Caller::Plain(own.session.client().identities().clone())
             }
             machine => machine.caller(),

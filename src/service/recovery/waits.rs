@@ -3,14 +3,7 @@
 //! Contenders and claims repeat refused requests without a timeout, so their calls see no error.
 //! The periodic check of the service finds such calls, which therefore need no timer each.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    future::poll_fn,
-    pin::Pin,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use slog::warn;
@@ -22,7 +15,6 @@ use super::{
 };
 use crate::{
     client::Client,
-    collections,
     path::Path,
     service::{fitness::Monitored, inner::Inner},
 };
@@ -76,14 +68,12 @@ impl Waits {
             // An ordinary start of the member is no reason for a warning.
             let delayed_since = service.client.shared().start.counts_from(since);
             if now.saturating_sub(delayed_since) >= WARN_AFTER {
-                overdue.push((job.warnings.load(Ordering::Relaxed), Arc::clone(job), since));
+                overdue.push((Arc::clone(job), since));
             }
         }
 
-        // If there are more jobs than the log may name, they take turns.
-        collections::sort_by_key(&mut overdue, |(warnings, ..)| *warnings);
         // A logger may block, which must not keep calls from beginning or ending.
-        for (_, job, since) in overdue {
+        for (job, since) in overdue {
             self.warn_with_cause(service, &job, since);
         }
         for job in unpolled {
@@ -127,7 +117,6 @@ impl Waits {
         let logger = client.shared().logger();
         match warning {
             Warning::OfJob => {
-                job.warnings.fetch_add(1, Ordering::Relaxed);
                 warn!(logger, "a job cannot run on this instance, which keeps trying: {remedy}";
                     "path" => %job.path, "why" => %why);
             }

@@ -3,7 +3,7 @@
 //! A service may lock another path in each request. A warning for each would bury the few records
 //! that name the cause of an outage.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use super::{Cause, Job};
 use crate::path::Path;
@@ -19,6 +19,8 @@ struct Recent {
     named: Vec<(Path, Duration)>,
     /// The time at which the log last said that it omits further paths.
     summarized_at: Option<Duration>,
+    /// The fewest warnings of any job that was omitted, and the time of that omission.
+    neediest: Option<(u32, Duration)>,
 }
 
 /// The record to log for a job.
@@ -39,10 +41,20 @@ impl Warnings {
         if recent.named.iter().any(|(path, _)| *path == job.path) {
             return None;
         }
-        if recent.named.len() < PATHS_MAX {
-            recent.named.push((job.path.clone(), now));
-            return Some(Warning::OfJob);
+
+        // Jobs are checked in a fixed order, so the same ones would otherwise be named each time.
+        let warnings = job.warnings.load(Ordering::Relaxed);
+        let must_yield =
+            recent.neediest.is_some_and(|(fewest, at)| fewest < warnings && is_recent(at));
+        if !must_yield {
+            if recent.named.len() < PATHS_MAX {
+                job.warnings.store(warnings.saturating_add(1), Ordering::Relaxed);
+                recent.named.push((job.path.clone(), now));
+                return Some(Warning::OfJob);
+            }
+            recent.neediest = Some((warnings, now));
         }
+
         if recent.summarized_at.is_some_and(is_recent) {
             return None;
         }

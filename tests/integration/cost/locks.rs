@@ -31,6 +31,8 @@ fn an_unused_lock_stays_in_the_layout_of_kazoo_which_creates_its_path_only_once(
     for lock in all_kinds(&service.with_layout(Layout::Kazoo), |kind| format!("/orders/{kind}")) {
         writes_of(&mut world, &lock);
     }
+    let large = service.with_layout(Layout::Kazoo).lock("/orders/large").data(vec![0; 600_000]);
+    writes_of(&mut world, &large);
     let before = world.wait(service.list("/orders")).unwrap();
     world.run(70);
     assert_eq!(world.wait(service.list("/orders")).unwrap(), before);

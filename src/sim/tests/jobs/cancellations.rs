@@ -79,9 +79,9 @@ fn the_log_names_a_few_locks_each_minute_in_turn_and_always_the_election() {
     let _calls: Vec<_> = locks.map(|lock| fleet.spawn(lock.acquire())).collect();
     let _leader = fleet.lead(&service, "/leader", &Log::new());
     let count = |text: &str| log.text().matches(text).count();
-    for (minutes, wait) in [(1, 20), (2, 60)] {
+    for (minutes, wait, named) in [(1, 20, 10), (2, 60, 15)] {
         fleet.run_for(wait * SECOND);
-        assert_eq!(count("path=/orders"), 10 * minutes);
+        assert_eq!(count("path=/orders"), named);
         assert_eq!([count("path=/leader"), count("than the log names")], [minutes; 2]);
     }
     assert!((0..15).all(|order| count(&format!("/orders/{order}/")) > 0));

@@ -112,7 +112,9 @@ fn a_registration_that_its_service_may_not_read_is_created_again() {
     on_each_host(|fleet, service, _| {
         fleet.wait(service.put("/workers", "")).unwrap();
         hide(fleet, "/workers");
-        let _here = fleet.wait(service.register("/workers", "me")).unwrap();
+        let here = fleet.wait(service.register("/workers", "me")).unwrap();
+        fleet.run_for(SECOND);
+        fleet.wait(here.update("still me")).unwrap();
         fleet.run_for(SECOND);
         let admin = Service::new(fleet.client(0).with_identities(crate::Identities::superuser()));
         fleet.wait(admin.delete_tree("/workers")).unwrap();
