@@ -51,25 +51,27 @@ fn group_with_a_previous_owner(fleet: &mut Fleet) -> Service {
 
 #[test]
 fn a_partition_waits_for_a_hidden_owner_without_writes_and_then_starts() {
-    for is_hidden_first in [false, true] {
-        on_each_host(|fleet, service, _| {
-            let _previous = group_with_a_previous_owner(fleet);
-            if is_hidden_first {
-                hide(fleet, OWNER);
-            }
-            let call = fleet.spawn(service.partitions("/group", 1, |_, _| async {}));
-            fleet.run_for(4 * SECOND);
-            if !is_hidden_first {
-                hide(fleet, OWNER);
-            }
-            fleet.run_for(2 * SECOND);
-            let before = writes(service);
-            fleet.run_for(6 * SECOND);
-            assert!(!call.is_finished() && writes(service) == before);
-            delete(fleet, OWNER);
-            fleet.expect(Duration::ZERO..=6 * SECOND, || call.output() == Some(Ok(())));
-        });
-    }
+    on_each_host(|fleet, service, _| {
+        let _previous = group_with_a_previous_owner(fleet);
+        let call = fleet.spawn(service.partitions("/group", 1, |_, _| async {}));
+        fleet.run_for(4 * SECOND);
+        hide(fleet, OWNER);
+        let before = writes(service);
+        fleet.run_for(7 * SECOND);
+        assert_eq!((call.output(), writes(service)), (None, before));
+        delete(fleet, OWNER);
+        fleet.expect(Duration::ZERO..=6 * SECOND, || call.output() == Some(Ok(())));
+    });
+}
+
+#[test]
+fn an_owner_that_is_hidden_from_the_start_ends_the_call() {
+    on_each_host(|fleet, service, _| {
+        let _previous = group_with_a_previous_owner(fleet);
+        hide(fleet, OWNER);
+        let error = fleet.wait(service.partitions("/group", 1, |_, _| async {})).unwrap_err();
+        assert!(matches!(error.op(), Some(crate::op::OpError::NoAuth { .. })), "{error}");
+    });
 }
 
 #[test]
