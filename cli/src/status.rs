@@ -168,7 +168,12 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
              configuration, or change the membership"
         ));
     }
-    troubles.extend(status.warnings.iter().cloned());
+    for warning in &status.warnings {
+        // A pause for the anchor is both a wait and a warning.
+        if !troubles.contains(warning) {
+            troubles.push(warning.clone());
+        }
+    }
     if !status.strangers.is_empty() {
         let strangers = names.list(&status.strangers);
         troubles.push(format!("these peers belong to another cluster of this name: {strangers}"));

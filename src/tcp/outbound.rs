@@ -442,7 +442,8 @@ impl Peer {
             && now.saturating_sub(outage.since) >= UNREACHABLE_WARNING_DELAY
         {
             outage.is_logged = true;
-            warn!(options.logger, "peer is unreachable: start it, or correct its address";
+            warn!(options.logger, "peer is unreachable: start it, or correct its address, unless \
+                it is being replaced";
                 "peer" => status.peer.as_u64(), "address" => &status.address, "why" => %fault);
         }
 

@@ -35,7 +35,7 @@ pub(crate) async fn builder() -> Result<Builder, BoxError> {
 async fn with_anchor() -> Result<Builder, BoxError> {
     let name = variable("LEASE")?;
     let lease = KubernetesLease::new(kube::Client::try_default().await?, name);
-    let mut builder = Member::builder("orders")
+    let mut builder = Member::builder(cluster_name())
         .data(variable("DATA")?)
         .listen(SocketAddr::new(interface()?, 7001))
         .advertise(SocketAddr::new(variable("POD_IP")?.parse()?, 7001))
@@ -47,7 +47,7 @@ async fn with_anchor() -> Result<Builder, BoxError> {
 }
 
 fn with_founders(listen: &str, data: &str, founders: &str) -> Builder {
-    let mut builder = Member::builder("orders")
+    let mut builder = Member::builder(cluster_name())
         .data(data)
         .listen(listen)
         .founders(founders.split(','))
@@ -89,6 +89,10 @@ pub(crate) fn interface() -> Result<IpAddr, String> {
         Ok(IpAddr::V6(_)) => Ok(Ipv6Addr::UNSPECIFIED.into()),
         Err(_) => Err(format!("invalid POD_IP {text:?}: must be an IP address")),
     }
+}
+
+fn cluster_name() -> String {
+    env::var("CLUSTER_NAME").unwrap_or_else(|_| "orders".to_owned())
 }
 
 fn variable(name: &str) -> Result<String, String> {

@@ -22,7 +22,7 @@ type BoxError = Box<dyn std::error::Error>;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().init();
+    tracing_subscriber::fmt().with_ansi(false).init();
     let Err(error) = run().await else { return ExitCode::SUCCESS };
     eprintln!("error: {error}");
     ExitCode::FAILURE
@@ -51,7 +51,10 @@ async fn run() -> Result<(), BoxError> {
     tokio::select! {
         _ = terminated.recv() => {}
         // The process will restart with its directory, so it remains a member: no shutdown here.
-        Some(ended) = jobs.join_next() => return Err(format!("a job has ended: {ended:?}").into()),
+        Some(ended) = jobs.join_next() => {
+            let why = ended?.map_or_else(|error| error.to_string(), |()| "it returned".to_owned());
+            return Err(format!("a job has ended: {why}").into());
+        }
     }
     // Let the requests finish, and then hand the jobs over to other instances.
     drop(stop);

@@ -49,9 +49,14 @@ impl StartProgress {
     /// Returns the error of a call that has timed out without any effect. That is `usual`, unless
     /// the member has yet to start.
     pub(crate) fn timeout_error(&self, usual: impl Into<Error>) -> Error {
-        match &self.0.lock().waits_for {
-            Some(reason) => Error::NotStarted { why: reason.clone() },
+        match self.waits_for() {
+            Some(why) => Error::NotStarted { why },
             None => usual.into(),
         }
+    }
+
+    /// Returns what the member waits for, or `None` if it has started.
+    pub(crate) fn waits_for(&self) -> Option<String> {
+        self.0.lock().waits_for.clone()
     }
 }

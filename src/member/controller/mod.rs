@@ -259,6 +259,15 @@ impl Controller {
                  majority of the voters is running with its data"
                     .to_owned()
             }
+            Waiting::Voters(ids)
+                if self.status().is_some_and(|own| own.recover_after.is_some()) =>
+            {
+                format!(
+                    "no leader can be elected without {}: unless they return, the cluster \
+                     recovers by itself",
+                    self.directory.name(ids)
+                )
+            }
             _ => waiting.describe(|ids| self.directory.name(ids)),
         }
     }

@@ -22,6 +22,11 @@ impl Controller {
 
         let Some(status) = self.member_status() else {
             self.report.waits_for_anchor = anchor.has_error();
+            // A missing permission would otherwise hold up the start without any warning.
+            if anchor.has_error() {
+                self.report.transient_warning = self.report.waiting.clone();
+                self.report.warnings.extend(self.report.waiting.clone());
+            }
             return;
         };
         let is_record_stale = anchor.is_record_stale(status, now);

@@ -40,7 +40,9 @@ impl Link {
                 if now.saturating_sub(since) >= self.liveness.state_timeout() =>
             {
                 self.liveness.timed_out(now);
-                self.connection = ConnectionState::Left("it did not report its state");
+                self.connection = ConnectionState::Left(
+                    "it did not report its state: if it is still starting, its log says why",
+                );
             }
             ConnectionState::Up { probe: Some((_, requested_at)), .. }
                 if now.saturating_sub(requested_at) >= SILENCE_MAX + slack =>

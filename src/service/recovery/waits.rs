@@ -14,7 +14,7 @@ use super::{
     warnings::{Warning, Warnings},
 };
 use crate::{
-    client::Client,
+    client::{Client, Error},
     path::Path,
     service::{fitness::Monitored, inner::Inner},
 };
@@ -134,7 +134,9 @@ impl Waits {
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
         let obstacle = if job.is_lock { None } else { service.fitness.obstacle(&job.path) };
-        if let Some(obstacle) = obstacle {
+        if let Some(why) = client.shared().start.waits_for() {
+            self.warn(client, job, Cause::Transient, &Error::NotStarted { why });
+        } else if let Some(obstacle) = obstacle {
             self.warn(client, job, Cause::Transient, &obstacle);
         } else if let Some(error) = error {
             self.warn(client, job, Cause::of(&error), &error);

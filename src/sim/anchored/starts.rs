@@ -104,6 +104,23 @@ fn first_calls_time_out_with_the_reason_if_the_member_cannot_start() {
 }
 
 #[test]
+fn a_job_that_waits_for_the_start_warns_with_the_error_of_the_anchor() {
+    let mut world = Deployment::ideal(false, 0);
+    world.anchor().refuses_reads = true;
+    let pod = world.start(PRODUCTION);
+    let log = testkit::log::LogCapture::default();
+    let logger = log.logger();
+    world.pods[&pod].application.borrow_mut().side_work = Some(Rc::new(move |client| {
+        client.shared().set_logger(logger.clone());
+        Box::pin(Service::new(client.clone()).lead("/side", |_| async {}).map(drop))
+    }));
+    world.run_for(seconds(55)).unwrap();
+    let warnings = log.take_warnings();
+    let own = warnings.iter().find(|line| line.contains("path=/side"));
+    assert!(own.is_some_and(|line| line.contains("the connection was reset")), "{warnings:?}");
+}
+
+#[test]
 fn a_restarted_member_that_will_not_recover_has_started_even_without_a_quorum() {
     let mut world = Deployment::ideal(false, 0);
     world.start_until_ready(2).unwrap();

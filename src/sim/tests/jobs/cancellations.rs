@@ -86,3 +86,20 @@ fn the_log_names_a_few_locks_each_minute_in_turn_and_always_the_election() {
     }
     assert!((0..15).all(|order| count(&format!("/orders/{order}/")) > 0));
 }
+
+#[test]
+fn a_new_schedule_counts_from_its_call_even_if_its_first_requests_time_out() {
+    let (mut fleet, service) = cut_off();
+    let called_at = service.system_time();
+    let runs = Log::new();
+    let started = runs.clone();
+    let times = crate::service::Schedule::every(5 * SECOND);
+    let _call = fleet.spawn(service.schedule("/job", times, move |due, _| {
+        started.push(due);
+        async {}
+    }));
+    fleet.run_for(22 * SECOND);
+    fleet.cluster.heal();
+    fleet.until(|| !runs.is_empty());
+    assert!((called_at..=called_at + 5 * SECOND).contains(&runs.entries()[0]));
+}
