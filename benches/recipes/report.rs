@@ -43,8 +43,13 @@ impl Report {
     /// Describes the targets that were missed.
     pub(crate) fn misses(&self) -> Vec<String> {
         let mut misses = Vec::new();
-        if self.share_of_peak() < SHARE_OF_PEAK_MIN {
-            misses.push(format!("throughput at 10x is below {SHARE_OF_PEAK_MIN} of the peak"));
+        let share_min = if self.can_commit_enough() {
+            SHARE_OF_PEAK_MIN
+        } else {
+            SHARE_OF_PEAK_MIN_AT_FULL_CPU
+        };
+        if self.share_of_peak() < share_min {
+            misses.push(format!("throughput at 10x is below {share_min} of the peak"));
         }
         if self.recovery().is_none() {
             misses.push(format!("latency is not normal within {RECOVERY_MAX:?} of the burst"));
@@ -115,4 +120,7 @@ pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(2);
 /// The calls that are due within this time share one median.
 pub(crate) const BUCKET: Duration = Duration::from_millis(250);
 const SHARE_OF_PEAK_MIN: f64 = 0.8;
-const IN_USE_MIN: f64 = 0.9;
+/// If the processors limit a semaphore, its waiters take their time from its holders.
+const SHARE_OF_PEAK_MIN_AT_FULL_CPU: f64 = 0.6;
+/// Just below the range in docs/performance.md, so that a slowdown fails and noise does not.
+const IN_USE_MIN: f64 = 0.75;

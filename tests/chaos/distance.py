@@ -38,10 +38,19 @@ class Target(NamedTuple):
     row: str
     bound: Callable[[float], float]
     is_minimum: bool = False
+    # Replaces `bound` for a remote client, which must also connect to another member.
+    remote_bound: Callable[[float], float] | None = None
+    # The columns that fail the benchmark if their 95th percentile is above the bound.
+    enforced: tuple[str, ...] = ()
 
 
 TARGETS = [
-    Target(RESUMED, lambda round_trip: 7 * round_trip + 0.2),
+    Target(
+        RESUMED,
+        lambda round_trip: 7 * round_trip + 0.2,
+        remote_bound=lambda round_trip: 13 * round_trip + 0.2,
+        enforced=("serve", "member", "remote"),
+    ),
     Target(LEADER_WRITE, lambda _: 1.2),
     Target(FOLLOWER_WRITE, lambda _: 2.2),
     Target(LINK_SHARE, lambda _: 0.5, is_minimum=True),
@@ -141,23 +150,34 @@ def label(row: str, round_trip_ms: int) -> str:
     return f"{round_trip_ms} ms apart: {row}" if round_trip_ms else row
 
 
-def print_targets(samples: Samples, round_trips_ms: list[int]) -> None:
-    """Prints a Markdown table that compares the samples with their targets, if there are any."""
-    lines = []
+def check_targets(samples: Samples, round_trips_ms: list[int]) -> bool:
+    """Prints a Markdown table of samples and targets. Returns whether the enforced ones are met."""
+    lines, misses = [], []
     for target in TARGETS:
         for round_trip_ms in round_trips_ms:
             row = label(target.row, round_trip_ms)
-            bound = target.bound(round_trip_ms / 1000)
             for column, values in samples.get(row, {}).items():
+                bound = target.bound(round_trip_ms / 1000)
+                if column == "remote" and target.remote_bound:
+                    bound = target.remote_bound(round_trip_ms / 1000)
                 lines.append(f"| {row} | {column} | {summary(values, bound, target.is_minimum)} |")
+                # Without a distance, the bound would measure only the speed of the machine.
+                is_enforced = round_trip_ms > 0 and column in target.enforced
+                if is_enforced and percentile_95(values, is_minimum=False) > bound:
+                    misses.append(f"MISSED: {row}, {column}")
     if lines:
         print("\n| | system | target | median | 95th percentile | samples that meet the target |")
-        print("|---" * 6 + "|", *lines, sep="\n")
+        print("|---" * 6 + "|", *lines, *misses, sep="\n")
+    return not misses
+
+
+def percentile_95(values: list[float], is_minimum: bool) -> float:
+    best_first = sorted(values, reverse=is_minimum)
+    return best_first[math.ceil(95 * len(values) / 100) - 1]
 
 
 def summary(values: list[float], bound: float, is_minimum: bool) -> str:
-    best_first = sorted(values, reverse=is_minimum)
-    percentile = best_first[math.ceil(95 * len(values) / 100) - 1]
+    percentile = percentile_95(values, is_minimum)
     met = sum(value >= bound if is_minimum else value <= bound for value in values)
     target = f"at {'least' if is_minimum else 'most'} {bound:.2f}"
     return f"{target} | {statistics.median(values):.2f} | {percentile:.2f} | {met} of {len(values)}"

@@ -291,7 +291,7 @@ def selected_tasks(arguments) -> list[Task]:
 
 
 def measure_all(arguments):
-    """Runs each task in its own namespaces. Returns whether all have completed."""
+    """Runs each task in its own namespaces. Returns whether all complete and meet their targets."""
     require_tools()
     if any(arguments.round_trip_ms):
         require_link_tools()
@@ -318,10 +318,10 @@ def measure_all(arguments):
         for row, writer, value in map(json.loads, lines):
             samples[row][writer].append(value)
     print_table(samples)
-    distance.print_targets(samples, arguments.round_trip_ms)
+    meets_targets = distance.check_targets(samples, arguments.round_trip_ms)
     if arguments.json:
         arguments.json.write_text(json.dumps(samples, indent=2) + "\n")
-    return all(has_completed for has_completed, _ in outcomes)
+    return meets_targets and all(has_completed for has_completed, _ in outcomes)
 
 
 def measure_one(arguments, task: Task, directory: Path) -> bool:
