@@ -9,6 +9,7 @@
 mod claims;
 mod contention;
 mod joins;
+mod machine;
 mod queues;
 mod refusals;
 mod sweep;
@@ -26,6 +27,7 @@ use foldhash::fast::FixedState;
 use self::{
     contention::Contention,
     joins::{JoinStage, Joins},
+    machine::Machine,
     queues::Queues,
     refusals::Refusal,
     sweep::Sweep,
@@ -41,13 +43,13 @@ use crate::{
         sessions::session_over_error,
     },
     id::{SessionId, Zxid},
-    op::{Event, EventKind, Filter, Identities, List, OpError},
+    op::{Event, Filter, Identities, List, OpError},
     recipes::{
         Action, Failure, Input, Leadership, Observer, contender::Contender, queue::SharedQueue,
     },
     request::{
         Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
-        SubmitError, Watch, WatchEnd, WatchId,
+        SubmitError, WatchEnd, WatchId,
     },
 };
 
@@ -95,19 +97,6 @@ struct ArmedWatch {
     from: Zxid,
     /// Whether this tracks the contender's own znode, and the endpoint has found that znode.
     is_present_claim: bool,
-}
-
-/// The kinds of recipe.
-#[derive(Debug)]
-enum Machine {
-    /// A place in the queue of a lock or an election.
-    Contender(Box<Contention>),
-    /// An election observer, with the identities of its client.
-    Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
-    /// The copy of a queue that several contenders share, with their identities.
-    Queue(Box<SharedQueue>, Identities),
-    /// A contender whose znode could not be deleted. It does not keep its session open.
-    Orphan(Box<Contender>, SessionId),
 }
 
 /// The state of a recipe after it has handled all inputs.
@@ -501,59 +490,6 @@ impl Recipes {
             }
         }
         self.dirty.insert(id);
-    }
-}
-
-impl Machine {
-    /// Returns the watch that this kind of recipe needs for `filter`.
-    fn watch(&self, filter: Filter, from: Zxid) -> Watch {
-        let watch = Watch { caller: self.caller(), from: Some(from), ..Watch::of(filter, CREDIT) };
-        match self {
-            // A watch that outlived its znode would read the rest of the history, so a burst of
-            // short claims would take quadratic time.
-            Self::Contender(_) | Self::Orphan(..) => {
-                let is_remote =
-                    matches!(self, Self::Contender(own) if own.session.client().is_remote());
-                let progress_ticks = if is_remote { WAITER_PROGRESS_TICKS } else { None };
-                Watch { kinds: vec![EventKind::Deleted], once: true, progress_ticks, ..watch }
-            }
-            Self::Observer(..) => watch,
-            Self::Queue(..) => Watch { credit: u32::MAX, ..watch },
-        }
-    }
-
-    fn action(&mut self) -> Option<Action> {
-        match self {
-            Self::Contender(contention) => contention.contender.action(),
-            Self::Observer(observer, ..) => observer.action(),
-            Self::Queue(queue, _) => queue.action(),
-            Self::Orphan(contender, _) => contender.action(),
-        }
-    }
-
-    /// Returns the session of a contender that has yet to get its znode.
-    fn joining_in(&self) -> Option<SessionId> {
-        match self {
-            Self::Contender(own) if own.contender.is_joining() => Some(own.session.id()),
-            _ => None,
-        }
-    }
-
-    /// Returns the caller of the recipe's reads and watches.
-    fn caller(&self) -> Caller {
-        match self {
-            // Use the session, so that a read is ordered after its earlier writes.
-            Self::Contender(contention) => Caller::Session(contention.session.id()),
-            Self::Orphan(_, session) => Caller::Session(*session),
-            Self::Observer(_, identities, _) | Self::Queue(_, identities) => {
-                Caller::Plain(identities.clone())
-            }
-        }
-    }
-
-    /// Returns the session in which the recipe writes.
-    fn session(&self) -> Option<SessionId> {
-        self.caller().session()
     }
 }
 
