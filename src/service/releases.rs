@@ -205,3 +205,33 @@ impl Release for Completion<(Vec<Outcome>, Option<Claim>)> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_with_the_releases_before_it_in_every_order_and_with_every_failure() {
+        let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+        for order in orders {
+            for failures in 0..8 {
+                let fails = |index: usize| failures & (1 << index) != 0;
+                let mut progress = Progress::default();
+                let numbers = [(); 3].map(|()| progress.begin());
+                let mut ended = [false; 3];
+                for index in order {
+                    let result = if fails(index) { Err(Error::PlaceLost) } else { Ok(()) };
+                    let is_oldest = !ended[..index].contains(&false);
+                    assert_eq!(progress.finish(numbers[index], &result), is_oldest);
+                    ended[index] = true;
+
+                    // The wait has begun between the second release and the third.
+                    let has_failed = fails(1) || (ended[2] && fails(2));
+                    let expected = (ended[0] && ended[1]).then_some(has_failed);
+                    let found = progress.result_up_to(numbers[1]).map(|result| result.is_err());
+                    assert_eq!(found, expected, "{order:?}, {failures:03b}");
+                }
+            }
+        }
+    }
+}

@@ -312,3 +312,16 @@ fn the_loads_are_requested_only_from_a_member_that_can_decode_the_request() {
         assert_eq!(matches!(link.next_event(), Some(LinkEvent::Refused(..))), !is_sent);
     }
 }
+
+#[test]
+fn only_the_abandoned_reads_are_forgotten_while_no_member_is_connected() {
+    let mut link = link();
+    let abandoned_write = write(&mut link, 1);
+    read(&mut link, Caller::world());
+    let awaited_read = read(&mut link, Caller::world());
+    link.forget_abandoned_reads(|ticket| ticket != Ticket(awaited_read));
+    let mut sent = numbers_of(&connect(&mut link));
+    answer(&mut link, abandoned_write);
+    sent.extend(numbers(&mut link));
+    assert_eq!(sent, [abandoned_write, awaited_read]);
+}

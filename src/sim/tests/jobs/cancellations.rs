@@ -36,6 +36,34 @@ fn only_the_locks_that_were_sent_are_written_and_a_waiting_caller_gets_its_lock(
 }
 
 #[test]
+fn held_locks_do_not_count_against_the_limit_of_those_that_are_being_sent() {
+    let mut fleet = fixtures::sole_member();
+    let service = Service::with_ttl(fleet.client(0), 600 * SECOND);
+    let locks = (0..600).map(|order| service.lock(format!("/orders/{order}")));
+    let calls: Vec<_> = locks.map(|lock| fleet.spawn(lock.acquire())).collect();
+    fleet.run_for(5 * SECOND);
+    assert_eq!(children(&fleet, "/orders"), 600);
+    for call in calls {
+        assert!(call.take().is_ok());
+    }
+}
+
+#[test]
+fn a_withdrawn_registration_leaves_no_deletion_behind() {
+    let [without, with] = [0, 50].map(|count| {
+        let (mut fleet, service) = cut_off();
+        (0..1_100).for_each(|_| drop(service.delete("/absent")));
+        let registrations: Vec<_> = (0..count).map(|_| service.register("/workers", "")).collect();
+        fleet.run_for(PROMPT);
+        drop(registrations);
+        fleet.run_for(PROMPT);
+        heal(&mut fleet, &service);
+        fixtures::writes(&service)
+    });
+    assert_eq!(with, without);
+}
+
+#[test]
 fn claims_and_registrations_are_undone_if_they_were_sent_and_withdrawn_if_not() {
     for is_window_full in [false, true] {
         let (mut fleet, service) = cut_off();

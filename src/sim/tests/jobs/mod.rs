@@ -18,6 +18,7 @@ mod hidden;
 mod inner_locks;
 mod life_cycle;
 mod load;
+mod lock_paths;
 mod long_runs;
 mod obstacles;
 mod operating;
