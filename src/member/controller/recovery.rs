@@ -37,7 +37,7 @@ impl Controller {
 
         self.report.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
-        if is_paused && anchor.awaits_first_permit() {
+        if is_paused && anchor.awaits_first_permit(now) {
             // At a slow anchor, each new leader pauses for a moment, even in a healthy update.
             self.report.waiting = Some("the new leader is renewing the anchor's record".to_owned());
         } else if is_paused {

@@ -121,6 +121,21 @@ fn a_job_that_waits_for_the_start_warns_with_the_error_of_the_anchor() {
 }
 
 #[test]
+fn a_first_renewal_that_is_slow_but_succeeds_causes_no_warning() {
+    let mut world = Deployment::ideal(true, 0);
+    world.anchor().write_delay = seconds(2);
+    let pod = world.start(PRODUCTION);
+    let mut has_paused = false;
+    for _ in 0..2_000 {
+        world.run_for(Duration::from_millis(10)).unwrap();
+        let Some(status) = world.status(pod) else { continue };
+        has_paused |= status.waiting == Some(crate::node::Waiting::Anchor);
+        assert!(!status.warnings.concat().contains("has paused"), "{:?}", status.warnings);
+    }
+    assert!(has_paused && world.is_ready(pod));
+}
+
+#[test]
 fn a_restarted_member_that_will_not_recover_has_started_even_without_a_quorum() {
     let mut world = Deployment::ideal(false, 0);
     world.start_until_ready(2).unwrap();

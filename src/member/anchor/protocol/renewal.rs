@@ -38,6 +38,7 @@ pub(super) struct Renewals {
 struct Tenure {
     id: (Lineage, u64, Option<RecoverySetting>),
     began_at: Duration,
+    first_renewed_at: Option<Duration>,
     renewed_at: Option<Duration>,
 }
 
@@ -52,6 +53,7 @@ impl Renewals {
         self.granted = Some(request);
         if let Some(tenure) = &mut self.tenure {
             if tenure.id == (request.lineage, request.term, request.setting) {
+                tenure.first_renewed_at.get_or_insert(now);
                 tenure.renewed_at = Some(now);
             }
         }
@@ -88,7 +90,7 @@ impl Protocol {
     /// Returns the time since which this leader should hand over to a voter that can use the
     /// anchor, if that time has come.
     pub(in crate::member) fn hands_over_since(&self, now: Duration) -> Option<Duration> {
-        let Tenure { id: (_, _, setting), began_at, renewed_at } = self.renewals.tenure?;
+        let Tenure { id: (_, _, setting), began_at, renewed_at, .. } = self.renewals.tenure?;
         let has_trouble = self.register.error().is_some() || self.is_anchor_too_slow();
         if !has_trouble || Mutant::NeverHandsOver.active() {
             return None;
@@ -109,8 +111,12 @@ impl Protocol {
     }
 
     /// Returns whether this instance has begun to lead, and its first renewal is under way.
-    pub(in crate::member) fn awaits_first_permit(&self) -> bool {
-        self.renewals.lacks_permit() && !self.has_error()
+    pub(in crate::member) fn awaits_first_permit(&self, now: Duration) -> bool {
+        let Some(tenure) = self.renewals.tenure else { return false };
+        // The node's status shows the pause until the permit has reached the node. A renewal that
+        // has just succeeded must not turn that into a warning about the anchor.
+        let is_under_way = tenure.first_renewed_at.is_none_or(|at| now < at + PERMIT_INTERVAL);
+        is_under_way && !self.has_error()
     }
 
     /// Returns whether the last call to the anchor has failed.
@@ -141,7 +147,8 @@ impl Protocol {
         };
         let id = (status.lineage, status.term, status.recovery);
         if self.renewals.tenure.is_none_or(|tenure| tenure.id != id) {
-            self.renewals.tenure = Some(Tenure { id, began_at: facts.now, renewed_at: None });
+            self.renewals.tenure =
+                Some(Tenure { id, began_at: facts.now, first_renewed_at: None, renewed_at: None });
             self.register.read_now();
         }
     }
