@@ -8,8 +8,10 @@
 use std::collections::BTreeSet;
 
 use super::{Action, Admission, Context, removal_notice};
+#[cfg(feature = "driver")]
+use crate::collections::CollectOrdered;
 use crate::{
-    collections::{CollectOrdered, SmallMap},
+    collections::SmallMap,
     id::{Incarnation, Lineage, NodeId},
     mutant::Mutant,
     node::cluster::numbered::{is_replacement, observer_marker},
