@@ -77,7 +77,15 @@ fn the_shortest_ttl_for_an_election_keeps_its_job() {
 #[test]
 #[ignore = "slow"]
 fn a_schedule_skips_no_run_because_recording_it_is_slow() {
+    // The first leader may take office at any moment before a due time.
+    for phase in 0..6 {
+        expect_consecutive_runs(phase * SECOND / 2);
+    }
+}
+
+fn expect_consecutive_runs(delay: Duration) {
     let mut sim = WORST.start(1);
+    sim.run_for(delay);
     let service = sim.service(sim.local);
     let runs = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&runs);
@@ -88,7 +96,7 @@ fn a_schedule_skips_no_run_because_recording_it_is_slow() {
     }));
     sim.run_until(|| runs.lock().unwrap().len() == 6);
     let runs = runs.lock().unwrap();
-    assert!(runs.windows(2).all(|pair| pair[0] + 3 * SECOND == pair[1]), "{runs:?}");
+    assert!(runs.windows(2).all(|pair| pair[0] + 3 * SECOND == pair[1]), "{delay:?}: {runs:?}");
 }
 
 #[test]

@@ -276,6 +276,8 @@ impl<'a> Leader<'a> {
             }
             if self.check_pause().await? {
                 due = None;
+                // The run that would have reported skipped times does not take place.
+                self.save_losses().await?;
                 self.sleep(SLEEP_MAX).await?;
                 continue;
             }
@@ -311,7 +313,11 @@ impl<'a> Leader<'a> {
             };
 
             // Times that were just skipped are reported now, and not only at the next run.
-            if self.record.outcomes.has_unreported() {
+            // An at-most-once run begins with a write, though. If writes are slow, another one just
+            // before it would delay the run, and so make the schedule miss the following time.
+            let write_time = self.scheduler.service.client().shared().write_latency.allowance(1);
+            let is_saved_soon = schedule.is_at_most_once && due.is_some() && wait < write_time;
+            if self.record.outcomes.has_unreported() && !is_saved_soon {
                 self.save().await?;
                 continue;
             }

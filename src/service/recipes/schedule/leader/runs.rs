@@ -50,10 +50,10 @@ impl Leader<'_> {
         // The latency is read before the record is written. An outage could delay that write, and
         // its duration must not extend the `max_delay`.
         let slack = SLACK + service.client().shared().write_latency.allowance(1);
-        // The report of the times that were skipped must not wait for a long run.
-        self.save_losses().await?;
         if records_first {
-            let before = self.record.clone();
+            let mut before = self.record.clone();
+            // The write below also stores and reports the times that were skipped.
+            before.outcomes.take_unreported();
             self.record.open(schedule, due, self.clock.now());
             self.save().await?;
             if service.inner.shutdown.begun.get().is_some() {
@@ -62,6 +62,9 @@ impl Leader<'_> {
                 self.save().await?;
                 return Ok(false);
             }
+        } else {
+            // The report of the times that were skipped must not wait for a long run.
+            self.save_losses().await?;
         }
 
         let was_attempted = self.record.outcomes.attempted.of(due).started > 0;
