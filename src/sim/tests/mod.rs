@@ -112,7 +112,7 @@ fn one_seed_is_one_run_in_every_process() {
     let seeds: &[u64] = length::pick(&[3], &[0, 3]);
     for &seed in seeds {
         let fresh = std::process::Command::new(&program)
-            .args(["--exact", "--nocapture"])
+            .args(["--exact", "--include-ignored", "--nocapture"])
             .arg("sim::tests::one_seed_is_one_run_in_every_process")
             .env(ASKED, seed.to_string())
             .output()

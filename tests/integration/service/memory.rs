@@ -65,7 +65,8 @@ fn a_watch_without_its_view_keeps_no_tree() {
 
 fn run_in_child(test: &str) {
     let mut command = Command::new(env::current_exe().unwrap());
-    let output = command.args(["--exact", test]).env(IS_CHILD, "1").output().unwrap();
+    command.args(["--exact", "--include-ignored", test]);
+    let output = command.env(IS_CHILD, "1").output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
 }
