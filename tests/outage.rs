@@ -41,9 +41,11 @@ fn an_outage_of_300_s_costs_as_much_as_one_of_30_s() {
     {
         let [short, long] = [30, 300].map(|seconds| measure(outage, seconds));
         println!("{outage:?}: {short:?} after 30 s, and {long:?} after 300 s");
-        // The longer outage has at least 270 more calls of each kind, so neither bound has room for
-        // one kind that leaves a task or a write behind.
-        assert!(long.retained_bytes <= short.retained_bytes + (100 << 10), "{outage:?}");
+        // For each round, the longer outage has at least 270 more calls of each kind, so neither
+        // bound has room for one kind that leaves a task or a write behind. The margin grows with
+        // the rate, because a hash table of pending calls may double once as its entries turn over.
+        let margin = rounds_per_second() * (100 << 10);
+        assert!(long.retained_bytes <= short.retained_bytes + margin, "{outage:?}");
         assert!(long.writes <= short.writes + 100, "{outage:?}");
     }
 }
@@ -116,7 +118,7 @@ fn call_and_cancel(world: &mut World, services: &[Service], seconds: u64, log: &
     let mut handlers = VecDeque::<Vec<Task<()>>>::new();
     for second in 1..=seconds {
         let mut started = Vec::new();
-        for round in 0..length::pick(1, 5) {
+        for round in 0..rounds_per_second() {
             let mut all = calls(&services[0], &format!("/new/{second}-{round}"));
             all.extend(calls(&services[second as usize % 2], "/shared"));
             started.extend(all.into_iter().map(|call| world.executor.spawn(call)));
@@ -139,6 +141,10 @@ fn call_and_cancel(world: &mut World, services: &[Service], seconds: u64, log: &
     }
     drop(handlers);
     world.run_for(SECOND);
+}
+
+fn rounds_per_second() -> usize {
+    length::pick(1, 5)
 }
 
 type Call = Pin<Box<dyn Future<Output = ()>>>;
