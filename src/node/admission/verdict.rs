@@ -207,11 +207,12 @@ impl Admission {
         }
 
         if let Some(hello) = frame.body.hello() {
-            let is_answer = if hello.release >= NAMES_ANSWERED_BOOT {
-                hello.answers == Some(self.identity.own.boot.nonce)
-            } else {
-                !hello.reply
-            };
+            // Two members that have both restarted respond only with requests of their own. If
+            // those did not count, neither member would ever accept the other. That also holds for
+            // simulated members, which may announce an earlier release.
+            let names_this_boot = hello.answers == Some(self.identity.own.boot.nonce);
+            let is_old_answer = hello.release < NAMES_ANSWERED_BOOT && !hello.reply;
+            let is_answer = names_this_boot || is_old_answer;
             if is_answer || !self.has_state(cx) || Mutant::CopyReplacesMember.active() {
                 return Ok(());
             }

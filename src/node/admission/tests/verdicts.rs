@@ -74,6 +74,32 @@ fn a_member_checks_the_boot_of_each_sender() {
 }
 
 #[test]
+fn only_a_response_to_this_boot_admits_a_new_boot() {
+    let answer = answer_after(boot(2, 2));
+    let this_boot = answer.answers;
+    let other_boot = this_boot.map(|nonce| nonce + 1);
+    let cases = [
+        ("a response", Release::OWN, false, this_boot, true),
+        ("a response that asks back", Release::OWN, true, this_boot, true),
+        ("a response to another boot", Release::OWN, false, other_boot, false),
+        ("a request for another boot", Release::OWN, true, other_boot, false),
+        ("an announcement", Release::OWN, false, None, false),
+        ("a request", Release::OWN, true, None, false),
+        ("an old response", Release::V0_5, false, None, true),
+        ("an old request", Release::V0_5, true, None, false),
+        ("a simulated old response", Release::V0_5, false, this_boot, true),
+        ("a simulated old response that asks back", Release::V0_5, true, this_boot, true),
+        ("a simulated old request for another boot", Release::V0_5, true, other_boot, false),
+    ];
+    for (name, release, reply, answers, is_admitted) in cases {
+        let frame = greeting(2, 2, 3, Hello { release, reply, answers, ..answer.clone() });
+        let (verdict, actions) =
+            if is_admitted { (RESTARTED, "") } else { (UNANSWERED, "greet 2") };
+        check(Fixture::follower, vec![(name, vec![frame], verdict, actions)]);
+    }
+}
+
+#[test]
 fn a_new_boot_must_have_kept_its_promises() {
     let answer_in = |term| {
         let mut hello = answer_after(boot(2, 2));
