@@ -93,8 +93,13 @@ fn only_a_response_to_this_boot_admits_a_new_boot() {
     ];
     for (name, release, reply, answers, is_admitted) in cases {
         let frame = greeting(2, 2, 3, Hello { release, reply, answers, ..answer.clone() });
-        let (verdict, actions) =
-            if is_admitted { (RESTARTED, "") } else { (UNANSWERED, "greet 2") };
+        let (verdict, actions) = if !is_admitted {
+            (UNANSWERED, "greet 2")
+        } else if reply {
+            (RESTARTED, "greet 2 back, repeat")
+        } else {
+            (RESTARTED, "")
+        };
         check(Fixture::follower, vec![(name, vec![frame], verdict, actions)]);
     }
 }
