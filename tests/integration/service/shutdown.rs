@@ -1,6 +1,7 @@
 //! Every way of shutting down hands locks over promptly, but never while a job still runs.
 
 use std::{
+    fmt::Debug,
     future::{pending, ready},
     sync::{
         Arc,
@@ -172,11 +173,21 @@ fn children(service: &Service, parent: &str) -> Vec<String> {
     names.unwrap()
 }
 
+/// Runs `test` for all cases, with few clusters at once.
+///
+/// A member that stops leaves its session to expire if no write completes for about a second. Many
+/// unoptimized clusters on a busy machine delay each other for that long, and no lock would move.
+fn few_at_a_time<C: Copy + Debug + Send>(cases: &[C], test: impl Fn(C) + Sync) {
+    for batch in cases.chunks(3) {
+        concurrently(batch.iter().copied(), &test);
+    }
+}
+
 #[test]
 fn a_lock_is_handed_over_only_after_its_job_has_returned() {
     // One cluster per case, because a second job would keep the session open for the first.
     for kind in JobKind::ALL {
-        concurrently(Shutdown::ALL.map(|shutdown| (shutdown, kind)), |(shutdown, kind)| {
+        few_at_a_time(&Shutdown::ALL.map(|shutdown| (shutdown, kind)), |(shutdown, kind)| {
             let scenario = shutdown.scenario();
             let job = RunningJob::start(kind, &scenario.leaving, "/lock");
             let is_running = Arc::new(AtomicBool::new(true));
@@ -218,7 +229,7 @@ fn a_shutdown_returns_without_releasing_the_lock_of_a_stuck_job() {
 
 #[test]
 fn a_shutdown_hands_over_leaderships_and_registrations_before_the_ttl() {
-    concurrently(Shutdown::ALL, |shutdown| {
+    few_at_a_time(&Shutdown::ALL, |shutdown| {
         let scenario = shutdown.scenario();
         let _registration = scenario.leaving.register("/workers", "leaving").wait().unwrap();
         let (started, terms) = mpsc::channel();
