@@ -239,6 +239,20 @@ mutants! {
     RecoversDespiteNeverFound, "recovers-despite-never-found", "recovery", "an empty tree starts";
     FounderUsesOwnOption, "founder-uses-own-option", "recovery", "the first setting is unrecorded";
     OverwritesUnrelated, "overwrites-unrelated", "recovery", "a forgotten cluster returns";
+    // Tie-breaks, in the order of their rules.
+    RestoresOffer, "restores-offer", "tie-break", "a deleted offer is written again";
+    UnappliedConfirmationCounts, "unapplied-confirmation", "tie-break", "a proposal confirms";
+    ConfirmationOutlivesVoters, "confirmation-outlives-voters", "tie-break", "a new pair needs none";
+    AnyProcessClaims, "any-process-claims", "tie-break", "a rolled-back store may go on alone";
+    BothWin, "both-win", "tie-break", "an offer that has a winner is claimed again";
+    EarlierWinCounts, "earlier-win-counts", "tie-break", "a win of another offer is used";
+    ChecksOnlyAtClaim, "checks-only-at-claim", "tie-break", "a late win ignores a promotion";
+    IgnoresLaterConfirmation, "ignores-later-confirmation", "tie-break", "two offers are both used";
+    ConfirmsWhileAlone, "confirms-while-alone", "tie-break", "the winner confirms for the loser";
+    TrustsRestartedPartner, "trusts-restarted-partner", "tie-break", "a copy votes beside a winner";
+    UnfitVoterRaces, "unfit-voter-races", "tie-break", "a voter that leaves may win at once";
+    StalledLeaderRenews, "stalled-leader-renews", "tie-break", "full disks prevent a recovery";
+    KeepsDeadThirdVoter, "keeps-dead-third-voter", "tie-break", "a second loss stops three voters";
 }
 
 impl Mutant {

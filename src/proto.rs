@@ -1255,10 +1255,29 @@ pub struct ChangeMember {
     /// 0 add voter, 1 remove, 2 add learner.
     #[prost(int32, tag = "2")]
     pub change_type: i32,
+    /// 0 in an entry that has only a confirmation.
     #[prost(uint64, tag = "3")]
     pub node_id: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub context: ::prost::bytes::Bytes,
+    /// Not a field of raft-rs (rules of 0.8).
+    #[prost(message, optional, tag = "5")]
+    pub confirmation: ::core::option::Option<ConfirmationRecord>,
+}
+/// The processes of two voters that may claim an offer in the anchor's record.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmationRecord {
+    #[prost(uint64, tag = "1")]
+    pub offer: u64,
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    #[prost(uint64, tag = "3")]
+    pub leader_boot_nonce: u64,
+    /// 0 in the entry that promotes the second voter.
+    #[prost(uint64, tag = "4")]
+    pub follower: u64,
+    #[prost(uint64, tag = "5")]
+    pub follower_boot_nonce: u64,
 }
 /// Commands for the leader's next entry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -39,8 +39,11 @@ impl Release {
     /// Adds the automatic recovery of a cluster with an anchor.
     pub(crate) const V0_7: Self = Self { major: 0, minor: 7 };
 
+    /// Adds the confirmations with which an anchor breaks the tie between two voters.
+    pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
+
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_7;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_8;
 
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {

@@ -58,6 +58,7 @@ impl Status {
                 "recover_after_seconds": status.recover_after.map(|wait| wait.as_secs()),
                 "members": status.members.len(),
                 "voters": voters,
+                "depends_on_one_voter": voters == 1,
                 "znodes": status.znodes,
                 "sessions": status.sessions,
                 "tree_bytes": status.tree_bytes,
@@ -94,6 +95,9 @@ impl Status {
             ("disk", format!("log {} bytes, snapshots {}", disk.log_bytes, disk.snapshot_bytes)),
         ] {
             print::say(&format!("{name:<12}{value}"))?;
+        }
+        if voters == 1 {
+            print::say(&format!("{:<12}{SOLE_VOTER}", "redundancy"))?;
         }
         if let Some(wait) = status.recover_after {
             print::say(&format!("{:<12}automatic, after {} s", "recovery", wait.as_secs()))?;
@@ -207,4 +211,6 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
 
 /// `--json` has all that the members remember.
 const ELECTIONS_SHOWN: usize = 3;
+const SOLE_VOTER: &str =
+    "none: the cluster depends on one voter, which may have the only copy of the latest writes";
 const RETRY_DELAY: Duration = Duration::from_millis(100);

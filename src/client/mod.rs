@@ -445,6 +445,18 @@ impl Client {
         drop(self.on_node(move |node| node.grant_permit(request, option)));
     }
 
+    /// Tells the node which offer the record has.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_recorded_offer(&self, offer: crate::node::RecordedOffer) {
+        drop(self.on_node(move |node| node.set_recorded_offer(offer)));
+    }
+
+    /// Tells the node with this boot that it has won `offer`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn win_offer(&self, offer: crate::consensus::OfferId, boot_nonce: u64) {
+        drop(self.on_node(move |node| node.win_offer(offer, boot_nonce)));
+    }
+
     /// Tells the node whether its leader seems to have stopped renewing the record.
     #[cfg(feature = "tcp")]
     pub(crate) fn set_record_stale(&self, is_stale: bool) {

@@ -15,7 +15,8 @@ use crate::{
 };
 
 use super::{
-    AppliedChange, Consensus, Ended, MembershipChange, Role, codec, convert, membership::Refused,
+    AppliedChange, Consensus, Ended, MembershipChange, Role, codec, confirmation::MembershipEntry,
+    convert, membership::Refused,
 };
 
 /// The reason why a proposal was rejected.
@@ -57,6 +58,9 @@ pub(crate) enum ChangeError {
     /// Another change, or the leader's first entry, has not been applied yet.
     #[error("another membership change is in progress")]
     UnderWay,
+    /// The leader is confirming an offer or completing a tie-break, which takes one commit.
+    #[error("the leader is preparing or completing a tie-break")]
+    TieBreak,
     /// The node is already a member or, for a promotion, already a voter.
     #[error("member {0} has already been added or promoted")]
     AlreadyMember(NodeId),
@@ -203,7 +207,8 @@ impl Consensus {
         change: MembershipChange,
         context: Bytes,
     ) -> Result<(), ChangeError> {
-        let data = change.encode(context);
+        let confirmation = self.confirmation_for(change);
+        let data = MembershipEntry { change: Some(change), confirmation, context }.encode();
         self.check_propose(data.len())?;
         self.check_change(change)?;
         Ok(self.propose_entry(EntryKind::Membership, data)?)
@@ -215,15 +220,7 @@ impl Consensus {
     ///
     /// Returns the reason why it cannot.
     pub(crate) fn check_change(&self, change: MembershipChange) -> Result<(), ChangeError> {
-        self.check_propose(0)?;
-        // A leader that has not committed in its term may not know of the latest change. This is
-        // the bug in single-server membership changes that Raft's author reported in 2015.
-        if !self.committed_in_term()
-            || self.raw.raft.has_pending_conf()
-            || !self.deferred_changes.is_empty()
-        {
-            return Err(ChangeError::UnderWay);
-        }
+        self.check_no_change_pending()?;
         self.raw.store().members().check(change)?;
         match change {
             MembershipChange::Remove(node) | MembershipChange::Demote(node) if node == self.id => {
@@ -231,6 +228,23 @@ impl Consensus {
             }
             MembershipChange::Promote(node) => self.check_caught_up(node)?,
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that this member leads, and has applied all membership entries.
+    pub(super) fn check_no_change_pending(&self) -> Result<(), ChangeError> {
+        self.check_propose(0)?;
+        if self.is_busy_with_tie_break() {
+            return Err(ChangeError::TieBreak);
+        }
+        // A leader that has not committed in its term may not know of the latest change. This is
+        // the bug in single-server membership changes that Raft's author reported in 2015.
+        if !self.committed_in_term()
+            || self.raw.raft.has_pending_conf()
+            || !self.deferred_changes.is_empty()
+        {
+            return Err(ChangeError::UnderWay);
         }
         Ok(())
     }
@@ -343,10 +357,15 @@ impl Consensus {
         if entry.kind != EntryKind::Membership || entry.data.is_empty() {
             return Ok(AppliedChange { change: None, context: Bytes::new(), removed_self: false });
         }
-        let Some((change, context)) = MembershipChange::decode(entry.data.clone()) else {
+        let Some(decoded) = MembershipEntry::decode(entry.data.clone()) else {
             let what = format!("cannot decode the committed membership change at index {index}");
             self.ended = Some(Ended::Corrupt { what });
             return Err(ApplyError::Ended);
+        };
+        let MembershipEntry { change, confirmation, context } = decoded;
+        let Some(change) = change else {
+            self.apply_confirmation(confirmation);
+            return Ok(AppliedChange { change: None, context, removed_self: false });
         };
 
         let mut members = self.raw.store().members().clone();
@@ -354,7 +373,11 @@ impl Consensus {
             // Every member finds the change invalid here, so all of them skip it.
             return Ok(AppliedChange { change: None, context, removed_self: false });
         }
+        if members.voters != self.raw.store().members().voters {
+            self.forget_confirmation();
+        }
         self.raw.mut_store().set_members(index, members);
+        self.apply_confirmation(confirmation);
         if self.is_blocked() {
             // raft gets no input while a barrier is in flight (C3).
             self.deferred_changes.push((index, change));
@@ -434,7 +457,11 @@ impl Consensus {
         Ok(())
     }
 
-    fn propose_entry(&mut self, kind: EntryKind, data: Bytes) -> Result<(), ProposeError> {
+    pub(super) fn propose_entry(
+        &mut self,
+        kind: EntryKind,
+        data: Bytes,
+    ) -> Result<(), ProposeError> {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.id.as_u64();

@@ -116,9 +116,20 @@ impl MembershipChange {
         }
     }
 
-    /// Encodes the data of a membership entry. raft parses proposed changes, so the fields match
-    /// those of its `ConfChange`.
+    /// Encodes the change and its context, for a request or a membership entry.
     pub(crate) fn encode(self, context: Bytes) -> Bytes {
+        proto::ChangeMember { context, ..self.to_record() }.encode_to_vec().into()
+    }
+
+    /// Decodes a requested change and its context, or returns `None` if they are malformed.
+    pub(crate) fn decode(data: Bytes) -> Option<(Self, Bytes)> {
+        let record = proto::ChangeMember::decode(data).ok()?;
+        Some((Self::from_record(&record)?, record.context))
+    }
+
+    /// Returns the record of this change. raft parses proposed changes, so the fields match those
+    /// of its `ConfChange`.
+    pub(super) fn to_record(self) -> proto::ChangeMember {
         let (change_type, id) = match self {
             Self::Promote(_) => (ADD_VOTER, 0),
             Self::Remove(_) => (REMOVE, 0),
@@ -126,29 +137,25 @@ impl MembershipChange {
             Self::Demote(_) => (ADD_LEARNER, DEMOTION),
         };
         let node_id = self.node().as_u64();
-        let record = proto::ChangeMember { id, change_type, node_id, context };
-        record.encode_to_vec().into()
+        proto::ChangeMember { id, change_type, node_id, ..proto::ChangeMember::default() }
     }
 
-    /// Decodes the change and its context from a membership entry, or returns `None` if malformed.
-    pub(crate) fn decode(data: Bytes) -> Option<(Self, Bytes)> {
-        let record = proto::ChangeMember::decode(data).ok()?;
+    pub(super) fn from_record(record: &proto::ChangeMember) -> Option<Self> {
         let node = NodeId::new(record.node_id)?;
-        let change = match record.change_type {
-            ADD_VOTER => Self::Promote(node),
-            REMOVE => Self::Remove(node),
-            ADD_LEARNER if record.id == DEMOTION => Self::Demote(node),
-            ADD_LEARNER => Self::AddLearner(node),
-            _ => return None,
-        };
-        Some((change, record.context))
+        match record.change_type {
+            ADD_VOTER => Some(Self::Promote(node)),
+            REMOVE => Some(Self::Remove(node)),
+            ADD_LEARNER if record.id == DEMOTION => Some(Self::Demote(node)),
+            ADD_LEARNER => Some(Self::AddLearner(node)),
+            _ => None,
+        }
     }
 }
 
 /// The outcome of applying a committed membership entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AppliedChange {
-    /// The change, or `None` if the entry is empty or the change was no longer valid.
+    /// The change, or `None` if the entry has none or the change was no longer valid.
     pub(crate) change: Option<MembershipChange>,
     /// The proposer's opaque context.
     pub(crate) context: Bytes,

@@ -23,6 +23,7 @@
 mod backoff;
 mod codec;
 mod command;
+mod confirmation;
 mod convert;
 mod ended;
 mod grace;
@@ -38,6 +39,7 @@ mod storage;
 mod suspicion;
 #[cfg(test)]
 mod tests;
+mod tie_break;
 mod timeout;
 mod validate;
 mod window;
@@ -69,18 +71,21 @@ use self::{
     rivals::Rivals,
     storage::TailStore,
     suspicion::Suspicion,
+    tie_break::TieBreak,
     validate::{Ignored, Verdict},
     window::Windows,
 };
 
 pub(crate) use self::{
     command::ChangeError,
+    confirmation::{OfferId, Process},
     convert::is_append,
     ended::Ended,
     membership::{AppliedChange, MembershipChange},
     open::{OpenError, Options, RestoredLog},
     output::RaftWrite,
     status::{Replication, Role},
+    tie_break::Partner,
     validate::Rejected,
     validate::is_transfer,
 };
@@ -118,6 +123,7 @@ pub(crate) struct Consensus {
     /// The index after which some member lacks entries, according to the leader, or 0 if unknown.
     needed_after: u64,
     suspicion: Option<Suspicion>,
+    tie_break: TieBreak,
     /// The last pre-vote request of this tick that was ignored because a leader was known.
     early_pre_vote: Option<(NodeId, RaftMessage)>,
     /// `false` until a node whose damaged log tail was truncated has caught up. It may have
@@ -183,6 +189,7 @@ impl Consensus {
             congested: BTreeSet::new(),
             needed_after: 0,
             suspicion: None,
+            tie_break: TieBreak::default(),
             early_pre_vote: None,
             may_vote,
             announced: Announced { term: 0, commit: hard_state.commit },
@@ -491,6 +498,7 @@ impl Consensus {
         self.settle_suspicion();
         self.settle_rivals();
         self.settle_grace();
+        self.settle_tie_break();
     }
 
     /// Returns `true` if the log is durable up to a commit index of the current leader.

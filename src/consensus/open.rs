@@ -10,7 +10,7 @@ use thiserror::Error;
 use crate::{
     id::NodeId,
     mutant::Mutant,
-    wire::{HardState, LogEntry, SnapshotMeta},
+    wire::{EntryKind, HardState, LogEntry, SnapshotMeta},
 };
 
 use super::{
@@ -24,6 +24,8 @@ use super::{
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) id: NodeId,
+    /// The random number of this run of the member, by which a confirmation names it.
+    pub(crate) boot_nonce: u64,
     /// The seed from which the election timeouts are derived.
     pub(crate) seed: u64,
     pub(crate) election_ticks: u32,
@@ -182,7 +184,8 @@ impl RestoredLog {
         let members = self.members()?;
         let (base, entries) = tail(snapshot, self.entries)?;
         let last = entries.last().map_or(base, position);
-        let hard_state = repair_hard_state(self.hard_state, snapshot, last)?;
+        let mut hard_state = repair_hard_state(self.hard_state, snapshot, last)?;
+        hard_state.commit = hard_state.commit.max(last_but_one_membership_index(&entries));
         let start = convert::hard_state_to_raft(hard_state);
         // Entries covered by the snapshot count as applied. Membership is known from its index on.
         let mut store = TailStore::new(base, Members::default(), start);
@@ -264,6 +267,16 @@ fn check_entries(snapshot: Position, entries: &[LogEntry]) -> Result<(), OpenErr
 
 fn position(entry: &LogEntry) -> Position {
     Position { index: entry.index, term: entry.term }
+}
+
+/// Returns the index of the last membership entry but one, or 0.
+///
+/// That entry is committed, because a leader proposes the next one only after it has applied it. A
+/// crash can separate the entries of a write from its commit index. The member would then campaign
+/// with voters that are two changes old, whose quorum need not overlap with the present one.
+fn last_but_one_membership_index(entries: &[LogEntry]) -> u64 {
+    let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Membership);
+    changes.nth(1).map_or(0, |entry| entry.index)
 }
 
 /// Raises the commit index to the snapshot's index, and the term to that of the last entry.

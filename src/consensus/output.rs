@@ -85,6 +85,7 @@ impl Consensus {
             return None;
         }
         self.act_on_suspicion();
+        self.demote_overruled_partner();
         let mut batch = Batch::default();
         // A `Ready` may contain nothing for the caller, for example if only the role has changed.
         while batch.is_empty() {
@@ -278,6 +279,7 @@ impl Consensus {
         let meta = convert::snapshot_from_raft(ready.snapshot().get_metadata());
         self.members_floor = self.members_floor.max(meta.index);
         self.staged = None;
+        self.forget_confirmation();
         let members = Members { voters: meta.voters.clone(), learners: meta.learners.clone() };
         Some((meta, members))
     }

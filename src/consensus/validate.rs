@@ -13,8 +13,9 @@ use crate::{
 };
 
 use super::{
+    confirmation::MembershipEntry,
     ended::{Divergence, Ended},
-    membership::{Members, MembershipChange},
+    membership::Members,
 };
 
 /// The local state that a message is validated against.
@@ -367,7 +368,7 @@ fn is_decodable(entry: &LogEntry) -> bool {
     match entry.kind {
         EntryKind::Normal => true,
         EntryKind::Membership => {
-            entry.data.is_empty() || MembershipChange::decode(entry.data.clone()).is_some()
+            entry.data.is_empty() || MembershipEntry::decode(entry.data.clone()).is_some()
         }
     }
 }

@@ -203,6 +203,7 @@ fn real_disk() -> Disk {
 fn options() -> Options {
     Options {
         id: id(1),
+        boot_nonce: 1,
         seed: 42,
         election_ticks: 10,
         heartbeat_ticks: 2,

@@ -24,7 +24,6 @@ use super::{
 use crate::{
     collections::CollectOrdered,
     driver::{HostSequence, SystemClock},
-    node::Node,
     tcp::TcpHandle,
 };
 
@@ -101,7 +100,8 @@ impl Runtime {
     }
 
     /// Lets the node's thread watch for changes while the returned flag is set. That thread wakes
-    /// for heartbeats anyway. It also sets `hurries` while its requests wait for a permit.
+    /// for heartbeats anyway. It also sets `hurries` while its requests wait for a permit or a
+    /// tie-break.
     fn wake_on_change(&self, wake: Sender<Signal>, hurries: Arc<AtomicBool>) -> Arc<AtomicBool> {
         let sleeping = Arc::new(AtomicBool::new(false));
         let is_sleeping = Arc::clone(&sleeping);
@@ -109,8 +109,8 @@ impl Runtime {
         let clock = self.clock.handle();
         let mut next_check = Duration::ZERO;
         self.hosts.set_observer(move |node| {
-            let expects_permit = node.is_some_and(Node::expects_permit);
-            if !hurries.swap(expects_permit, Ordering::Relaxed) && expects_permit {
+            let needs_anchor = node.is_some_and(|node| node.expects_permit() || node.has_new_tie());
+            if !hurries.swap(needs_anchor, Ordering::Relaxed) && needs_anchor {
                 // A full channel already has a signal.
                 let _ = wake.try_send(Signal::Wake);
             }
@@ -175,6 +175,7 @@ impl Runtime {
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between two turns while a new leader waits for its first permit, for at most a second.
-/// That takes several turns, which at the usual pace would use up the margin of a fast takeover.
+/// The time between two turns while the node waits for its first permit or for a tie-break, for at
+/// most a second. Each takes several turns, which at the usual pace would use up the margin of a
+/// fast takeover.
 const HURRIED_INTERVAL: Duration = Duration::from_millis(2);

@@ -73,6 +73,8 @@ pub(crate) use cluster::numbered::is_replacement;
 pub(crate) use cluster::numbered::observer_marker;
 pub use cluster::peers::StepError;
 #[cfg(feature = "tcp")]
+pub(crate) use cluster::ties::RecordedOffer;
+#[cfg(feature = "tcp")]
 pub(crate) use replication::permits::PermitRequest;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
@@ -141,10 +143,12 @@ use crate::{
         cluster::order::Order,
         cluster::owner::OwnerInput,
         cluster::releases::Releases,
+        cluster::ties::Ties,
         invariants::LogEnd,
         replication::entries::Unapplied,
         replication::leader::Leadership,
         replication::log::AppliedLog,
+        replication::stall::CommitProgress,
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
         requests::claims::Claims,
@@ -198,6 +202,8 @@ pub struct Node {
     releases: Releases,
     full_disks: FullDisks,
     consensus: Consensus,
+    commit_progress: CommitProgress,
+    ties: Ties,
     following: Following,
     /// `Some` while this member is the leader.
     leadership: Option<Leadership>,
@@ -270,6 +276,8 @@ impl Node {
         self.drain.is_due = true;
         self.warn_of_stalled_write();
         self.tick_consensus();
+        self.tick_commit_progress();
+        self.update_tie();
         self.tick_floor();
         self.tick_requests();
         self.tick_keep_alives();
@@ -339,6 +347,8 @@ impl Node {
             self.drain.is_due = true;
             self.note_likely_cause(peer, Cause::Disconnected);
             self.consensus.suspect(peer);
+            self.heard.note_closed(peer);
+            self.update_tie();
             if let Some(leadership) = &mut self.leadership {
                 leadership.disconnected(peer);
             }

@@ -56,7 +56,7 @@ impl World {
     };
 
     /// The limits of the supported round trip and commit latency, on all links and disks.
-    #[cfg(all(test, feature = "tcp"))]
+    #[cfg(feature = "tcp")]
     pub(super) const FARTHEST: Self = Self {
         topology: Topology::Uniform(LATENCY_MAX),
         commit_latency: LATENCY_MAX,

@@ -3,6 +3,7 @@
 #
 #   orders         anchors/examples/orders
 #   orders-0_6     the same example of release 0.6, with the libraries of that release
+#   orders-0_7     the same for release 0.7
 #   orders-manual  the copy that docs/service.md makes, whose leader ends if the file /broken exists
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -32,7 +33,7 @@ build anchors orders
 
 copies=$target/anchored-images
 rm -rf "$copies"
-mkdir -p "$copies"/{manual,released}
+mkdir -p "$copies"/{manual,0.6,0.7}
 
 cp -rp anchors/{src,examples,tests} "$copies/manual"
 program=$copies/manual/examples/orders-manual
@@ -42,6 +43,11 @@ edit '/^async fn dispatch/,/^}/s|while |while !std::path::Path::new("/broken").e
     "$program/app.rs"
 build_copy "$copies/manual" orders-manual "$tree"
 
-git archive "$commit" | tar -x -C "$copies/released"
-cp -p "$copies"/released/anchors/examples/{orders,orders-0_6}.rs
-build_copy "$copies/released/anchors" orders-0_6 ..
+git archive "$commit" | tar -x -C "$copies/0.6"
+cp -p "$copies"/0.6/anchors/examples/{orders,orders-0_6}.rs
+build_copy "$copies/0.6/anchors" orders-0_6 ..
+
+. .ci/release.sh 0.7
+git archive "$commit" | tar -x -C "$copies/0.7"
+cp -rp "$copies"/0.7/anchors/examples/{orders,orders-0_7}
+build_copy "$copies/0.7/anchors" orders-0_7 ..

@@ -1,4 +1,4 @@
-"""Helm, an upgrade from release 0.6, and the steps of the manual."""
+"""Helm, upgrades from earlier releases, and the steps of the manual."""
 
 import re
 import subprocess
@@ -10,16 +10,22 @@ from tempfile import TemporaryDirectory
 
 from anchored_scenarios import lose
 from deployment import MANIFEST, Deployment
-from kubelet import MANUAL_IMAGE, RELEASED_IMAGE, RESTART_SECONDS, Pod
-from recovery_scenarios import RECOVER_AFTER_SECONDS, await_setting, has_quorum, recovery
+from kubelet import MANUAL_IMAGE, RELEASED_IMAGES, RESTART_SECONDS, Pod
+from recovery_scenarios import (
+    RECOVER_AFTER_SECONDS,
+    await_setting,
+    has_quorum,
+    lose_one_of_two,
+    recovery,
+)
 
 JOB_START = re.compile(r"^(dispatching|shipping partition=\d) token=(\d+)\n", re.MULTILINE)
 
 
 def upgrade(service: Deployment) -> None:
     """Each step keeps the tree and the Lease, which only the manifest of 0.6 has."""
-    service.load(released_manifest())
-    service.edit("orders:1", RELEASED_IMAGE)
+    service.load(released_manifest("0.6"))
+    service.edit("orders:1", RELEASED_IMAGES["0.6"])
     service.helm_install()
     service.settle(founded="empty")
     lease = service.plane.request("GET", service.lease)["metadata"]["uid"]
@@ -33,7 +39,7 @@ def upgrade(service: Deployment) -> None:
 
     service.run("helm", "rollback", "orders")
     service.settle()
-    assert {pod.container["image"] for pod in service.pods()} == {RELEASED_IMAGE}
+    assert {pod.container["image"] for pod in service.pods()} == {RELEASED_IMAGES["0.6"]}
 
     service.add_variable("UPGRADE_DELAY_SECONDS", 5)
     service.helm_install()
@@ -46,9 +52,37 @@ def upgrade(service: Deployment) -> None:
         lose(service, service.pods()[1:])
 
 
+def upgrade_of_two(service: Deployment) -> None:
+    """Two replicas of 0.7 are upgraded and rolled back. Only a finished upgrade breaks ties."""
+    service.load(released_manifest("0.7"))
+    service.edit("orders:1", RELEASED_IMAGES["0.7"])
+    service.edit("replicas: 3", "replicas: 2")
+    service.start_traffic()
+    service.helm_install()
+    service.settle(founded="empty")
+
+    service.load(MANIFEST.read_text())
+    service.edit("replicas: 3", "replicas: 2")
+    service.helm_install()
+    service.settle()
+    assert service.status(service.raft_leader())["release"] == "0.7"
+    assert "offer" not in service.record(), service.record()
+
+    service.run("helm", "rollback", "orders")
+    service.settle()
+    assert {pod.container["image"] for pod in service.pods()} == {RELEASED_IMAGES["0.7"]}
+
+    service.add_variable("UPGRADE_DELAY_SECONDS", 5)
+    service.helm_install()
+    service.settle()
+    service.until("an offer", lambda: "offer" in service.record())
+    service.settle()
+    lose_one_of_two(service, is_holder=False)
+
+
 def released_role(service: Deployment) -> None:
     """The example works under the manifest of 0.6, whose role cannot create the Lease."""
-    service.load(released_manifest())
+    service.load(released_manifest("0.6"))
     service.start()
     service.kubectl("delete", "lease", "orders")
     service.change(replicas=4)
@@ -138,10 +172,11 @@ def manual_program(service: Deployment) -> None:
     service.kubelet.restart_seconds = float("inf")
     fail_dispatcher(service)
     fail_dispatcher(service)
-    # The last pod has no quorum. Unless it recovers first, the restarts would race with a recovery.
+    # The failures are a TTL apart, so the last pod usually goes on alone, and otherwise recovers.
     [last] = [pod for pod in pods if pod.is_running()]
-    service.until("the recovery", lambda: "recovering automatically" in last.log.read_text())
+    service.until("its next job", lambda: job_owners(service)["dispatching"] is last)
     service.until("its quorum", lambda: has_quorum(last))
+    has_recovered = "recovering automatically" in last.log.read_text()
     fail_dispatcher(service)
     for pod in pods:
         (pod.sandbox.root / "broken").unlink()
@@ -150,7 +185,7 @@ def manual_program(service: Deployment) -> None:
     service.kubelet.allows_failures = False
     # Only the module `testbed` prints a history.
     service.update()
-    service.settle(founded="survivor")
+    service.settle(founded="survivor" if has_recovered else None)
 
 
 def fail_dispatcher(service: Deployment) -> None:
@@ -160,13 +195,14 @@ def fail_dispatcher(service: Deployment) -> None:
     service.until("its job to fail", lambda: pod.exit_codes == [1])
 
 
-def released_manifest() -> str:
-    script = '. .ci/release.sh 0.6 && git show "$commit:docs/deploy/anchored.yaml"'
+def released_manifest(release: str) -> str:
+    script = f'. .ci/release.sh {release} && git show "$commit:docs/deploy/anchored.yaml"'
     return subprocess.check_output(["bash", "-c", script], cwd=MANIFEST.parents[2], text=True)
 
 
 SCENARIOS: dict[str, Callable[[Deployment], None]] = {
     "upgrade": upgrade,
+    "upgrade_of_two": upgrade_of_two,
     "manual_chart": manual_chart,
     "manual_program": manual_program,
     "reinstall": reinstall,

@@ -24,10 +24,14 @@ ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 RESTART_SECONDS = 2
 HTTP_PORT = 8000
 PROBE_PORT = 8080
-RELEASED_IMAGE = "orders:0.6"
+RELEASED_IMAGES = {"0.6": "orders:0.6", "0.7": "orders:0.7"}
 MANUAL_IMAGE = "orders:manual"
 # The programs of build_images.sh. Every other image is the program `service`.
-IMAGES = {RELEASED_IMAGE: "orders-0_6", MANUAL_IMAGE: "orders-manual"}
+IMAGES = {
+    RELEASED_IMAGES["0.6"]: "orders-0_6",
+    RELEASED_IMAGES["0.7"]: "orders-0_7",
+    MANUAL_IMAGE: "orders-manual",
+}
 
 
 class Kubelet:

@@ -1,7 +1,7 @@
 """The events of docs/anchor-events.md, "What happens", with `recover_after` and under HTTP traffic.
 
-No scenario calls a rescue. Pauses are only reported, because they depend on the load of the
-machine. The simulator checks their bounds.
+No scenario calls a rescue. Except for that of a tie-break, pauses are only reported, because they
+depend on the load of the machine. The simulator checks their bounds.
 """
 
 import math
@@ -14,16 +14,24 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
+from itertools import pairwise
 
 import anchored_scenarios
-from anchored_scenarios import PATIENCE_SECONDS, copy_lease, lose, restart, uninterrupted
+from anchored_scenarios import (
+    PATIENCE_SECONDS,
+    await_replacement,
+    copy_lease,
+    lose,
+    restart,
+    uninterrupted,
+)
 from deployment import MANIFEST, Deployment
-from kubelet import NODES, Pod
+from kubelet import HTTP_PORT, NODES, Pod
 from postgres import Postgres
 from sandbox import HOST, HOST_IPV6
 
-ALERTS = MANIFEST.parents[2] / "examples/monitoring/anchor-alerts.yaml"
 RECOVER_AFTER_SECONDS = 20
+TIE_BREAK_SECONDS = 3
 
 
 def kills(service: Deployment) -> None:
@@ -48,11 +56,64 @@ def node_with_two_voters(service: Deployment) -> None:
 
 
 def one_of_two(service: Deployment, is_holder: bool) -> None:
+    """The lost pod is the Raft leader once, and the follower once."""
     service.start(2)
+    for loses_raft_leader in True, False:
+        holder = service.job_leader()
+        [leader] = [
+            pod for pod in service.pods() if (pod is holder) == (is_holder == loses_raft_leader)
+        ]
+        transfer_leadership(service, leader)
+        lose_one_of_two(service, is_holder)
+
+
+def lose_one_of_two(service: Deployment, is_holder: bool) -> None:
+    """Checks that the other pod goes on with its cluster, its orders and any job that it has."""
     holder = service.job_leader()
-    with measured(service), recovery(service, "survivor"):
-        lose(service, [pod for pod in service.pods() if (pod is holder) == is_holder])
+    [lost] = [pod for pod in service.pods() if (pod is holder) == is_holder]
+    [survivor] = [pod for pod in service.pods() if pod is not lost]
+    earlier = metric(survivor, "quorate_tie_breaks_total")
+    # The replacement must not join until the status has shown that the survivor is alone.
+    service.kubelet.blocked_ports = [service.plane.port]
+
+    with ExitStack() as checks:
+        checks.enter_context(measured(service, "the job") if is_holder else uninterrupted(service))
+        lost.lose()
+        pause = longest_pause_of_orders(survivor)
+        assert service.status(survivor)["depends_on_one_voter"]
+        assert "depends on one voter" in service.ask(survivor, "status")
+        await_replacement(service, [lost])
+        service.set_anchor_reachable(True)
+        service.settle()
+
+    service.figures.append(f"orders paused for {pause:.1f} s")
+    assert pause <= TIE_BREAK_SECONDS, f"the survivor took no order for {pause:.1f} s"
+    assert metric(survivor, "quorate_tie_breaks_total") == earlier + 1
+    assert "going on without the other of two voters" in survivor.log.read_text()
+    assert not service.status(survivor)["depends_on_one_voter"]
     service.history().check_no_write_lost()
+
+
+def longest_pause_of_orders(pod: Pod) -> float:
+    """Places orders of new customers for longer than a TTL. Returns the longest time without one."""
+    times = [time.monotonic()]
+    while time.monotonic() < times[0] + 12:
+        if pod.http("POST", f"/orders/{time.time_ns()}", HTTP_PORT)[0] == 200:
+            times.append(time.monotonic())
+        time.sleep(0.05)
+    return max(later - earlier for earlier, later in pairwise([*times, time.monotonic()]))
+
+
+def transfer_leadership(service: Deployment, pod: Pod) -> None:
+    """Makes `pod` the Raft leader of two, by taking the anchor from the other for a while."""
+    leader = service.raft_leader()
+    if leader is not pod:
+        leader.sandbox.block(ports=[service.plane.port])
+        service.until("the handover", lambda: service.raft_leader() is pod)
+        leader.sandbox.block()
+        # A call that hangs is given up only after 5 s.
+        time.sleep(10)
+        service.settle()
 
 
 def only_replica(service: Deployment) -> None:
@@ -293,8 +354,8 @@ def waits_for_anchor(pod: Pod) -> bool:
 
 
 def metric(pod: Pod, name: str, label: str = "") -> float:
-    """Returns the sum of the series with this label, of a metric that an alert uses."""
-    assert name in ALERTS.read_text()
+    """Returns the sum of the series with this label, of a metric that the manual lists."""
+    assert name in (MANIFEST.parents[1] / "observing.md").read_text()
     status, text = pod.http("GET", "/metrics")
     assert status == 200, text
     lines = [line for line in text.splitlines() if line.startswith(name + "{") and label in line]

@@ -7,7 +7,8 @@
 //! value only that seed of it.
 //! `--offender` does the same for a client that overloads the cluster, which runs only on request.
 //! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL,
-//! `--anchored`, for instances with an anchor, and `--recovery`, for their automatic recovery.
+//! `--anchored`, for instances with an anchor, `--recovery`, for their automatic recovery, and
+//! `--tie-breaks`, for their loss of one of two voters.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -180,4 +181,5 @@ const OPTIONS: [&str; 22] = [
     "--schedules",
     "--anchored",
     "--recovery",
+    "--tie-breaks",
 ];

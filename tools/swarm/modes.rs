@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use quorate::sim::{
-    run_anchored, run_numbered, run_recovery,
+    run_anchored, run_numbered, run_recovery, run_tie_breaks,
     swarm::{run_obstacles, run_offender, run_schedules},
 };
 
@@ -49,7 +49,7 @@ impl Mode {
     }
 }
 
-pub(super) const MODES: [Mode; 6] = [
+pub(super) const MODES: [Mode; 7] = [
     Mode {
         flag: "--numbered",
         name: "numbered servers",
@@ -75,6 +75,13 @@ pub(super) const MODES: [Mode; 6] = [
         flag: "--recovery",
         name: "automatic recovery",
         run_seed: run_recovery,
+        is_default: false,
+        keeps_going: true,
+    },
+    Mode {
+        flag: "--tie-breaks",
+        name: "tie-breaks",
+        run_seed: run_tie_breaks,
         is_default: false,
         keeps_going: true,
     },

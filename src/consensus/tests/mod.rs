@@ -70,6 +70,7 @@ pub(super) fn id(id: u64) -> NodeId {
 pub(super) fn options(node: u64) -> Options {
     Options {
         id: id(node),
+        boot_nonce: node,
         seed: 42,
         election_ticks: 10,
         heartbeat_ticks: 2,

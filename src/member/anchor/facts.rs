@@ -8,6 +8,7 @@ use std::{cmp::Reverse, time::Duration};
 
 use super::{Call, Record};
 use crate::{
+    consensus::OfferId,
     id::{Lineage, NodeId},
     member::introduction::{Introduction, LogPosition},
     node::{PermitRequest, Status},
@@ -86,6 +87,8 @@ pub(in crate::member) enum Step {
     Join(Lineage),
     /// Ask the node for a [`PermitRequest`], and pass that to the protocol.
     RequestPermit,
+    /// Tell the node with this boot that it has won the offer, and may go on without its partner.
+    BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Stop the instance, which has left.
     Stop,
 }
@@ -133,11 +136,12 @@ impl Rank {
 }
 
 impl Facts<'_> {
-    /// Returns the leader of the cluster `lineage`, if this instance or a peer follows one.
+    /// Returns the leader of the cluster `lineage`, if this instance or a peer follows one that
+    /// commits.
     pub(super) fn leader_of(&self, lineage: Option<Lineage>) -> Option<NodeId> {
         let lineage = lineage?;
         if let Standing::Member(MemberFacts { status, .. }) = self.standing {
-            if status.lineage == lineage && status.leader.is_some() {
+            if status.lineage == lineage && status.working_leader().is_some() {
                 return status.leader;
             }
         }

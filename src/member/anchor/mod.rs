@@ -8,6 +8,7 @@
 //! - `protocol/founding.rs` has the waits before a founding, and the founder's write.
 //! - `protocol/renewal.rs` and `protocol/recovery.rs` add the rules of automatic recovery, for the
 //!   leader and for the other instances.
+//! - `protocol/tie_break.rs` makes and claims the offer with which one of two voters goes on alone.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
 

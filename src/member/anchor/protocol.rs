@@ -6,15 +6,16 @@
 mod founding;
 mod recovery;
 mod renewal;
+mod tie_break;
 
 use std::{iter, time::Duration};
 
 pub(in crate::member) use self::founding::SpaceShortage;
-use self::renewal::Renewals;
+use self::{renewal::Renewals, tie_break::Claims};
 use super::{
     activity::Activity,
     facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
-    record::{Record, Relation, State},
+    record::{Offer, Record, Relation, State},
     register::{Reading, Register, Reply},
     rescue::Rescue,
 };
@@ -43,6 +44,7 @@ pub(in crate::member) struct Protocol {
     /// The option for automatic recovery, which this instance applies as a leader or a founder.
     recover_after: Option<RecoveryWait>,
     renewals: Renewals,
+    claims: Claims,
     /// The last time at which an instance with better data than this one was heard.
     better_data_heard_at: Option<Duration>,
     /// Whether the last attempt to found a cluster has followed an automatic mark.
@@ -83,6 +85,7 @@ impl Protocol {
             never_found: settings.never_found,
             recover_after: settings.recover_after(),
             renewals: Renewals::default(),
+            claims: Claims::default(),
             better_data_heard_at: None,
             is_recovering: false,
             kept: None,
@@ -243,10 +246,14 @@ impl Protocol {
         }
 
         let status = member.status;
+        if let Some(decision) = self.decide_in_tie(status, facts) {
+            return decision;
+        }
         let mut own = running_record(status);
         own.members.clone_from(&member.addresses);
         let Some(relation) = self.relation(&own.lineages) else { return Decision::default() };
-        let has_leader = status.leader.is_some();
+        // The renewals of a cluster that cannot commit would prevent a recovery or a rescue.
+        let has_leader = status.working_leader().is_some();
         let is_vacant = self.is_vacant();
         if let Some(decision) = self.decide_with_recovery(&own, relation, member, facts) {
             return decision;
@@ -260,6 +267,9 @@ impl Protocol {
             // The member writes even without a leader, or an empty cluster could take the place of
             // its data.
             Relation::Outdated => {
+                if Mutant::RestoresOffer.active() {
+                    own.offer = status.tie.map(|id| Offer { id, winner: None });
+                }
                 if !Mutant::LeavesBlankRecord.active() {
                     self.register.replace(own);
                 }
@@ -279,7 +289,8 @@ impl Protocol {
                 // Members that have all moved can find each other only through the record.
                 self.enter_in_record(false, facts);
                 if member.is_isolated {
-                    return Decision::wait(self.lost_quorum_message());
+                    let prefix = if status.tie.is_some() { LOST_TIE } else { "" };
+                    return Decision::wait(format!("{prefix}{}", self.lost_quorum_message()));
                 }
             }
             Relation::Rescuing => return self.try_to_found(facts),
@@ -457,7 +468,7 @@ impl Protocol {
             // One renewal in each interval is enough. At a slow anchor, those of three voters would
             // leave no gap in which a new instance could apply.
             let has_news = status.leader == Some(status.id) && record.members != own.members;
-            has_news || !reading.is_renewed_by_other
+            has_news || self.must_make_offer(status) || !reading.is_renewed_by_other
         } else {
             // A learner writes only if the voters do not, so that a live cluster is not rescued.
             facts.now >= reading.since + RENEWAL_INTERVAL * 3 / 2
@@ -465,12 +476,13 @@ impl Protocol {
         if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
             return;
         }
-        self.write_renewal(own, facts);
+        self.write_renewal(own, status, facts);
     }
 
     /// Replaces the record with `own`, and keeps what only the record knows. Returns `false` if no
     /// read has just finished.
-    fn write_renewal(&mut self, mut own: Record, facts: &Facts<'_>) -> bool {
+    fn write_renewal(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) -> bool {
+        own.offer = self.offer_for_renewal(status);
         let record = self.register.record().expect("a missing record is outdated");
         // Once an empty tree may have served, earlier data must not return.
         if record.lineage() == own.lineage() && !self.renewals.is_for_empty_start() {
@@ -521,7 +533,7 @@ impl Protocol {
     fn read_interval(&self, facts: &Facts<'_>) -> Duration {
         let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
         let status = member.status;
-        if status.leader.is_none() || self.rescue.is_some() {
+        if status.working_leader().is_none() || status.tie.is_some() || self.rescue.is_some() {
             return POLL_INTERVAL;
         }
         // New instances and a rescue find the members only at the addresses in the record.
@@ -529,7 +541,8 @@ impl Protocol {
             record.lineage() == Some(status.lineage)
                 && (record.state != State::Running || record.members != member.addresses)
         });
-        if status.leader == Some(status.id) && (is_behind || self.register.error().is_some()) {
+        let must_write = is_behind || self.must_make_offer(status);
+        if status.leader == Some(status.id) && (must_write || self.register.error().is_some()) {
             return POLL_INTERVAL;
         }
         if status.recovery.is_some() {
@@ -618,4 +631,6 @@ const SUCCESSOR_WAIT: Duration = Duration::from_secs(20);
 pub(crate) const LEAVE_TIMEOUT: Duration = SUCCESSOR_WAIT.saturating_mul(2);
 const READING: &str = "reading the anchor";
 const FOUNDING: &str = "founding a new cluster";
+const LOST_TIE: &str = "the anchor does not let this instance go on without the other voter, which \
+    may be serving alone, so check the connection between them; ";
 const RESCUE: &str = "quorate rescue --data DIR";

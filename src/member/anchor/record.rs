@@ -7,6 +7,7 @@ use thiserror::Error;
 use crate::{
     collections::{CollectOrdered, SmallMap},
     config::{MEMBERS_MAX, RecoveryWait},
+    consensus::OfferId,
     id::Lineage,
     tcp::is_address,
 };
@@ -37,6 +38,15 @@ pub(crate) struct Record {
     pub(crate) nonce: u64,
     /// The time since the Unix epoch at which jobs could last run, in whole milliseconds.
     pub(crate) active_at: Option<Duration>,
+    pub(crate) offer: Option<Offer>,
+}
+
+/// The permission for one of two voters to go on without the other (docs/design/tie-break.md).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Offer {
+    pub(crate) id: OfferId,
+    /// The boot nonce of the member that has claimed the offer, or `None` while it is open.
+    pub(crate) winner: Option<u64>,
 }
 
 /// The state of the cluster that a record describes.
@@ -102,6 +112,7 @@ impl Record {
             renewal: 0,
             nonce: 0,
             active_at: None,
+            offer: None,
         }
     }
 
@@ -171,6 +182,10 @@ impl Record {
         if let Some(active_at) = self.active_at {
             text.push_str(&format!("\nactive {}", active_at.as_millis()));
         }
+        if let Some(Offer { id, winner }) = self.offer {
+            let winner = winner.map_or(OPEN.to_owned(), |nonce| nonce.to_string());
+            text.push_str(&format!("\noffer {id} {winner}"));
+        }
         text.push_str(&format!("\ngenerations {}\nlineages", self.generations));
         for lineage in self.lineages.iter().take(LINEAGES_MAX) {
             text.push_str(&format!(" {lineage}"));
@@ -224,6 +239,8 @@ impl Record {
                 .one("active", |word| word.parse().ok())
                 .ok()
                 .map(Duration::from_millis),
+            // An offer that cannot be parsed counts as deleted, and the leader makes a new one.
+            offer: fields.one("offer", parse_offer).ok(),
         };
 
         let needs_lineage = !matches!(record.state, State::Blank | State::Rescuing { .. });
@@ -282,6 +299,12 @@ fn parse_wait(word: &str) -> Option<Option<Duration>> {
     Some(Some(Duration::from_secs(seconds.into())))
 }
 
+fn parse_offer(line: &str) -> Option<Offer> {
+    let (id, winner) = line.split_once(' ')?;
+    let winner = if winner == OPEN { None } else { Some(winner.parse().ok()?) };
+    Some(Offer { id: id.parse().ok()?, winner })
+}
+
 /// Returns whether `address` is valid, and can be written as one word of a record.
 fn is_listable(address: &str) -> bool {
     is_address(address) && address.bytes().all(|byte| byte.is_ascii_graphic())
@@ -297,6 +320,7 @@ fn escape(cluster: &str) -> String {
 pub(super) const MARK_WAIT: Duration = Duration::from_secs(5);
 const HEADER: &str = "quorate-anchor 1";
 const ENDLESS: &str = "endless";
+const OPEN: &str = "open";
 const STATES: [(&str, State); 6] = [
     ("blank", State::Blank),
     ("founding", State::Founding),
@@ -349,6 +373,19 @@ mod tests {
         assert_eq!(record.active_at, Some(Duration::from_millis(1_500)));
         assert_eq!(record.to_text("orders"), with("1500"));
         assert_eq!(Record::parse(&with("soon"), "orders").unwrap().to_text("orders"), TEXT);
+    }
+
+    #[test]
+    fn an_offer_is_open_or_has_a_winner_and_a_damaged_one_counts_as_deleted() {
+        let with = |words| TEXT.replace("nonce 5", &format!("nonce 5\noffer {words}"));
+        for (words, winner) in [("3 open", None), ("3 0", Some(0)), ("3 12", Some(12))] {
+            let record = Record::parse(&with(words), "orders").unwrap();
+            assert_eq!(record.offer, Some(Offer { id: OfferId::new(3).unwrap(), winner }));
+            assert_eq!(record.to_text("orders"), with(words));
+        }
+        for words in ["", "3", "3 ", "0 open", "3 opened", "3 12 open", "x open"] {
+            assert_eq!(Record::parse(&with(words), "orders").unwrap().offer, None, "{words:?}");
+        }
     }
 
     #[test]

@@ -368,7 +368,7 @@ impl Register {
         }
     }
 
-    fn random_number(&mut self) -> u64 {
+    pub(super) fn random_number(&mut self) -> u64 {
         u128::from_le_bytes(self.random_bytes()) as u64
     }
 }

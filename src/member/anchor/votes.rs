@@ -15,6 +15,9 @@ pub(in crate::member) struct ClusterView {
     pub(in crate::member) members: Vec<MemberView>,
     /// The instances that ask to be added, and are not members yet.
     pub(in crate::member) applicants: Vec<NodeId>,
+    /// Whether two voters would survive the loss of either. That needs a working anchor and a
+    /// finished upgrade.
+    pub(in crate::member) breaks_ties: bool,
 }
 
 /// The leader's view of one member.
@@ -65,8 +68,14 @@ impl ClusterView {
         // A healthy voter can leave only if those that remain are a quorum.
         let is_in_the_way =
             self.voters().count() > VOTERS || self.voters().any(|voter| voter.leaves);
-        let is_replaceable = self.candidate().is_some() && !Mutant::DeadVoterStays.active();
-        if is_in_the_way || is_replaceable { Some(Change::Demote(absent.id)) } else { None }
+        let is_replaceable = self.candidate().is_some();
+        // Two of three voters survive no further loss, but two of two do.
+        let weakens_others = self.breaks_ties && !Mutant::KeepsDeadThirdVoter.active();
+        let is_useless = (is_replaceable || weakens_others) && !Mutant::DeadVoterStays.active();
+        if is_in_the_way || is_useless {
+            return Some(Change::Demote(absent.id));
+        }
+        None
     }
 
     /// Fills a vacancy, or adds a fourth voter in place of one that leaves or shares its machine.
@@ -76,11 +85,11 @@ impl ClusterView {
         if voters == 1 && !self.may_share_sole_vote(candidate) {
             return None;
         }
-        if voters < VOTERS {
-            return Some(Change::Promote(candidate.id));
-        }
         if voters > VOTERS || !self.voters().all(|voter| voter.is_healthy) {
             return None;
+        }
+        if voters < VOTERS {
+            return Some(Change::Promote(candidate.id));
         }
         let spreads = candidate.machine.is_some()
             && self.neighbors(candidate) == 0
@@ -93,11 +102,12 @@ impl ClusterView {
 
     /// Returns whether the only voter may make `candidate` the second one.
     ///
-    /// Two voters are no quorum without either of them. A new instance whose application fails at
-    /// its start would therefore take the healthy one down.
+    /// Without tie-breaks, two voters are no quorum without either of them. A new instance whose
+    /// application fails at its start would then take the healthy one down.
     fn may_share_sole_vote(&self, candidate: &MemberView) -> bool {
         let available = self.members.iter().filter(|member| member.is_available()).count();
-        available >= VOTERS
+        self.breaks_ties
+            || available >= VOTERS
             || candidate.running_for >= PROBATION
             || self.voters().any(|voter| voter.leaves)
     }
@@ -146,10 +156,10 @@ impl ClusterView {
 
 /// The number of voters, if there are that many instances.
 pub(crate) const VOTERS: usize = 3;
-/// The time for which the second instance must run before it gets a vote. It is about the start of
-/// an application, to which no timeout of the cluster relates.
+/// The time for which the second instance must run before it gets a vote, if ties cannot be broken.
+/// It is about the start of an application, to which no timeout of the cluster relates.
 const PROBATION: Duration = Duration::from_secs(60);
-/// The absence after which a voter is demoted, if it can be replaced.
+/// The absence after which a voter is demoted.
 const VOTER_ABSENCE_MAX: Duration = Duration::from_secs(5);
 /// The absence after which a learner is removed. By then its sessions have expired, so a learner
 /// that returns loses nothing by joining anew.
@@ -174,6 +184,10 @@ mod tests {
             leaves: kind / 2 % 3 == 1,
             machine: Some(kind / 6),
         }
+    }
+
+    fn view(members: Vec<MemberView>) -> ClusterView {
+        ClusterView { leader: members[0].id, members, applicants: Vec::new(), breaks_ties: false }
     }
 
     fn has_quorum(cluster: &ClusterView) -> bool {
@@ -201,14 +215,14 @@ mod tests {
 
     #[test]
     fn every_small_cluster_settles_on_healthy_voters_on_different_machines() {
-        for code in 0..2 * 18_u64.pow(4) {
-            let kinds = [0, 1, 2, 3].map(|digit| code / 2 / 18_u64.pow(digit) % 18);
+        for code in 0..4 * 18_u64.pow(4) {
+            let kinds = [0, 1, 2, 3].map(|digit| code / 4 / 18_u64.pow(digit) % 18);
             if !kinds.is_sorted() {
                 continue;
             }
             let mut members = vec![member(1, code % 2 * 2)];
             members.extend((2..).zip(kinds).map(|(number, kind)| member(number, kind)));
-            let start = ClusterView { leader: members[0].id, members, applicants: Vec::new() };
+            let start = ClusterView { breaks_ties: code / 2 % 2 == 1, ..view(members) };
             if !has_quorum(&start) || start.voters().count() > 4 {
                 continue;
             }
@@ -224,13 +238,14 @@ mod tests {
             assert_eq!(voters.len(), staying.len().min(VOTERS), "{start:?}");
             assert_eq!(machines(&voters), machines(&staying), "{start:?}");
             assert!(end.voters().count() <= VOTERS, "{start:?}");
-            let is_needed = |it: &MemberView| !it.leaves && (it.is_healthy || it.is_voter);
+            let may_stay = |it: &MemberView| it.is_healthy || (it.is_voter && !end.breaks_ties);
+            let is_needed = |it: &MemberView| !it.leaves && may_stay(it);
             assert!(end.members.iter().all(is_needed), "{start:?}");
         }
     }
 
     #[test]
-    fn a_sole_voter_shares_its_vote_only_if_it_leaves_or_the_learner_is_proven_or_not_alone() {
+    fn without_tie_breaks_a_sole_voter_keeps_its_vote_from_a_new_and_single_learner() {
         let young = |member| MemberView { running_for: PROBATION / 2, ..member };
         for (members, promotes) in [
             (vec![member(1, 0), young(member(2, 1))], false),
@@ -242,8 +257,9 @@ mod tests {
             (vec![member(1, 0), member(2, 1)], true),
         ] {
             let promotion = Change::Promote(members[1].id);
-            let cluster = ClusterView { leader: members[0].id, members, applicants: Vec::new() };
+            let cluster = view(members);
             assert_eq!(cluster.changes().contains(&promotion), promotes, "{cluster:?}");
+            assert!(ClusterView { breaks_ties: true, ..cluster }.changes().contains(&promotion));
         }
     }
 
@@ -251,7 +267,7 @@ mod tests {
     fn a_short_absence_and_an_unknown_machine_move_no_vote() {
         let changes = |third, fourth| {
             let members = vec![member(1, 0), member(2, 0), third, fourth];
-            ClusterView { leader: members[0].id, members, applicants: Vec::new() }.changes()
+            view(members).changes()
         };
         let restarting = MemberView { absent_for: VOTER_ABSENCE_MAX / 2, ..member(3, 4) };
         assert_eq!(changes(restarting, member(4, 7)), []);
@@ -269,7 +285,7 @@ mod tests {
             on(3, member(5, 1)),
         ];
         let expected = Change::Promote(members[4].id);
-        let cluster = ClusterView { leader: members[0].id, members, applicants: Vec::new() };
+        let cluster = view(members);
         assert_eq!(cluster.changes()[0], expected);
     }
 }

@@ -31,12 +31,12 @@ impl Builder {
     /// `empty` or, after a [rescue](crate::Member::rescue), `survivor`. Fencing tokens and
     /// [ids](crate::service::Ids) keep growing.
     ///
-    /// - Up to three healthy instances vote, on different machines if possible. The second of only
-    ///   two instances votes after a minute, or when the first one leaves.
+    /// - Up to three healthy instances vote, on different machines if possible. If one of two voters
+    ///   is lost, the anchor lets the other go on alone within 3 s, with its sessions and locks.
     /// - The first start takes about 17 s, and a later one up to 32 s. Calls wait for that: their
     ///   timeout counts from 40 s after the start, plus any `recover_after`.
-    /// - Without [`recover_after`](Self::recover_after), a running cluster does not depend on the
-    ///   anchor, but needs a rescue after a majority of its voters has crashed.
+    /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
+    ///   anchor, but needs a rescue if most of its voters are lost at once.
     /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
     ///   the vote. Dropping the member counts as a crash. The last instance waits 20 s for a
     ///   successor, and leaving takes at most 40 s unless you set

@@ -16,6 +16,7 @@ use crate::{
         lifecycle::{Event, Lifecycle},
     },
     node::{Role, Status, bootstrap_check::RECENT},
+    release::Release,
 };
 
 impl Controller {
@@ -44,6 +45,9 @@ impl Controller {
         }
         let Some(mut anchor) = self.anchor.take() else { return };
         let decision = anchor.turn(&self.facts(now));
+        if let Some(status) = self.member_status() {
+            self.report.recorded_offer = anchor.recorded_offer(status);
+        }
         self.anchor = Some(anchor);
 
         if let Some(step) = decision.step {
@@ -76,6 +80,9 @@ impl Controller {
             Step::Retire => self.transition(Event::Superseded),
             Step::Stop => self.stopped(super::HAS_LEFT.to_owned(), true),
             Step::RequestPermit => actions.push(Action::RequestPermit),
+            Step::BreakTie { offer, boot_nonce } => {
+                actions.push(Action::BreakTie { offer, boot_nonce });
+            }
             Step::DiscardData => actions.push(Action::DiscardData),
             Step::SaveIntent(lineage) => actions.push(Action::SaveIntent(lineage)),
             Step::Found(record) => actions.push(Action::Found(record)),
@@ -107,10 +114,14 @@ impl Controller {
                 lasting_voters += 1;
             }
         }
-        // The only voter keeps its vote from a second instance for some time, or until it leaves.
-        // A rolling update would wait for that time if the second instance did.
+        // Without tie-breaks, the only voter keeps its vote from a second instance for some time,
+        // or until it leaves. A rolling update would wait for that time if the second instance did.
         let has_sole_voter = lasting_voters == 1 && voters(status).count() == 1;
-        if has_sole_voter && !self.has_other_learner(status, leader) {
+        let leader_anchor = leader.and_then(|leader| leader.anchored.as_ref());
+        let breaks_ties = status.release >= Release::V0_8
+            && leader_anchor.is_none_or(|anchored| anchored.reaches_anchor);
+        let has_probation = has_sole_voter && !breaks_ties;
+        if has_probation && !self.has_other_learner(status, leader) {
             return false;
         }
         lasting_voters < VOTERS
@@ -137,7 +148,7 @@ impl Controller {
         let with_data = self.status().filter(|status| status.lineage != Lineage::NONE);
         Some(Anchored {
             machine: self.settings.anchor.as_ref()?.machine,
-            leader: self.member_status().and_then(|status| status.leader),
+            leader: self.member_status().and_then(Status::working_leader),
             data: anchor.data(with_data),
             has_applied: anchor.lists_applicant(self.settings.nonce),
             lists_caller: false,

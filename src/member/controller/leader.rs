@@ -306,7 +306,12 @@ impl Controller {
             });
         }
         let applicants = self.applicants(now).filter(|id| !status.members.contains_key(id));
-        ClusterView { leader: status.id, members, applicants: applicants.collect() }
+        ClusterView {
+            leader: status.id,
+            members,
+            applicants: applicants.collect(),
+            breaks_ties: self.anchor.as_ref().is_some_and(|anchor| anchor.can_break_ties(status)),
+        }
     }
 
     /// Returns the leader's view of a cluster with founders.

@@ -44,10 +44,11 @@ use super::{
     settings::Settings,
 };
 use crate::{
+    consensus::OfferId,
     id::{Lineage, NodeId},
     mutant::Mutant,
     node::{
-        Conflict, PermitRequest, Status, Waiting,
+        Conflict, PermitRequest, RecordedOffer, Status, Waiting,
         bootstrap_check::{BootstrapCheck, Permit},
     },
 };
@@ -89,6 +90,8 @@ pub(super) enum Action {
     RequestPermit,
     /// Tell the node that the record has been renewed for this request.
     GrantPermit(PermitRequest),
+    /// Tell the node with this boot that it has won the offer in the record.
+    BreakTie { offer: OfferId, boot_nonce: u64 },
 }
 
 /// The purpose for which a node was started.
@@ -185,6 +188,8 @@ pub(super) struct Report {
     pub(super) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
     pub(super) is_record_stale: bool,
+    /// The offer for a tie-break in the anchor's record.
+    pub(super) recorded_offer: RecordedOffer,
     /// Whether the instance cannot serve because of its anchor.
     pub(super) waits_for_anchor: bool,
     /// Whether the instance could probably renew the record if it led.
@@ -290,6 +295,8 @@ impl Controller {
             && known.release == current.release
             && known.recovery == current.recovery
             && known.waiting == current.waiting
+            && known.is_stalled == current.is_stalled
+            && known.tie == current.tie
             && known.peers == current.peers
             && known.members == current.members
             && known.synced == current.synced

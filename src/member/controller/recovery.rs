@@ -30,14 +30,19 @@ impl Controller {
             return;
         };
         let is_record_stale = anchor.is_record_stale(status, now);
-        let is_paused = status.waiting == Some(Waiting::Anchor);
+        let is_gated = status.waiting == Some(Waiting::Anchor);
+        // A leader that cannot commit renews nothing, which is no fault of the anchor.
+        let is_stalled = is_gated && status.is_stalled;
+        let is_paused = is_gated && !is_stalled;
         let cannot_recover =
             status.recovery.is_some() && status.leader.is_none() && anchor.has_error();
         let difference = self.setting_warning(status);
 
         self.report.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
-        if is_paused && anchor.awaits_first_permit(now) {
+        if is_stalled {
+            self.report.waiting = Some(STALLED.to_owned());
+        } else if is_paused && anchor.awaits_first_permit(now) {
             // At a slow anchor, each new leader pauses for a moment, even in a healthy update.
             self.report.waiting = Some("the new leader is renewing the anchor's record".to_owned());
         } else if is_paused {
@@ -97,3 +102,6 @@ impl Controller {
         ))
     }
 }
+
+const STALLED: &str = "the leader cannot commit, because too few voters can write: check their \
+    disks; unless that ends, the cluster recovers by itself";

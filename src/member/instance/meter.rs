@@ -20,9 +20,11 @@ impl AnchorMeter {
     pub(super) fn publish(&mut self, waits_for_anchor: bool) {
         describe_gauge!(WAITING, Unit::Count, "1 while the anchor keeps the instance from serving");
         describe_counter!(RECOVERIES, Unit::Count, "automatic recoveries that this instance led");
+        describe_counter!(TIE_BREAKS, Unit::Count, "ties of two voters that this instance won");
         self.waiting = gauge!(WAITING, "cluster" => self.cluster.clone());
         self.waiting.set(u8::from(waits_for_anchor));
-        // A rate would miss the recovery that creates its series.
+        // A rate would miss the event that creates its series.
+        self.tie_breaks().increment(0);
         for keeps_tree in [false, true] {
             self.recoveries(keeps_tree).increment(0);
         }
@@ -30,6 +32,14 @@ impl AnchorMeter {
 
     pub(super) fn count_recovery(&self, keeps_tree: bool) {
         self.recoveries(keeps_tree).increment(1);
+    }
+
+    pub(super) fn count_tie_break(&self) {
+        self.tie_breaks().increment(1);
+    }
+
+    fn tie_breaks(&self) -> Counter {
+        counter!(TIE_BREAKS, "cluster" => self.cluster.clone())
     }
 
     fn recoveries(&self, keeps_tree: bool) -> Counter {
@@ -46,3 +56,4 @@ impl Drop for AnchorMeter {
 
 const WAITING: &str = "quorate_waiting_for_anchor";
 const RECOVERIES: &str = "quorate_recoveries_total";
+const TIE_BREAKS: &str = "quorate_tie_breaks_total";

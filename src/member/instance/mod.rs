@@ -271,6 +271,11 @@ impl Instance {
                 let option = self.controller.lock().settings().recover_after();
                 self.client.grant_permit(request, option);
             }
+            Action::BreakTie { offer, boot_nonce } => {
+                self.client.win_offer(offer, boot_nonce);
+                #[cfg(feature = "metrics")]
+                self.meter.count_tie_break();
+            }
             Action::MeasureLeases => {
                 if self.calls.longest_ttl.is_none() {
                     self.calls.longest_ttl = Some(self.client.longest_ttl());
@@ -352,6 +357,9 @@ impl Instance {
         }
         if report.is_record_stale != self.published.is_record_stale {
             self.client.set_record_stale(report.is_record_stale);
+        }
+        if report.recorded_offer != self.published.recorded_offer {
+            self.client.set_recorded_offer(report.recorded_offer);
         }
         if self.published.waits_for_anchor && !report.waits_for_anchor {
             info!(self.logger, "no longer waiting for the anchor");

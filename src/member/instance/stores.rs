@@ -16,7 +16,7 @@ use crate::{
         discovery,
         succession::RescuedState,
     },
-    node::{DiskFault, Ended, LocalRecordError, OpenError, bootstrap_check::Permit},
+    node::{DiskFault, Ended, LocalRecordError, OpenError, RecordedOffer, bootstrap_check::Permit},
     wal::WalError,
 };
 
@@ -373,6 +373,7 @@ impl Instance {
         self.published.warnings.clear();
         self.published.suspends_bootstrap = false;
         self.published.is_record_stale = false;
+        self.published.recorded_offer = RecordedOffer::default();
         Ok((host, boot))
     }
 }

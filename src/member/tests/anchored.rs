@@ -56,7 +56,7 @@ fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
 
     let second = builder(&world, "2", &anchor).start().unwrap();
     ready(&[&second]);
-    assert_eq!(members(&second), (1, 2), "it is ready before it votes");
+    assert_eq!(members(&second), (2, 2), "it is ready only with a vote");
     first.stop().unwrap();
     assert_eq!(second.ids("/ids", 1).next().wait().unwrap(), id + 1);
     // On a busy machine the time may not suffice. The restart then completes the closing.
@@ -130,13 +130,14 @@ fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
     assert!(first.health().has_been_ready.is_err());
     anchor.hangs.store(false, Ordering::SeqCst);
     ready(&[&first]);
-    let second = start("2");
-    ready(&[&first, &second]);
+    let [second, third] = ["2", "3"].map(start);
+    until("all three vote", || (members(&first) == (3, 3)).then_some(()));
+    ready(&[&first, &second, &third]);
     until("a probe passes", || second.health().has_been_ready.ok());
     let lock = second.lock("/lock").acquire().wait().unwrap();
     lock.term().put("/written", "yes").wait().unwrap();
 
-    drop(first);
+    drop((first, third));
     let health = until("the quorum is lost", || {
         Some(second.health()).filter(|health| health.ready.is_err())
     });
@@ -154,6 +155,28 @@ fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
     assert_eq!(second.get("/written").wait().unwrap().unwrap(), "yes");
     let remote = Client::connect([second.transport().local_addr()]).start().unwrap();
     assert_eq!(remote.status().wait().unwrap().recover_after, Some(wait));
+}
+
+#[test]
+fn the_survivor_of_two_voters_keeps_its_cluster_and_its_lock() {
+    for survivor in [0, 1] {
+        let (world, anchor) = (World::new(&[]), InMemory::default());
+        let mut pair = Vec::new();
+        for dir in ["1", "2"] {
+            pair.push(builder(&world, dir, &anchor).start().unwrap());
+            ready(&[pair.last().unwrap()]);
+        }
+        // This write follows the confirmation in the log.
+        let survivor = pair.remove(survivor);
+        let lock = survivor.lock("/lock").acquire().wait().unwrap();
+        let origin = founded(&survivor);
+
+        drop(pair);
+        lock.term().put("/written", "alone").wait().unwrap();
+        until("the other is demoted", || (members(&survivor).0 == 1).then_some(()));
+        assert!(lock.term().is_held());
+        assert_eq!(founded(&survivor), origin);
+    }
 }
 
 #[test]

@@ -323,7 +323,7 @@ impl Node {
 /// Converts a Raft rejection to a request error, or to `None` if the change should be retried.
 fn to_request_error(error: ChangeError) -> Option<RequestError> {
     Some(RequestError::Membership(match error {
-        ChangeError::Propose(_) => return None,
+        ChangeError::Propose(_) | ChangeError::TieBreak => return None,
         ChangeError::AlreadyMember(id) => MembershipError::AlreadyMember(id),
         ChangeError::NotALearner(id) => MembershipError::NotALearner(id),
         ChangeError::NotAVoter(id) => MembershipError::NotAVoter(id),

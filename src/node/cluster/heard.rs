@@ -17,6 +17,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(in crate::node) struct PeerActivity {
     last_frame_ticks: BTreeMap<NodeId, u64>,
+    /// The peers whose connections have closed since their last frames.
+    closed: BTreeSet<NodeId>,
     /// The tick since which a change of the voters has been waiting for their responses.
     pub(in crate::node) quorum_check_since: Option<u64>,
 }
@@ -25,10 +27,25 @@ impl PeerActivity {
     /// Records that a frame from `member` was accepted.
     pub(in crate::node) fn note(&mut self, member: NodeId, tick: u64) {
         self.last_frame_ticks.insert(member, tick);
+        self.closed.remove(&member);
+    }
+
+    /// Records that the connection from `member` has closed.
+    pub(in crate::node) fn note_closed(&mut self, member: NodeId) {
+        // The transport may report any id, so the set is limited to the peers that were heard.
+        if self.last_frame_ticks.contains_key(&member) {
+            self.closed.insert(member);
+        }
     }
 
     pub(in crate::node) fn forget(&mut self, member: NodeId) {
         self.last_frame_ticks.remove(&member);
+        self.closed.remove(&member);
+    }
+
+    /// Returns `true` if the connection from `member` has closed, and no frame has arrived since.
+    pub(in crate::node) fn has_closed(&self, member: NodeId) -> bool {
+        self.closed.contains(&member)
     }
 
     /// Returns `true` if a frame from `member` was accepted within the last `ticks` ticks.
@@ -140,10 +157,14 @@ impl Node {
             _ => tick,
         };
 
-        let confirmed = voters.iter().filter(|&&voter| {
+        let has_responded = |voter: NodeId| {
             voter == self.config.id || (self.heard.after(voter, since) && self.keeps_up(voter))
-        });
-        let has_quorum = confirmed.count() * 2 > voters.len();
+        };
+        let confirmed = voters.iter().filter(|&&voter| has_responded(voter)).count();
+        // A promotion that a lost partner never acknowledges would prevent the tie-break.
+        let lacks_partner = matches!(change, MembershipChange::Promote(_))
+            && self.consensus.partner().is_some_and(|partner| !has_responded(partner.member));
+        let has_quorum = confirmed * 2 > voters.len() && !lacks_partner;
         self.heard.quorum_check_since = if has_quorum { None } else { Some(since) };
         has_quorum
     }

@@ -16,3 +16,4 @@ pub(super) mod owner;
 pub(super) mod peers;
 pub(super) mod releases;
 pub(super) mod restore;
+pub(super) mod ties;

@@ -147,6 +147,7 @@ impl Node {
             body if self.is_quarantined() => self.handle_in_quarantine(from, body),
             // Raft must not depend on a boot that a crash of this member could forget.
             Body::Raft(_) if self.admission.is_unrecorded(from) => Ok(()),
+            Body::Raft(message) if self.ignores_for_tie(from, &message) => Ok(()),
             Body::Raft(message) => self.handle_raft_message(from, message),
             body => self.handle_body(from, body),
         }
@@ -174,6 +175,7 @@ impl Node {
         let fitting = self.disk.fitting(&message.entries);
         if fitting < message.entries.len() {
             // The leader resends the remaining entries, and there may be space by then.
+            self.commit_progress.dropped_entry_bytes = message.entries[fitting].data.len();
             message.entries.truncate(fitting);
             if fitting == 0 {
                 return Ok(());

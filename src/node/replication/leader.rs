@@ -141,7 +141,7 @@ impl Leadership {
     }
 
     /// Returns the size of the next batch, which an entry must take whole.
-    fn next_bytes(&self) -> usize {
+    pub(super) fn next_bytes(&self) -> usize {
         self.buffer.first().map_or(0, Bytes::len)
     }
 

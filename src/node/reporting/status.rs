@@ -12,6 +12,7 @@ use crate::{
     collections::CollectOrdered,
     command::CommandError,
     config::{Limits, RecoverySetting},
+    consensus::OfferId,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
         Mistake, Node,
@@ -112,6 +113,10 @@ pub struct Status {
     pub recover_after: Option<Duration>,
     /// The setting behind `recover_after`, which also exists while recovery is being turned off.
     pub(crate) recovery: Option<RecoverySetting>,
+    /// Whether the member has seen no commit for some time, although there should have been one.
+    pub(crate) is_stalled: bool,
+    /// The offer to claim in the anchor's record, because the other of two voters is lost.
+    pub(crate) tie: Option<OfferId>,
     /// The latest losses of a leader, oldest first. Only for the command line.
     #[doc(hidden)]
     pub elections: Vec<Election>,
@@ -136,6 +141,16 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns the leader, unless it cannot commit as far as this member can tell.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn working_leader(&self) -> Option<NodeId> {
+        if self.is_stalled && !crate::mutant::Mutant::StalledLeaderRenews.active() {
+            None
+        } else {
+            self.leader
+        }
+    }
+
     /// Returns whether the member pauses for its disk, and so learns nothing from the others.
     #[cfg(feature = "driver")]
     pub(crate) fn waits_for_disk(&self) -> bool {
@@ -515,6 +530,8 @@ impl Node {
             upgrade: self.upgrade(),
             recover_after: self.namespace.recovery().and_then(|setting| setting.wait.finite()),
             recovery: self.namespace.recovery(),
+            is_stalled: self.is_stalled(),
+            tie: self.tie(),
             lag: self.lag(),
             promotable: self.promotable(),
             added_as_observers: member_ids
@@ -603,7 +620,7 @@ impl Node {
     }
 
     /// Returns `true` if a write has taken so long that it counts as stalled.
-    fn disk_hangs(&self) -> bool {
+    pub(in crate::node) fn disk_hangs(&self) -> bool {
         let stall_ticks = self.disk.stall_ticks();
         // The node's ticks stop while a barrier blocks it, so the caller's time is checked too.
         self.disk.blocked_for() >= self.ticks_to_duration(stall_ticks)

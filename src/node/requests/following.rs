@@ -91,7 +91,7 @@ impl Node {
 
     /// Lists members by address, because the user of a `Member` knows its peers only that way.
     /// Lists their ids instead if any address is unknown.
-    fn name_members(&self, ids: &[NodeId]) -> String {
+    pub(in crate::node) fn name_members(&self, ids: &[NodeId]) -> String {
         let addresses: Option<Vec<&str>> =
             ids.iter().map(|id| self.peers.get(id).map(|peer| peer.address.as_str())).collect();
         match addresses {

@@ -190,6 +190,8 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         promotable: BTreeSet::new(),
         added_as_observers: BTreeSet::new(),
         awaits_promotion: false,
+        is_stalled: false,
+        tie: None,
         removed_applicants: BTreeSet::new(),
         stopping: None,
         is_late_founder: false,

@@ -103,8 +103,11 @@ impl Node {
             return;
         }
         self.answer_from_snapshot();
+        self.break_tie();
         self.follow_leader();
         self.propose_comparison();
+        // The confirmation goes first, because no loss can be survived until it is applied.
+        self.confirm_offer();
         self.send_pending_change();
         self.lead();
         self.follow();

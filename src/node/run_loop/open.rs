@@ -16,7 +16,7 @@ use thiserror::Error;
 use crate::{
     config::{Backup, Config},
     consensus::{Consensus, Options, RestoredLog},
-    id::Incarnation,
+    id::{Boot, Incarnation},
     namespace::{Decoder, Namespace, RestoreKind, Scans},
     node::replication::entries::Unapplied,
     node::{
@@ -27,10 +27,10 @@ use crate::{
         cluster::order::Order,
         cluster::{
             full_disks::FullDisks, heard::PeerActivity, membership::Membership, owner::OwnerInput,
-            releases::Releases,
+            releases::Releases, ties::Ties,
         },
         invariants::LogEnd,
-        replication::log::AppliedLog,
+        replication::{log::AppliedLog, stall::CommitProgress},
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
         requests::rounds::ReadRounds,
@@ -217,7 +217,7 @@ impl Node {
         let state = (namespace, membership, AppliedLog::new(snapshot.index, schedule));
         let mut node = match restored.backlog {
             None => {
-                let consensus = open_consensus(&config, log)?;
+                let consensus = open_consensus(&config, own.boot, log)?;
                 Self::assemble(config, consensus, identity, state, next_write)
             }
             Some(backlog) => {
@@ -229,7 +229,7 @@ impl Node {
                     entries: Vec::new(),
                     may_vote: false,
                 };
-                let consensus = open_consensus(&config, at_snapshot)?;
+                let consensus = open_consensus(&config, own.boot, at_snapshot)?;
                 let mut node = Self::assemble(config, consensus, identity, state, next_write);
                 node.consensus = node.replay(&backlog, log)?;
                 node
@@ -278,6 +278,8 @@ impl Node {
             full_disks: FullDisks::default(),
             peers: BTreeMap::new(),
             consensus,
+            commit_progress: CommitProgress::default(),
+            ties: Ties::default(),
             following: Following::default(),
             leadership: None,
             membership,
@@ -464,13 +466,19 @@ fn decode_chunks(
     decode(decoder)
 }
 
-pub(super) fn open_consensus(config: &Config, log: RestoredLog) -> Result<Consensus, OpenError> {
-    Consensus::open(options(config), log).map_err(|error| OpenError::Log { why: error.to_string() })
+pub(super) fn open_consensus(
+    config: &Config,
+    boot: Boot,
+    log: RestoredLog,
+) -> Result<Consensus, OpenError> {
+    Consensus::open(options(config, boot), log)
+        .map_err(|error| OpenError::Log { why: error.to_string() })
 }
 
-fn options(config: &Config) -> Options {
+fn options(config: &Config, boot: Boot) -> Options {
     Options {
         id: config.id,
+        boot_nonce: boot.nonce,
         seed: config.seed,
         election_ticks: config.election_ticks,
         heartbeat_ticks: config.heartbeat_ticks,

@@ -72,7 +72,7 @@ impl Node {
         })?;
         result?;
         log.entries.splice(..0, loaded);
-        open_consensus(&self.config, log)
+        open_consensus(&self.config, self.admission.incarnation().boot, log)
     }
 
     /// Applies committed entries, and advances the snapshot position of `log` past them.
@@ -90,7 +90,7 @@ impl Node {
             entries: entries.clone(),
             may_vote: false,
         };
-        self.consensus = open_consensus(&self.config, piece)?;
+        self.consensus = open_consensus(&self.config, self.admission.incarnation().boot, piece)?;
         self.unapplied.restored_through = index;
         self.unapplied.extend(entries);
         self.apply_committed();

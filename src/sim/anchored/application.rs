@@ -49,6 +49,8 @@ pub(super) struct Application {
     /// Whether it keeps the lock for as long as its lease lasts.
     pub(super) keeps_lock: bool,
     pub(super) term: Option<Term>,
+    /// The term of a second lock, which its side work may keep.
+    pub(super) own_term: Rc<RefCell<Option<Term>>>,
     /// Whether it has yet to ask for the lock.
     pub(super) is_idle: bool,
     /// Further work, which runs beside the lock.

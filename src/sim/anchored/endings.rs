@@ -52,8 +52,6 @@ fn needs_rescue(ending: Ending, phase: Phase, instances: usize) -> bool {
         (Phase::Closing, _) | (Phase::New | Phase::Voting | Phase::Leaving, 1) => {
             is_killed || lacks_anchor
         }
-        // "one of two voters is killed"
-        (Phase::Voting | Phase::Leaving, 2) => is_killed,
         _ => false,
     }
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, mem, time::Duration};
 
 use super::{Deployment, PRODUCTION, STAGING, ensure};
 use crate::{
+    id::Lineage,
     member::{ALLOW_EMPTY, RescueError, anchor::VOTERS},
     op::reserved,
     path::Path,
@@ -132,10 +133,14 @@ impl Deployment {
     pub(super) fn delete_the_record(&mut self) -> Result<(), String> {
         // The cluster must be able to reach the anchor.
         self.anchor().fault_ppm = 0;
-        let now = self.cluster.now;
-        self.anchor().set(None, now);
+        self.delete_the_record_now();
         self.start(PRODUCTION);
         Ok(())
+    }
+
+    pub(super) fn delete_the_record_now(&mut self) {
+        let now = self.cluster.now;
+        self.anchor().set(None, now);
     }
 
     /// Staging starts with a copy of the record, gets newer copies, and finally deletes it.
@@ -165,6 +170,12 @@ impl Deployment {
             self.run_for_up_to(Duration::from_secs(5))?;
         }
         self.heal();
+        self.end_storm(lineage)
+    }
+
+    /// Starts a pod and waits until the cluster is healthy, with a rescue if that takes too long.
+    /// Writes may have been lost unless the cluster still has this `lineage`.
+    pub(super) fn end_storm(&mut self, lineage: Option<Lineage>) -> Result<(), String> {
         self.start(PRODUCTION);
         // Only a cluster that is dead may be rescued.
         self.wait_until("all pods run, or have stopped", |world| {
@@ -182,8 +193,7 @@ impl Deployment {
         if self.anchor().record().and_then(|record| record.lineage()) != lineage {
             self.forget_writes(PRODUCTION);
         }
-        // A dead voter stays until a learner can replace it.
-        self.scale_to_at_least(VOTERS)
+        Ok(())
     }
 
     pub(super) fn inject_fault(&mut self) {

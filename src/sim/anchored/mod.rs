@@ -12,6 +12,7 @@ mod scenarios;
 mod schedules;
 #[cfg(test)]
 mod starts;
+mod ties;
 
 use std::{
     cell::RefCell,
@@ -25,7 +26,7 @@ use self::{
     application::{Application, Observed},
     register::Register,
 };
-pub use self::{recovery::run_recovery, scenarios::run_anchored};
+pub use self::{recovery::run_recovery, scenarios::run_anchored, ties::run_tie_breaks};
 use crate::{
     config::RecoveryWait,
     id::{Lineage, NodeId},

@@ -185,23 +185,28 @@ fn short_lived_pods_share_the_wait_of_a_closed_record_and_do_not_shorten_it() {
 }
 
 #[test]
-fn a_second_instance_is_ready_at_once_and_votes_after_a_minute_without_a_restart() {
+fn without_the_anchor_a_second_instance_is_ready_at_once_and_votes_after_a_minute() {
     let mut world = Deployment::ideal(false, 0);
-    world.start_until_ready(2).unwrap();
+    world.scale_to(2).unwrap();
+    world.crash(1, seconds(10));
+    world.wait_until("the first goes on", |world| world.voters(PRODUCTION) == [0]).unwrap();
+    world.anchor().is_down = true;
     world.run_for(seconds(20)).unwrap();
+    // The minute begins again with each process.
     world.crash(1, Duration::ZERO);
     world.run_for(seconds(59)).unwrap();
+    assert!(world.is_ready(1));
     assert_eq!(world.voters(PRODUCTION), [0]);
     world.run_for(seconds(5)).unwrap();
     assert_eq!(world.voters(PRODUCTION), [0, 1]);
 }
 
 #[test]
-fn a_third_instance_and_the_successor_of_the_only_one_are_ready_only_with_a_vote() {
-    for old in [1, 2] {
+fn the_second_and_the_third_instance_are_ready_only_with_a_vote() {
+    for (old, is_leaving) in [(1, false), (1, true), (2, false)] {
         let mut world = Deployment::ideal(false, 0);
         world.start_until_ready(old).unwrap();
-        if old == 1 {
+        if is_leaving {
             world.stop(0);
         }
         world.start_until_ready(1).unwrap();

@@ -31,7 +31,7 @@ pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
 pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
 pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
-const NEWEST_RULES: Release = Release { major: 0, minor: 7 };
+const NEWEST_RULES: Release = Release { major: 0, minor: 8 };
 
 #[test]
 fn stores_of_0_1_open_whole_and_are_upgraded() {

@@ -46,11 +46,11 @@ impl Protocol {
         let leads = self.renewals.is_active();
         match relation {
             Relation::Current | Relation::Rescuing if leads => {
-                Some(self.renew_for_permit(own.clone(), facts))
+                Some(self.renew_for_permit(own.clone(), status, facts))
             }
             _ if status.recovery.is_none() => None,
             // A renewal by a follower would keep a cluster alive whose leader cannot serve.
-            Relation::Current if status.leader.is_some() => {
+            Relation::Current if status.working_leader().is_some() => {
                 self.mark_if_abandoned(facts);
                 Some(Decision::default())
             }

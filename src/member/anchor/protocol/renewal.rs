@@ -154,7 +154,12 @@ impl Protocol {
     }
 
     /// Takes the next step of a renewal. `own` describes this member's cluster.
-    pub(super) fn renew_for_permit(&mut self, mut own: Record, facts: &Facts<'_>) -> Decision {
+    pub(super) fn renew_for_permit(
+        &mut self,
+        mut own: Record,
+        status: &Status,
+        facts: &Facts<'_>,
+    ) -> Decision {
         let request = match self.renewals.request {
             Some(request) if Some(request.lineage) == own.lineage() => request,
             _ if self.register.postpone_write() => return Decision::step(Step::RequestPermit),
@@ -171,7 +176,7 @@ impl Protocol {
                 (None, _) | (_, None) => None,
             };
         }
-        if self.write_renewal(own, facts) {
+        if self.write_renewal(own, status, facts) {
             self.renewals.written = Some((self.register.next_number(), request));
         }
         Decision::default()
@@ -186,7 +191,8 @@ impl Protocol {
 
     fn needs_permits(&self, status: &Status) -> bool {
         let turns_on = self.recover_after.is_some() && status.release >= Release::V0_7;
-        status.leader == Some(status.id) && (status.recovery.is_some() || turns_on)
+        // A leader that cannot commit renews nothing, so that its cluster can be replaced.
+        status.working_leader() == Some(status.id) && (status.recovery.is_some() || turns_on)
     }
 }
 

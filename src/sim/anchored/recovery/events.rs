@@ -18,12 +18,7 @@ impl Deployment {
         let voters = self.voters(PRODUCTION);
         let voter = self.any_of(&voters);
         self.replace(&[voter]);
-        if voters.len() == VOTERS {
-            return self.without_recovery(|world| world.expect_grant(seconds(15)));
-        }
-        // Both voters had every write.
-        self.expect_recovery(BOUND)?;
-        self.check_origin("survivor")
+        self.without_recovery(|world| world.expect_grant(seconds(15)))
     }
 
     pub(super) fn kill_most_voters(&mut self) -> Result<(), String> {

@@ -86,10 +86,7 @@ impl Deployment {
             self.run_for_up_to(seconds(longest))?;
         }
         self.heal();
-        // A dead voter stays until a learner can replace it.
-        while self.pods.values().filter(|pod| !pod.application.borrow().is_stopping).count() < 3 {
-            self.start(PRODUCTION);
-        }
+        self.start(PRODUCTION);
         // An anchor that keeps failing can cause further recoveries.
         self.anchor().fault_ppm = 0;
         self.wait_until("the storm is over", |world| {
@@ -116,13 +113,22 @@ impl Deployment {
         }
     }
 
+    /// Scales to three, and returns the leader, which has every write, and the other pods.
+    fn leader_of_three(&mut self) -> Result<(usize, Vec<usize>), String> {
+        self.scale_to(3)?;
+        let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        let mut followers = self.pods_of(PRODUCTION);
+        followers.retain(|at| *at != leader);
+        Ok((leader, followers))
+    }
+
     /// Cuts a pod off from the other pods and from the anchor.
-    fn cut_off(&mut self, at: usize) {
+    pub(super) fn cut_off(&mut self, at: usize) {
         self.isolate(at);
         self.anchor().unreachable_from.insert(at);
     }
 
-    fn pause(&mut self, at: usize, time: Duration) {
+    pub(super) fn pause(&mut self, at: usize, time: Duration) {
         self.cluster.suspend(self.cluster.machines[at].id, time);
     }
 
@@ -157,7 +163,7 @@ impl Deployment {
     }
 
     /// Runs `steps`, ends their faults, and checks that the same cluster is then healthy.
-    fn without_recovery(
+    pub(super) fn without_recovery(
         &mut self,
         steps: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {

@@ -19,8 +19,8 @@ use crate::{
 };
 
 #[test]
-fn one_of_two_voters_recovers_with_every_write() {
-    run_event(("kill", Deployment::kill_one_voter), 2, 0).unwrap();
+fn one_of_three_voters_recovers_with_its_tree() {
+    run_event(("kill", Deployment::kill_most_voters), 3, 0).unwrap();
 }
 
 #[test]
@@ -54,16 +54,17 @@ fn brief_failures_of_the_anchor_do_not_prevent_a_recovery() {
 #[test]
 fn a_survivor_founds_before_an_empty_pod_that_cannot_hear_it() {
     fn script(world: &mut Deployment) -> Result<(), String> {
+        let (_, followers) = world.leader_of_three()?;
         let stray = world.start(PRODUCTION);
         world.isolate(stray);
         world.run_for_up_to(seconds(3))?;
-        world.replace(&[0]);
+        world.replace(&followers);
         world.expect_recovery(BOUND)?;
         world.heal();
         world.check_origin("survivor")
     }
     for seed in 0..4 {
-        run_event(("stray", script), 2, seed).unwrap();
+        run_event(("stray", script), 3, seed).unwrap();
     }
 }
 
@@ -289,8 +290,9 @@ fn continue_calls(clients: ClientKind, keeps_tree: bool) -> Result<(), String> {
     world.wait_until("all calls work", |_| progress.lock().len() == 5)?;
 
     if keeps_tree {
-        world.scale_to(2)?;
+        world.scale_to(3)?;
         world.kill(1);
+        world.kill(2);
     } else {
         world.cut_off(pod);
         world.start(PRODUCTION);

@@ -169,9 +169,9 @@ impl Deployment {
     }
 
     pub(super) fn take_the_anchor_from_the_only_survivor(&mut self) -> Result<(), String> {
-        self.scale_to(2)?;
-        self.anchor().unreachable_from.insert(0);
-        self.replace(&[1]);
+        let (survivor, others) = self.leader_of_three()?;
+        self.anchor().unreachable_from.insert(survivor);
+        self.replace(&others);
         self.run_for(2 * BOUND)
     }
 
@@ -186,11 +186,13 @@ impl Deployment {
 
     /// A survivor recovers, but no empty tree starts until the option is removed.
     pub(super) fn recover_under_never_found(&mut self) -> Result<(), String> {
-        self.scale_to(1)?;
+        self.scale_to(2)?;
         let pod = self.start(PRODUCTION);
         self.cluster.machines[pod].settings_mut().never_found = true;
         self.settle(PRODUCTION)?;
         self.kill(0);
+        self.kill(1);
+        self.forget_writes(PRODUCTION);
         self.expect_recovery(BOUND)?;
         self.check_origin("survivor")?;
 
@@ -216,10 +218,11 @@ impl Deployment {
         self.expect_recovery(seconds(15))
     }
 
-    /// The leader of two voters answers probes and reaches the anchor, but must not renew it.
+    /// The leader has lost one of its two followers. It answers probes and reaches the anchor, but
+    /// must not renew it.
     pub(super) fn hang_the_disk_of_the_leader(&mut self) -> Result<(), String> {
-        self.scale_to(2)?;
-        let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        let (leader, followers) = self.leader_of_three()?;
+        self.kill(followers[0]);
         self.cluster.machines[leader].disk.slow_down(Duration::ZERO, seconds(70));
         self.expect_recovery(2 * BOUND)?;
         self.cluster.machines[leader].disk.slow_down(Duration::ZERO, Duration::ZERO);

@@ -1,0 +1,150 @@
+//! The node's part in a tie-break (docs/design/tie-break.md, "Noticing a loss").
+//!
+//! The node notices that the other of two voters is lost, and reports that *tie* in its status. The
+//! `Member` that owns it then claims the offer in the anchor's record, and reports a win. The rules
+//! that make this safe are in `consensus`. The times here affect only how soon a claim is made.
+
+use crate::{
+    consensus::{OfferId, Partner, Process},
+    id::NodeId,
+    node::Node,
+    release::Release,
+    wire::RaftMessage,
+};
+
+/// The offer in the anchor's record, as the owner of the node has last read it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "only a `Member` has an anchor"))]
+pub(crate) enum RecordedOffer {
+    /// The record has not been read, is not that of the running cluster, or its offer has a winner.
+    #[default]
+    Unavailable,
+    /// The record has no offer, as after a deletion.
+    Missing,
+    Open(OfferId),
+}
+
+/// The node's knowledge of the record, and of a tie.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Ties {
+    recorded_offer: RecordedOffer,
+    /// The offer that this member should claim, and the tick since which it should.
+    tie: Option<(OfferId, u64)>,
+}
+
+impl Node {
+    /// Sets the offer that the owner has found in the record.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_recorded_offer(&mut self, offer: RecordedOffer) {
+        self.ties.recorded_offer = offer;
+        self.drain.is_due = true;
+    }
+
+    /// Tells the node that the record names it as the winner of `offer`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn win_offer(&mut self, offer: OfferId, boot_nonce: u64) {
+        // The call may have been meant for a previous node of this process.
+        if boot_nonce == self.admission.incarnation().boot.nonce {
+            self.consensus.set_won_offer(offer);
+            self.drain.is_due = true;
+        }
+    }
+
+    /// Uses a win of the offer, if there is one.
+    pub(in crate::node) fn break_tie(&mut self) {
+        let Some(partner) = self.consensus.break_tie() else { return };
+        self.ties.tie = None;
+        slog::warn!(self.config.logger, "going on without the other of two voters, as the anchor \
+            has decided: this member has the only copy of new writes until another has caught up";
+            "lost" => self.name_members(&[partner]));
+    }
+
+    /// On the leader of two voters, confirms the open offer for the present processes of both.
+    pub(in crate::node) fn confirm_offer(&mut self) {
+        // A member of an earlier release could not decode the entry.
+        let has_rules = self.namespace.release() >= Release::V0_8;
+        let offer = match self.ties.recorded_offer {
+            RecordedOffer::Open(offer) if has_rules => Some(offer),
+            _ => None,
+        };
+        self.consensus.set_open_offer(offer);
+        if offer.is_none() || self.leadership.is_none() {
+            return;
+        }
+
+        let Some(follower) = self.consensus.other_voter() else { return };
+        // A confirmation that cannot be committed would void the one in force, if that has another
+        // offer.
+        if self.ties.tie.is_some() || !self.keeps_up(follower) {
+            return;
+        }
+        if let Some(process) = self.process_of(follower) {
+            self.consensus.confirm_offer(process);
+        }
+    }
+
+    /// Finds out whether this member is in a tie.
+    pub(in crate::node) fn update_tie(&mut self) {
+        let is_lost = self.consensus.partner().is_some_and(|partner| self.is_lost(partner));
+        let offer = if is_lost { self.consensus.claimable_offer() } else { None };
+        if offer != self.ties.tie.map(|(offer, _)| offer) {
+            self.ties.tie = offer.map(|offer| (offer, self.clock.tick));
+        }
+    }
+
+    /// Returns the offer that this member should claim, because it has lost its partner.
+    pub(in crate::node) fn tie(&self) -> Option<OfferId> {
+        // A member that cannot write would take the offer from one that can.
+        if self.is_stopped_or_quarantined() || self.disk_hangs() || self.lacks_log_room() {
+            return None;
+        }
+        self.ties.tie.map(|(offer, _)| offer)
+    }
+
+    /// Returns the offer with which this member could go on alone, for the simulator's checks.
+    #[cfg(all(feature = "sim", feature = "tcp"))]
+    pub(crate) fn claimable_offer(&self) -> Option<OfferId> {
+        self.consensus.claimable_offer()
+    }
+
+    /// Returns whether a tie has just begun, so that its owner should hurry.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn has_new_tie(&self) -> bool {
+        let Some((_, since_tick)) = self.ties.tie else { return false };
+        self.clock.tick - since_tick < u64::from(self.config.election_ticks) && self.tie().is_some()
+    }
+
+    /// Returns whether `message` comes from a restarted partner, with which this member must not
+    /// form a quorum before it has broken the tie.
+    pub(in crate::node) fn ignores_for_tie(&self, from: NodeId, message: &RaftMessage) -> bool {
+        // No process can win a deleted offer, and only a leader makes a new one. The two voters
+        // would wait for each other.
+        if self.consensus.partner().is_none() || self.ties.recorded_offer == RecordedOffer::Missing
+        {
+            return false;
+        }
+        self.process_of(from).is_some_and(|sender| self.consensus.must_ignore(sender, message))
+    }
+
+    /// Returns whether this member cannot expect to commit together with `partner`.
+    fn is_lost(&self, partner: Partner) -> bool {
+        let running = self.process_of(partner.member).map(|process| process.boot_nonce);
+        let has_restarted = partner.boot_nonce.is_some() && partner.boot_nonce != running;
+        // While there is a leader, the partner's messages may only be waiting behind a large frame.
+        let silence_ticks = u64::from(self.config.election_ticks) * SILENT_ELECTIONS;
+        let is_silent = self.consensus.leader().is_none()
+            && !self.heard.within(partner.member, self.clock.tick, silence_ticks);
+        // A partner with a full disk still answers heartbeats, and only a stall shows its loss.
+        has_restarted || self.heard.has_closed(partner.member) || is_silent || self.is_stalled()
+    }
+
+    /// Returns the latest process of `member` that this member has admitted.
+    fn process_of(&self, member: NodeId) -> Option<Process> {
+        let pin = self.admission.pin(member)?;
+        Some(Process { member, boot_nonce: pin.boot.nonce })
+    }
+}
+
+/// The election timeouts without a frame after which a partner counts as lost. An election between
+/// two healthy voters is silent for a round trip and a commit, which may exceed one timeout.
+const SILENT_ELECTIONS: u64 = 2;

@@ -1,0 +1,49 @@
+//! The detection of a cluster that commits nothing although it should
+//! (docs/design/tie-break.md, "Noticing a loss").
+//!
+//! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full disks
+//! do. Such a leader must not count as a sign that the cluster is alive.
+
+use crate::node::Node;
+
+/// The last progress of the commit index.
+#[derive(Debug, Default)]
+pub(in crate::node) struct CommitProgress {
+    index: u64,
+    /// The last tick at which the index had risen, or a leader had nothing to commit.
+    tick: u64,
+    /// The size of the leader's entry for which the log has had no room since the index last rose.
+    pub(in crate::node) dropped_entry_bytes: usize,
+}
+
+impl Node {
+    /// Notes whether the commit index has risen since the last tick, or need not.
+    pub(in crate::node) fn tick_commit_progress(&mut self) {
+        let commit = self.consensus.commit();
+        let has_risen = commit != self.commit_progress.index;
+        let is_idle = self.consensus.leader().is_some()
+            && commit == self.consensus.last_index()
+            && !self.lacks_log_room();
+        if has_risen || is_idle {
+            self.commit_progress =
+                CommitProgress { index: commit, tick: self.clock.tick, dropped_entry_bytes: 0 };
+        }
+    }
+
+    /// Returns whether this member has seen no commit for longer than a healthy one takes, although
+    /// there is something to commit or no leader.
+    pub(in crate::node) fn is_stalled(&self) -> bool {
+        let CommitProgress { index, tick, .. } = self.commit_progress;
+        self.consensus.commit() == index
+            && self.clock.tick - tick >= u64::from(self.consensus.lag_ticks_max())
+    }
+
+    /// Returns whether the next entry does not fit on this member's disk.
+    pub(in crate::node) fn lacks_log_room(&self) -> bool {
+        let next_bytes = match &self.leadership {
+            Some(leadership) => leadership.next_bytes(),
+            None => self.commit_progress.dropped_entry_bytes,
+        };
+        next_bytes >= self.disk.room_for_entries()
+    }
+}

@@ -1,0 +1,291 @@
+//! Deployments that lose one of two voters (docs/design/tie-break.md, "Tests").
+//!
+//! This file has the kinds of loss, the check of a survivor, and the random runs. `scripts.rs` has
+//! the directed sequences, `steps.rs` tries each loss at each step of a change, and `model.rs` tests
+//! the rules of consensus alone.
+
+mod model;
+mod scripts;
+mod steps;
+
+use std::{cell::RefCell, future::pending, rc::Rc, time::Duration};
+
+use super::{
+    Conditions, Deployment, PRODUCTION, ensure, recovery::seconds, scenarios::background_faults,
+};
+use crate::{
+    client::{Completion, Written},
+    config::RecoveryWait,
+    op::Op,
+    path::Path,
+    service::{Service, Term},
+    sim::{Faults, runner::Runner as _},
+};
+
+/// Simulates instances that lose one of two voters, with or without `recover_after`.
+///
+/// The first seeds each play one script, and the next ones one kind of loss at each step of one
+/// change. From seed 120 on, they mix all faults on any network, and a third of them do so with
+/// round trips and commits of 300 ms. Each seed also runs the model several times.
+///
+/// # Errors
+///
+/// Returns the guarantee that was violated, and the state of each instance.
+pub fn run_tie_breaks(seed: u64) -> Result<(), String> {
+    for run in 0..MODEL_RUNS {
+        model::run(seed.wrapping_mul(MODEL_RUNS).wrapping_add(run))?;
+    }
+    let position = usize::try_from(seed / 2).unwrap_or(usize::MAX);
+    let recovers = seed % 2 == 1;
+    if let Some(script) = scripts::SCRIPTS.get(position) {
+        return Deployment::pair(Conditions::IDEAL, Faults::none(), recovers, seed)?.play(*script);
+    }
+    let combination = position - scripts::SCRIPTS.len();
+    if combination < steps::COMBINATIONS {
+        return steps::run(combination, recovers);
+    }
+
+    let conditions = if seed % 3 == 0 { Conditions::FARTHEST } else { Conditions::draw(seed) };
+    let mut world = Deployment::pair(conditions, background_faults(), recovers, seed)?;
+    world.anchor().fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
+    world.play(("storm", Deployment::storm_of_ties))
+}
+
+/// A way in which a voter is lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Loss {
+    /// Its process dies with its disk, and its connections close.
+    Killed,
+    /// Its process dies, and restarts at once.
+    Crashed,
+    Frozen,
+    /// It reaches neither its peers nor the anchor.
+    CutOff,
+    FullDisk,
+    HungDisk,
+}
+
+impl Loss {
+    const ALL: [Self; 6] =
+        [Self::Killed, Self::Crashed, Self::Frozen, Self::CutOff, Self::FullDisk, Self::HungDisk];
+}
+
+/// The term of a lock that one pod takes at its start, and never releases.
+type OwnTerm = Rc<RefCell<Option<Term>>>;
+
+impl Deployment {
+    /// Returns a healthy deployment of two pods, of which pod 0 was the first.
+    fn pair(
+        conditions: Conditions,
+        faults: Faults,
+        recovers: bool,
+        seed: u64,
+    ) -> Result<Self, String> {
+        let mut world = Self::single(conditions, faults, recovers, seed)?;
+        world.start_with_own_lock();
+        world.play(("the second start", |world| world.wait_for_confirmation()))?;
+        Ok(world)
+    }
+
+    /// Returns a healthy deployment of one pod.
+    fn single(
+        conditions: Conditions,
+        faults: Faults,
+        recovers: bool,
+        seed: u64,
+    ) -> Result<Self, String> {
+        let recover_after = if recovers { RecoveryWait::new(RecoveryWait::MIN) } else { None };
+        let mut world = Self { recover_after, ..Self::new(conditions, faults, seed) };
+        world.start_with_own_lock();
+        world.play(("the first start", |_| Ok(())))?;
+        Ok(world)
+    }
+
+    /// Starts a pod that also holds a lock of its own, with the default TTL.
+    fn start_with_own_lock(&mut self) -> usize {
+        let pod = self.start(PRODUCTION);
+        let own_term = OwnTerm::default();
+        let shared = Rc::clone(&own_term);
+        let path = format!("/own/{}", self.rng.next());
+        let mut application = self.pods[&pod].application.borrow_mut();
+        application.own_term = own_term;
+        application.side_work = Some(Rc::new(move |client| {
+            let own_term = Rc::clone(&shared);
+            let path = path.clone();
+            Box::pin(async move {
+                own_term.take();
+                let service = Service::new(client);
+                let Ok(lock) = service.lock(path.as_str()).acquire().await else { return };
+                own_term.replace(Some(lock.term().clone()));
+                pending().await
+            })
+        }));
+        pod
+    }
+
+    /// Returns whether `pod` holds the lock that it has taken at its start.
+    fn holds_own_lock(&self, pod: usize) -> bool {
+        let application = self.pods[&pod].application.borrow();
+        application.own_term.borrow().as_ref().is_some_and(Term::is_held)
+    }
+
+    /// Returns whether `pod` could claim the offer that is open in the record.
+    fn may_claim(&self, pod: usize) -> bool {
+        let record = self.environments[PRODUCTION].anchor.record();
+        let Some(offer) = record.and_then(|record| record.offer) else { return false };
+        let node = self.cluster.machines[pod].node();
+        offer.winner.is_none() && node.is_some_and(|node| node.claimable_offer() == Some(offer.id))
+    }
+
+    /// Waits until there are two pods, and either could go on without the other.
+    fn wait_for_confirmation(&mut self) -> Result<(), String> {
+        self.wait_until("both voters could go on alone", |world| {
+            world.pods.len() == 2 && world.pods.keys().all(|pod| world.may_claim(*pod))
+        })
+    }
+
+    /// Begins a loss. Those that end by themselves do so after `time`.
+    fn lose(&mut self, pod: usize, loss: Loss, time: Duration) {
+        match loss {
+            Loss::Killed => self.kill(pod),
+            Loss::Crashed => self.crash(pod, Duration::ZERO),
+            Loss::Frozen => self.pause(pod, time),
+            Loss::CutOff => self.cut_off(pod),
+            Loss::FullDisk => self.cluster.machines[pod].disk.set_full(true),
+            Loss::HungDisk => self.cluster.machines[pod].disk.slow_down(Duration::ZERO, time),
+        }
+    }
+
+    /// Ends all partitions and all faults of disks.
+    fn end_losses(&mut self) {
+        self.heal();
+        for machine in &self.cluster.machines {
+            machine.disk.set_full(false);
+            machine.disk.slow_down(Duration::ZERO, Duration::ZERO);
+        }
+    }
+
+    /// Keeps writing through `survivor` for `time`, or until it has stopped. Fails if the writes
+    /// pause for longer than the bound, or if the survivor loses its own lock.
+    ///
+    /// The writes have `bytes` bytes, so that they can use up the space that a log has reserved.
+    fn expect_survival(
+        &mut self,
+        survivor: usize,
+        bytes: usize,
+        time: Duration,
+    ) -> Result<(), String> {
+        let had_lock = self.holds_own_lock(survivor);
+        let mut written_at = self.cluster.now;
+        let mut write = None;
+        let failure = self.run_until(time, |world| {
+            if !world.pods.contains_key(&survivor) || world.status(survivor).is_none() {
+                return Some(ensure(!had_lock || world.is_stopping(survivor), "it has stopped"));
+            }
+            if had_lock && !world.holds_own_lock(survivor) && !world.is_stopping(survivor) {
+                return Some(Err("the survivor has lost its lock".to_owned()));
+            }
+            if world.poll_write(survivor, bytes, &mut write) {
+                written_at = world.cluster.now;
+            }
+            if world.cluster.now > written_at + BOUND {
+                return Some(Err(format!("the survivor has not committed for {BOUND:?}")));
+            }
+            None
+        })?;
+        failure.unwrap_or(Ok(()))
+    }
+
+    /// Returns whether `write` has succeeded, and begins the next one if it has ended.
+    fn poll_write(
+        &self,
+        pod: usize,
+        bytes: usize,
+        write: &mut Option<Completion<Written>>,
+    ) -> bool {
+        let result = write.as_mut().and_then(Completion::try_take);
+        if write.is_none() || result.is_some() {
+            let path = Path::new("/probe").expect("a valid path");
+            let put = Op::Put { path, data: vec![0; bytes].into() };
+            let client = self.cluster.client(self.cluster.machines[pod].id);
+            *write = client.map(|client| client.txn(put.into()));
+        }
+        matches!(result, Some(Ok(_)))
+    }
+
+    /// Returns whether `pod` has been told to stop. It may be gone already.
+    fn is_stopping(&self, pod: usize) -> bool {
+        self.pods.get(&pod).is_none_or(|pod| pod.application.borrow().is_stopping)
+    }
+
+    /// Mixes all faults and changes on about two pods. A tie that remains gets a rescue.
+    fn storm_of_ties(&mut self) -> Result<(), String> {
+        let lineage = self.lineage();
+        for _ in 0..6 + self.rng.below(14) {
+            while self.pods.len() < 2 {
+                self.start(PRODUCTION);
+            }
+            let pod = self.any_of(&self.pods_of(PRODUCTION));
+            let time = self.rng.exponential(seconds(4));
+            match self.rng.below(8) {
+                0 | 1 => {
+                    let loss = self.rng.pick(&Loss::ALL).expect("there are losses");
+                    self.lose(pod, loss, time);
+                }
+                2 => self.isolate(pod),
+                3 | 4 => self.end_losses(),
+                5 if self.lineage() == lineage => self.delete_the_record_during_a_partition(pod)?,
+                _ => self.inject_fault(),
+            }
+            // Most faults meet the tie-break or the promotion that the previous one has caused.
+            let longest = if self.rng.chance(200_000) { 25 } else { 3 };
+            self.run_for_up_to(seconds(longest))?;
+        }
+
+        self.end_losses();
+        self.anchor().fault_ppm = 0;
+        self.end_storm(lineage)
+    }
+
+    /// Deletes the record and isolates `pod`, in any order, if that keeps the assumptions of the
+    /// anchor: all pods are members that write the record again.
+    fn delete_the_record_during_a_partition(&mut self, pod: usize) -> Result<(), String> {
+        self.end_losses();
+        self.anchor().fault_ppm = 0;
+        if !self.is_healthy(PRODUCTION) {
+            return Ok(());
+        }
+        if self.rng.chance(500_000) {
+            self.isolate(pod);
+            self.run_for_up_to(seconds(2))?;
+        }
+        self.delete_the_record_now();
+        self.wait_until("the record is written again", |world| world.lineage().is_some())?;
+        self.run_for_up_to(seconds(2))?;
+        if self.pods.contains_key(&pod) {
+            self.isolate(pod);
+        }
+        Ok(())
+    }
+}
+
+/// The time within which the survivor commits again.
+const BOUND: Duration = seconds(3);
+/// The size of writes that use up the reserved space of a log within a few seconds.
+const LARGE_WRITE_BYTES: usize = 200_000;
+/// The runs of the model for each seed. Together they take about as long as its deployment.
+const MODEL_RUNS: u64 = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_claim_at_any_moment_replaces_a_committed_entry() {
+        let mut tie_breaks = 0;
+        for seed in 0..testkit::length::pick(12, 2_000) {
+            tie_breaks += model::run(seed).unwrap();
+        }
+        assert!(tie_breaks > 12, "only {tie_breaks} ties were broken");
+    }
+}

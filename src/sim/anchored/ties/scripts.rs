@@ -1,0 +1,279 @@
+//! The directed sequences. Each begins with two voters that have confirmed an offer, and runs with
+//! and without `recover_after`. The caller checks that no acknowledged write is lost.
+
+use std::time::Duration;
+
+use super::{BOUND, LARGE_WRITE_BYTES, Loss};
+use crate::{
+    member::anchor::{LEAVE_TIMEOUT, State},
+    sim::{
+        anchored::{Deployment, PRODUCTION, ensure, recovery::seconds, scenarios::Script},
+        runner::Runner as _,
+    },
+};
+
+macro_rules! scripts {
+    ($($(#[$attribute:meta])* $name:ident)*) => {
+        pub(super) const SCRIPTS: &[Script] = &[$((stringify!($name), Deployment::$name)),*];
+
+        #[cfg(test)]
+        mod tests {
+            use super::*;
+            use crate::sim::{Faults, anchored::Conditions};
+
+            $(#[test]
+            $(#[$attribute])*
+            fn $name() {
+                for seed in 0..testkit::length::pick(1, 12) {
+                    let world = Deployment::pair(Conditions::IDEAL, Faults::none(), seed % 2 == 1, seed);
+                    let result = world.unwrap().play((stringify!($name), Deployment::$name));
+                    result.unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+                }
+            })*
+        }
+    };
+}
+
+scripts! {
+    cut_the_voters_off_from_each_other
+    #[ignore = "slow"]
+    cut_one_direction
+    #[ignore = "slow"]
+    lose_six_instances_one_by_one
+    #[ignore = "slow"]
+    crash_the_second_instance_again_and_again
+    cut_off_a_voter_that_leaves
+    delete_the_record_after_a_win
+    delete_the_record_and_restart_a_voter
+    roll_back_a_voter
+    restart_a_voter_whose_partner_lacks_the_anchor
+    #[ignore = "slow"]
+    claim_against_a_successor
+    #[ignore = "slow"]
+    fill_the_disk_of_a_partner_without_an_offer
+    #[ignore = "slow"]
+    rest
+}
+
+impl Deployment {
+    /// Exactly one voter goes on. The other returns with its lock, and votes without a restart.
+    fn cut_the_voters_off_from_each_other(&mut self) -> Result<(), String> {
+        self.isolate(0);
+        self.expect_one_winner()
+    }
+
+    fn cut_one_direction(&mut self) -> Result<(), String> {
+        let from = self.rng.below(2) as usize;
+        let ids = [from, 1 - from].map(|pod| self.cluster.machines[pod].id);
+        self.cluster.cut_one_way(ids[0], ids[1]);
+        self.expect_one_winner()
+    }
+
+    fn expect_one_winner(&mut self) -> Result<(), String> {
+        self.without_recovery(|world| {
+            let boots = [0, 1].map(|pod| world.status(pod).map(|status| status.incarnation));
+            world.run_for(BOUND)?;
+            let winners = world.sole_voters();
+            ensure(winners.len() == 1, &format!("the pods {winners:?} go on alone"))?;
+            world.expect_survival(winners[0], 0, seconds(1))?;
+
+            world.heal();
+            world.wait_for_confirmation()?;
+            world.run_for(seconds(12))?;
+            for (pod, boot) in boots.into_iter().enumerate() {
+                ensure(world.holds_own_lock(pod), &format!("pod {pod} has lost its lock"))?;
+                let is_same = world.status(pod).map(|status| status.incarnation) == boot;
+                ensure(is_same, &format!("pod {pod} has started another node"))?;
+            }
+            Ok(())
+        })
+    }
+
+    /// No pod is replaced, and the losses are 15 s apart.
+    fn lose_six_instances_one_by_one(&mut self) -> Result<(), String> {
+        for _ in 2..6 {
+            self.start_with_own_lock();
+        }
+        self.settle(PRODUCTION)?;
+        self.without_recovery(|world| {
+            while world.pods.len() > 1 {
+                let victim = world.any_of(&world.voters(PRODUCTION));
+                let mut others = world.pods_of(PRODUCTION);
+                others.retain(|pod| *pod != victim);
+                let survivor = world.any_of(&others);
+                let losses = [Loss::Killed, Loss::Frozen, Loss::CutOff, Loss::HungDisk];
+                let loss = world.rng.pick(&losses).expect("there are losses");
+
+                world.lose(victim, loss, seconds(60));
+                world.expect_survival(survivor, 0, seconds(15))?;
+                if loss != Loss::Killed {
+                    world.kill(victim);
+                }
+            }
+            world.end_losses();
+            Ok(())
+        })
+    }
+
+    /// Each process of the second pod dies at a random moment of its start or its promotion.
+    fn crash_the_second_instance_again_and_again(&mut self) -> Result<(), String> {
+        self.without_recovery(|world| {
+            for _ in 0..20 {
+                if world.rng.chance(300_000) {
+                    world.replace(&[1]);
+                } else {
+                    world.crash(1, Duration::ZERO);
+                }
+                world.expect_survival(0, 0, BOUND + Duration::from_millis(100))?;
+                world.crash(1, Duration::ZERO);
+                let life = world.rng.between(Duration::ZERO, seconds(3));
+                world.run_for(life)?;
+                ensure(world.holds_own_lock(0), "the first pod has lost its lock")?;
+            }
+            Ok(())
+        })
+    }
+
+    /// The voter that stays wins, although its anchor is slower.
+    fn cut_off_a_voter_that_leaves(&mut self) -> Result<(), String> {
+        let leaving = self.rng.below(2) as usize;
+        let staying = 1 - leaving;
+        self.anchor().slowness.insert(staying, Duration::from_millis(100));
+        self.isolate(leaving);
+        let machine = &self.cluster.machines[leaving];
+        let controller = machine.controller().ok_or("the pod does not run")?;
+        controller.lock().leave_within(LEAVE_TIMEOUT, machine.clock.at(self.cluster.now));
+
+        self.expect_survival(staying, 0, seconds(5))?;
+        self.kill(leaving);
+        Ok(())
+    }
+
+    /// The loser writes the deleted record again, and must not win the same offer.
+    fn delete_the_record_after_a_win(&mut self) -> Result<(), String> {
+        self.without_recovery(|world| {
+            world.cut_off(1);
+            world.expect_survival(0, 0, seconds(4))?;
+            world.anchor().unreachable_from = [0].into();
+            world.delete_the_record_now();
+            world.wait_until("the record is written again", |world| world.lineage().is_some())?;
+            world.run_for(seconds(3))?;
+            ensure(world.sole_voters() == [0], "the loser goes on too")
+        })
+    }
+
+    /// No tie can be broken, so the voter must accept its restarted partner.
+    fn delete_the_record_and_restart_a_voter(&mut self) -> Result<(), String> {
+        self.without_recovery(|world| {
+            world.delete_the_record_now();
+            world.crash(1, Duration::ZERO);
+            world.expect_grant(seconds(15))
+        })
+    }
+
+    /// The store has the confirmation but lacks later writes, and only it reaches the anchor.
+    fn roll_back_a_voter(&mut self) -> Result<(), String> {
+        self.run_for(seconds(1))?;
+        let image = self.cluster.machines[1].disk.image();
+        self.wait_for_grants()?;
+        self.without_recovery(|world| {
+            world.cut_off(0);
+            world.crash(1, Duration::ZERO);
+            world.cluster.machines[1].replace_disk(image);
+            world.cluster.machines[1].destroyed = true;
+            world.run_for(seconds(7))?;
+            ensure(world.sole_voters().is_empty(), "the rolled-back store goes on alone")
+        })
+    }
+
+    /// The restarted voter could be a copy, whose original can still win. It votes again only after
+    /// its partner has won.
+    fn restart_a_voter_whose_partner_lacks_the_anchor(&mut self) -> Result<(), String> {
+        self.without_recovery(|world| {
+            let restarted = world.rng.below(2) as usize;
+            world.anchor().unreachable_from.insert(1 - restarted);
+            world.crash(restarted, Duration::ZERO);
+            world.run_for(seconds(7))?;
+            let status = world.status(restarted).ok_or("it has not restarted")?;
+            ensure(status.leader.is_none(), "the voters have elected a leader")?;
+            let reason = world.waiting(1 - restarted);
+            ensure(reason.contains("the anchor, which cannot be used"), &reason)
+        })
+    }
+
+    /// The survivor reaches the anchor at about the time at which a new pod, which cannot hear it,
+    /// marks the record or founds. Either may win, but no lock is held twice.
+    fn claim_against_a_successor(&mut self) -> Result<(), String> {
+        let lineage = self.lineage();
+        self.cut_off(0);
+        self.kill(1);
+        let new = self.start(PRODUCTION);
+        if self.recover_after.is_none() {
+            self.request_rescue(new, true)?;
+        }
+        // The claim and its reply can be on their way while the record is marked.
+        let slowness = self.rng.between(Duration::ZERO, seconds(3));
+        self.anchor().slowness.insert(0, slowness);
+        self.run_for(seconds(8))?;
+        self.run_for_up_to(seconds(14))?;
+        self.anchor().unreachable_from.clear();
+        self.run_for(seconds(60))?;
+        if self.lineage() != lineage {
+            self.forget_writes(PRODUCTION);
+        }
+        Ok(())
+    }
+
+    /// The leader cannot commit, and no tie can be broken. It must stop renewing the record, so that
+    /// a recovery or a rescue can follow.
+    fn fill_the_disk_of_a_partner_without_an_offer(&mut self) -> Result<(), String> {
+        let lineage = self.lineage();
+        let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        self.anchor().refuses_writes = true;
+        self.lose(1 - leader, Loss::FullDisk, Duration::ZERO);
+        let mut write = None;
+        self.wait_until("the leader cannot commit", |world| {
+            world.poll_write(leader, LARGE_WRITE_BYTES, &mut write);
+            world.status(leader).is_some_and(|status| status.is_stalled)
+        })?;
+        let mut record = self.anchor().record().ok_or("there is no record")?;
+        record.offer = None;
+        let now = self.cluster.now;
+        self.anchor().set(Some(record.to_text(crate::sim::builder::CLUSTER)), now);
+        self.heal();
+
+        if self.recover_after.is_none() {
+            self.request_rescue(leader, false)?;
+        }
+        let replaced = self.run_until(seconds(70), |world| {
+            let record = world.anchor().record()?;
+            (record.lineage() != lineage && record.state == State::Running).then_some(())
+        })?;
+        replaced.ok_or("the cluster has not been replaced")?;
+        self.kill(1 - leader);
+        self.end_losses();
+        self.check_origin("survivor")
+    }
+
+    /// The offer costs an idle cluster no call: each voter reads in every interval, and one writes.
+    fn rest(&mut self) -> Result<(), String> {
+        let interval_seconds = if self.recover_after.is_some() { 2 } else { 5 };
+        let offer = self.anchor().record().and_then(|record| record.offer);
+        let before = self.anchor().calls;
+        self.run_for(seconds(10 * interval_seconds))?;
+        let calls = self.anchor().calls - before;
+        ensure(calls <= 11 * 3, &format!("the anchor got {calls} calls in ten intervals"))?;
+        let is_same = self.anchor().record().and_then(|record| record.offer) == offer;
+        ensure(is_same, "the offer has changed")
+    }
+
+    /// Returns the pods that lead as the only voter.
+    pub(super) fn sole_voters(&self) -> Vec<usize> {
+        let mut pods = self.pods_of(PRODUCTION);
+        pods.retain(|pod| {
+            let node = self.cluster.machines[*pod].node();
+            node.is_some_and(|node| node.is_leader() && node.voters().count() == 1)
+        });
+        pods
+    }
+}

@@ -1,0 +1,255 @@
+//! Each kind of loss on each voter, at each step of each change (docs/design/tie-break.md,
+//! "Windows").
+//!
+//! A change is first played without a loss. That gives its steps, and the times at which a loss
+//! leaves a tie that cannot be broken, which must be as short as the design says. The simulator is
+//! deterministic, so the change is then played again up to each step, once for each loss.
+
+use std::time::Duration;
+
+use super::{LARGE_WRITE_BYTES, Loss};
+use crate::{
+    consensus::OfferId,
+    sim::{
+        Faults,
+        anchored::{Conditions, Deployment, PRODUCTION, STEP, ensure, recovery::seconds},
+        runner::Runner as _,
+    },
+};
+
+/// A change that begins with the pods 0 and 1, unless it says otherwise.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Change {
+    None,
+    /// The record is deleted, so the leader makes and confirms a new offer.
+    Offer,
+    /// The voters are cut off from each other, and both claim.
+    Claim,
+    /// Pod 1 joins pod 0.
+    SecondPromotion,
+    ThirdPromotion,
+    ShutdownOfLeader,
+    ShutdownOfFollower,
+    /// One of three pods stops, as at the end of an update.
+    ShutdownOfThird,
+}
+
+/// The state of the pods 0 and 1 after one step of the simulator.
+#[derive(Clone, PartialEq, Debug)]
+struct Moment {
+    has_record: bool,
+    /// The offer in the record, and whether it is open.
+    offer: Option<(OfferId, bool)>,
+    pods: [Option<View>; 2],
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct View {
+    term: u64,
+    leads: bool,
+    members: usize,
+    voters: usize,
+    has_tie: bool,
+    has_begun_to_leave: bool,
+    /// Whether this pod would go on if the other one were lost now.
+    survives: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    change: Change,
+    recovers: bool,
+    step: usize,
+    victim: usize,
+    loss: Loss,
+}
+
+/// The number of combinations of a change and a loss.
+pub(super) const COMBINATIONS: usize = Change::ALL.len() * Loss::ALL.len();
+
+/// Plays the combination with this number at each step, on each voter.
+pub(super) fn run(combination: usize, recovers: bool) -> Result<(), String> {
+    let change = Change::ALL[combination / Loss::ALL.len()];
+    try_each_step(change, Loss::ALL[combination % Loss::ALL.len()], recovers)
+}
+
+fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), String> {
+    let mut world = change.begin(recovers)?;
+    let mut moments = Vec::new();
+    for _ in 0..change.duration().div_duration_f64(STEP) as usize {
+        moments.push(world.moment());
+        world.run_for(STEP)?;
+    }
+
+    let mut failures = Vec::new();
+    for survivor in [0, 1] {
+        let survives = |moment: &Moment| moment.pods[survivor].is_none_or(|view| view.survives);
+        let exposed = STEP * moments.iter().filter(|moment| !survives(moment)).count() as u32;
+        if exposed > change.window(survivor, &moments) {
+            failures.push(format!("{change:?} exposes pod {survivor} for {exposed:?}"));
+        }
+
+        let victim = 1 - survivor;
+        for (step, moment) in moments.iter().enumerate() {
+            let is_new = step == 0 || moments[step - 1] != *moment;
+            if !is_new || moment.pods[survivor].is_none() || moment.pods[victim].is_none() {
+                continue;
+            }
+            // The victim's last messages can still lead the survivor into a window.
+            let is_in_window = !moments[step..].iter().take(STEPS_IN_FLIGHT).all(survives);
+            let case = Case { change, recovers, step, victim, loss };
+            if let Err(why) = case.run(is_in_window) {
+                failures.push(format!("{case:?} at {moment:?}: {why}"));
+            }
+        }
+    }
+    ensure(failures.is_empty(), &failures.join("\n"))
+}
+
+impl Case {
+    fn run(self, is_in_window: bool) -> Result<(), String> {
+        let mut world = self.change.begin(self.recovers)?;
+        for _ in 0..self.step {
+            world.run_for(STEP)?;
+        }
+        let lineage = world.lineage();
+        let survivor = 1 - self.victim;
+        world.lose(self.victim, self.loss, LOSS_TIME);
+
+        // In a partition, a voter that is still alive competes for the offer.
+        let may_compete = self.change == Change::Claim && self.loss == Loss::FullDisk;
+        if is_in_window || may_compete {
+            world.run_for(LOSS_TIME)?;
+        } else {
+            let bytes = if self.loss == Loss::FullDisk { LARGE_WRITE_BYTES } else { 0 };
+            let result = world.expect_survival(survivor, bytes, LOSS_TIME);
+            result.map_err(|why| format!("{why}, {}", world.describe()))?;
+        }
+
+        world.end_losses();
+        let is_leaving = world.is_stopping(survivor);
+        if !is_in_window && !is_leaving {
+            return world
+                .play(("afterwards", |_| Ok(())))
+                .and_then(|()| ensure(world.lineage() == lineage, "the cluster was replaced"));
+        }
+        // A recovery or a rescue follows, unless the victim returns.
+        world.end_storm(lineage)?;
+        world.play(("afterwards", |_| Ok(())))
+    }
+}
+
+impl Change {
+    const ALL: [Self; 8] = [
+        Self::None,
+        Self::Offer,
+        Self::Claim,
+        Self::SecondPromotion,
+        Self::ThirdPromotion,
+        Self::ShutdownOfLeader,
+        Self::ShutdownOfFollower,
+        Self::ShutdownOfThird,
+    ];
+
+    /// Returns a deployment in which the change has just begun.
+    fn begin(self, recovers: bool) -> Result<Deployment, String> {
+        let conditions = Conditions::apart(ROUND_TRIP);
+        let create =
+            if self == Self::SecondPromotion { Deployment::single } else { Deployment::pair };
+        let mut world = create(conditions, Faults::none(), recovers, self as u64)?;
+        let leader = world.leader(PRODUCTION).ok_or("there is no leader")?;
+        match self {
+            Self::None => {}
+            Self::Offer => world.delete_the_record_now(),
+            Self::Claim => world.isolate(0),
+            Self::SecondPromotion | Self::ThirdPromotion => drop(world.start_with_own_lock()),
+            Self::ShutdownOfLeader => world.stop(leader),
+            Self::ShutdownOfFollower => world.stop(1 - leader),
+            Self::ShutdownOfThird => {
+                let third = world.start(PRODUCTION);
+                world.settle(PRODUCTION)?;
+                world.stop(third);
+            }
+        }
+        Ok(world)
+    }
+
+    fn duration(self) -> Duration {
+        if self == Self::None { STEP } else { seconds(8) }
+    }
+
+    /// Returns the longest time for which `survivor` may depend on the other pod.
+    fn window(self, survivor: usize, moments: &[Moment]) -> Duration {
+        let is_leaving = moments
+            .iter()
+            .any(|moment| moment.pods[survivor].is_some_and(|view| view.has_begun_to_leave));
+        let has_lost =
+            moments.last().and_then(|last| last.pods[survivor]).is_some_and(|view| !view.leads);
+        match self {
+            Self::None => Duration::ZERO,
+            // A member notices the deletion with its next read, and the leader with its own.
+            Self::Offer => seconds(7),
+            // The winner is exposed between its claim and the reply. The loser stays dependent.
+            Self::Claim if has_lost => Duration::MAX,
+            Self::Claim => 4 * STEP + ROUND_TRIP,
+            // The first pod is never exposed. The second depends on it until it has a vote.
+            Self::SecondPromotion if survivor == 0 => Duration::ZERO,
+            Self::SecondPromotion => seconds(6),
+            Self::ShutdownOfLeader | Self::ShutdownOfFollower if !is_leaving => Duration::ZERO,
+            // From the proposal of its removal until it has stopped.
+            Self::ShutdownOfLeader | Self::ShutdownOfFollower => seconds(1),
+            Self::ThirdPromotion | Self::ShutdownOfThird => 2 * ROUND_TRIP + STEP,
+        }
+    }
+}
+
+impl Deployment {
+    fn moment(&mut self) -> Moment {
+        let record = self.anchor().record();
+        let has_record = record.is_some();
+        let offer = record.and_then(|record| record.offer);
+        let offer = offer.map(|offer| (offer.id, offer.winner.is_none()));
+        Moment { has_record, offer, pods: [0, 1].map(|pod| self.view(pod)) }
+    }
+
+    /// Returns `None` unless `pod` runs a node.
+    fn view(&self, pod: usize) -> Option<View> {
+        let has_begun_to_leave = self.pods.get(&pod)?.killed_at.is_some();
+        let status = self.status(pod)?;
+        let voters = status.members.values().filter(|member| member.voter).count();
+        let leads = status.leader == Some(status.id);
+        Some(View {
+            term: status.term,
+            leads,
+            members: status.members.len(),
+            voters,
+            has_tie: status.tie.is_some(),
+            has_begun_to_leave,
+            survives: self.may_claim(pod) || (leads && voters == 1) || voters > 2,
+        })
+    }
+}
+
+/// Long enough for the steps of a change to be seen one by one.
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+/// The steps in which a message is answered, and a change that it allows is proposed and committed.
+const STEPS_IN_FLIGHT: usize = 6;
+/// Longer than the TTL of the survivor's lock.
+const LOSS_TIME: Duration = seconds(11);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_voter_survives_the_death_or_the_silence_of_the_other() {
+        for loss in [Loss::Killed, Loss::Frozen] {
+            try_each_step(Change::None, loss, true).unwrap();
+        }
+    }
+
+    #[test]
+    fn either_voter_survives_a_full_disk_of_the_other() {
+        try_each_step(Change::None, Loss::FullDisk, false).unwrap();
+    }
+}
