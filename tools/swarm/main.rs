@@ -158,7 +158,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 22] = [
+const OPTIONS: [&str; 23] = [
     "--seeds",
     "--from",
     "--nodes",

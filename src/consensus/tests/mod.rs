@@ -11,6 +11,7 @@ mod liveness;
 mod panics;
 mod replication;
 mod rules;
+mod tie_break;
 mod truncated_tail;
 
 use std::{

@@ -31,6 +31,8 @@ pub(in crate::member) struct MemberView {
     pub(in crate::member) absent_for: Duration,
     /// The time for which the leader has known the current process of a learner.
     pub(in crate::member) running_for: Duration,
+    /// Whether the member has reported that its disk is nearly full.
+    pub(in crate::member) has_full_disk: bool,
     /// Whether the member has asked to be removed.
     pub(in crate::member) leaves: bool,
     /// Identifies the machine on which the member runs, if that is known.
@@ -135,9 +137,17 @@ impl ClusterView {
 
     /// Returns the learner that gets the next vote: the one with the fewest voters on its machine.
     fn candidate(&self) -> Option<&MemberView> {
-        let learners =
-            self.members.iter().filter(|member| !member.is_voter && member.is_available());
-        learners.min_by_key(|learner| (self.neighbors(learner), learner.machine.is_none()))
+        // As the second voter, a member with a full disk would soon stop all commits, lose its vote
+        // in a tie-break, and get it again. It is still better than losing the tree.
+        let accepts_full_disk = self.voters().any(|voter| voter.leaves);
+        let learners = self.members.iter().filter(|member| {
+            !member.is_voter
+                && member.is_available()
+                && (!member.has_full_disk || accepts_full_disk)
+        });
+        learners.min_by_key(|learner| {
+            (learner.has_full_disk, self.neighbors(learner), learner.machine.is_none())
+        })
     }
 
     /// Returns the number of other voters that stay, and run on the machine of `member`.
@@ -181,6 +191,7 @@ mod tests {
             is_healthy: !is_dead,
             absent_for: if is_dead { LEARNER_ABSENCE_MAX } else { Duration::ZERO },
             running_for: PROBATION,
+            has_full_disk: false,
             leaves: kind / 2 % 3 == 1,
             machine: Some(kind / 6),
         }
@@ -261,6 +272,15 @@ mod tests {
             assert_eq!(cluster.changes().contains(&promotion), promotes, "{cluster:?}");
             assert!(ClusterView { breaks_ties: true, ..cluster }.changes().contains(&promotion));
         }
+    }
+
+    #[test]
+    fn a_learner_with_a_full_disk_gets_only_a_vote_that_would_otherwise_be_lost() {
+        let full = MemberView { has_full_disk: true, ..member(2, 7) };
+        assert_eq!(view(vec![member(1, 0), full]).changes(), []);
+        assert_eq!(view(vec![member(1, 2), full]).changes(), [Change::Promote(full.id)]);
+        let other = member(3, 1);
+        assert_eq!(view(vec![member(1, 2), full, other]).changes(), [Change::Promote(other.id)]);
     }
 
     #[test]

@@ -301,6 +301,7 @@ impl Controller {
                 is_healthy: id == status.id || (may_vote && status.synced.contains(&id)),
                 absent_for: leader.absent_for(id, now),
                 running_for: leader.running_for(id, now),
+                has_full_disk: status.full_disks.contains(&id),
                 leaves: self.directory.get(id).is_some_and(|location| location.leaves),
                 machine,
             });

@@ -300,6 +300,7 @@ impl Controller {
             && known.peers == current.peers
             && known.members == current.members
             && known.synced == current.synced
+            && known.full_disks == current.full_disks
     }
 
     /// Returns the time at which an idle controller needs a turn.

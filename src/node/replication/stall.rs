@@ -34,8 +34,10 @@ impl Node {
     /// there is something to commit or no leader.
     pub(in crate::node) fn is_stalled(&self) -> bool {
         let CommitProgress { index, tick, .. } = self.commit_progress;
-        self.consensus.commit() == index
-            && self.clock.tick - tick >= u64::from(self.consensus.lag_ticks_max())
+        let ticks_max = u64::from(self.consensus.lag_ticks_max());
+        // A member that waits for its disk does not tick, and keeps the last leader that it knew.
+        let is_blocked = self.disk.blocked_for() >= self.ticks_to_duration(ticks_max);
+        is_blocked || (self.consensus.commit() == index && self.clock.tick - tick >= ticks_max)
     }
 
     /// Returns whether the next entry does not fit on this member's disk.

@@ -154,7 +154,7 @@ impl Node {
         }
     }
 
-    pub(super) fn ticks_to_duration(&self, ticks: u64) -> Duration {
+    pub(in crate::node) fn ticks_to_duration(&self, ticks: u64) -> Duration {
         self.config.tick_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX))
     }
 

@@ -35,6 +35,8 @@ mod restores;
 mod run_loop;
 mod sessions;
 mod snapshots;
+#[cfg(feature = "tcp")]
+mod ties;
 mod transfers;
 mod turns;
 mod waiting_reads;

@@ -6,6 +6,7 @@ mod members;
 mod outsiders;
 mod recoveries;
 mod rescues;
+mod ties;
 
 use std::{collections::BTreeSet, time::Duration};
 

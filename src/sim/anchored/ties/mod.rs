@@ -25,7 +25,7 @@ use crate::{
 /// Simulates instances that lose one of two voters, with or without `recover_after`.
 ///
 /// The first seeds each play one script, and the next ones one kind of loss at each step of one
-/// change. From seed 120 on, they mix all faults on any network, and a third of them do so with
+/// change. From seed 136 on, they mix all faults on any network, and a third of them do so with
 /// round trips and commits of 300 ms. Each seed also runs the model several times.
 ///
 /// # Errors
@@ -61,13 +61,23 @@ enum Loss {
     Frozen,
     /// It reaches neither its peers nor the anchor.
     CutOff,
+    /// Every write to its disk fails for lack of space.
     FullDisk,
+    /// Another process has filled its disk, and the log uses up the space that it has reserved.
+    FilledDisk,
     HungDisk,
 }
 
 impl Loss {
-    const ALL: [Self; 6] =
-        [Self::Killed, Self::Crashed, Self::Frozen, Self::CutOff, Self::FullDisk, Self::HungDisk];
+    const ALL: [Self; 7] = [
+        Self::Killed,
+        Self::Crashed,
+        Self::Frozen,
+        Self::CutOff,
+        Self::FullDisk,
+        Self::FilledDisk,
+        Self::HungDisk,
+    ];
 }
 
 /// The term of a lock that one pod takes at its start, and never releases.
@@ -152,6 +162,7 @@ impl Deployment {
             Loss::Frozen => self.pause(pod, time),
             Loss::CutOff => self.cut_off(pod),
             Loss::FullDisk => self.cluster.machines[pod].disk.set_full(true),
+            Loss::FilledDisk => self.cluster.machines[pod].disk.set_filled(true),
             Loss::HungDisk => self.cluster.machines[pod].disk.slow_down(Duration::ZERO, time),
         }
     }
@@ -161,6 +172,7 @@ impl Deployment {
         self.heal();
         for machine in &self.cluster.machines {
             machine.disk.set_full(false);
+            machine.disk.set_filled(false);
             machine.disk.slow_down(Duration::ZERO, Duration::ZERO);
         }
     }

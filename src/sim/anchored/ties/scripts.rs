@@ -193,9 +193,12 @@ impl Deployment {
             let restarted = world.rng.below(2) as usize;
             world.anchor().unreachable_from.insert(1 - restarted);
             world.crash(restarted, Duration::ZERO);
-            world.run_for(seconds(7))?;
-            let status = world.status(restarted).ok_or("it has not restarted")?;
-            ensure(status.leader.is_none(), "the voters have elected a leader")?;
+            world.run_for(seconds(1))?;
+            let commit = world.status(1 - restarted).map(|status| status.commit);
+            world.run_for(seconds(6))?;
+            ensure(world.status(restarted).is_some(), "it has not restarted")?;
+            let is_same = world.status(1 - restarted).map(|status| status.commit) == commit;
+            ensure(is_same, "the voters have formed a quorum")?;
             let reason = world.waiting(1 - restarted);
             ensure(reason.contains("the anchor, which cannot be used"), &reason)
         })
@@ -230,7 +233,8 @@ impl Deployment {
         let lineage = self.lineage();
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
         self.anchor().refuses_writes = true;
-        self.lose(1 - leader, Loss::FullDisk, Duration::ZERO);
+        let loss = if self.rng.chance(500_000) { Loss::FullDisk } else { Loss::FilledDisk };
+        self.lose(1 - leader, loss, Duration::ZERO);
         let mut write = None;
         self.wait_until("the leader cannot commit", |world| {
             world.poll_write(leader, LARGE_WRITE_BYTES, &mut write);

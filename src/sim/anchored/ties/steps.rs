@@ -117,13 +117,16 @@ impl Case {
         world.lose(self.victim, self.loss, LOSS_TIME);
 
         // In a partition, a voter that is still alive competes for the offer.
-        let may_compete = self.change == Change::Claim && self.loss == Loss::FullDisk;
+        let may_compete = self.change == Change::Claim && self.loss == Loss::FilledDisk;
         if is_in_window || may_compete {
             world.run_for(LOSS_TIME)?;
         } else {
-            let bytes = if self.loss == Loss::FullDisk { LARGE_WRITE_BYTES } else { 0 };
+            let bytes = if self.loss == Loss::FilledDisk { LARGE_WRITE_BYTES } else { 0 };
             let result = world.expect_survival(survivor, bytes, LOSS_TIME);
             result.map_err(|why| format!("{why}, {}", world.describe()))?;
+            if self.change == Change::None && self.loss != Loss::Crashed {
+                ensure(world.sole_voters() == [survivor], "the loss has had no effect")?;
+            }
         }
 
         world.end_losses();
@@ -250,6 +253,6 @@ mod tests {
 
     #[test]
     fn either_voter_survives_a_full_disk_of_the_other() {
-        try_each_step(Change::None, Loss::FullDisk, false).unwrap();
+        try_each_step(Change::None, Loss::FilledDisk, false).unwrap();
     }
 }

@@ -1,0 +1,139 @@
+//! Offers and claims.
+
+use super::*;
+use crate::{
+    consensus::OfferId, member::anchor::record::Offer, node::RecordedOffer, release::Release,
+};
+
+const ID: OfferId = OfferId::new(7).unwrap();
+const OPEN: Offer = Offer { id: ID, winner: None };
+/// The boot nonce of the instance is 0.
+const WON: Offer = Offer { id: ID, winner: Some(0) };
+const LOST: Offer = Offer { id: ID, winner: Some(5) };
+const BREAK_TIE: Option<Step> = Some(Step::BreakTie { offer: ID, boot_nonce: 0 });
+
+impl Instance {
+    fn with_offer(leader: Option<u64>, offer: Option<Offer>) -> Self {
+        let mut voter = Self::voter_with_leader(leader);
+        voter.member().status.release = Release::V0_8;
+        voter.record().offer = offer;
+        voter.record().members = voter.member().addresses.clone();
+        voter
+    }
+
+    fn in_tie(offer: Option<Offer>) -> Self {
+        let mut voter = Self::with_offer(None, offer);
+        voter.member().status.tie = Some(ID);
+        voter
+    }
+}
+
+#[test]
+fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_offer() {
+    let unchanged: fn(&mut Status) = |_| {};
+    for offer in [None, Some(OPEN), Some(LOST)] {
+        for (change, may_offer) in [
+            (unchanged, true),
+            (|status| status.leader = NodeId::new(2), false),
+            (|status| status.is_stalled = true, false),
+            (|status| status.tie = Some(OfferId::MAX), false),
+            (|status| status.release = Release::V0_7, false),
+        ] {
+            let mut voter = Instance::with_offer(Some(1), offer);
+            change(&mut voter.member().status);
+            voter.run(12);
+            let now = voter.record().offer;
+            if may_offer && offer != Some(OPEN) {
+                assert!(now.is_some_and(|new| new.id != ID && new.winner.is_none()), "{now:?}");
+            } else {
+                assert_eq!(now, offer);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_deleted_record_is_written_again_without_an_offer_and_gets_a_new_one_soon() {
+    let mut leader = Instance::with_offer(Some(1), Some(OPEN));
+    leader.run(1);
+    leader.record = None;
+    while leader.record.is_none() {
+        leader.turn();
+    }
+    assert_eq!(leader.record().offer, None);
+    leader.run(2);
+    assert!(leader.record().offer.is_some_and(|offer| offer.id != ID));
+}
+
+#[test]
+fn a_claim_needs_the_confirmed_offer_in_a_running_record_without_another_winner() {
+    let other = Offer { id: OfferId::MAX, winner: None };
+    let rescuing = State::Rescuing { allows_empty: false };
+    for (offer, state, step) in [
+        (Some(OPEN), State::Running, BREAK_TIE),
+        (Some(WON), State::Running, BREAK_TIE),
+        (Some(LOST), State::Running, None),
+        (Some(other), State::Running, None),
+        (None, State::Running, None),
+        (Some(OPEN), rescuing, None),
+        (Some(WON), rescuing, None),
+    ] {
+        let mut voter = Instance::in_tie(offer);
+        voter.record().state = state;
+        voter.record().wait = None;
+        assert_eq!(voter.run(3), step, "{offer:?} in {state:?}");
+        assert_eq!(voter.record().offer, if step.is_some() { Some(WON) } else { offer });
+        assert_eq!(voter.record().renewal != 0, step.is_some(), "a claim is a renewal");
+        // A winner that cannot use its win must not hold off a recovery.
+        assert_eq!((voter.run(20), voter.writes), (None, usize::from(step.is_some())));
+    }
+}
+
+#[test]
+fn a_read_does_not_prove_a_win() {
+    let mut voter = Instance::in_tie(Some(WON));
+    voter.fails_writes = true;
+    assert_eq!(voter.run(10), None);
+    voter.assert_waits_for("the anchor, which cannot be used");
+    assert!(voter.reads <= 12, "{} reads", voter.reads);
+}
+
+#[test]
+fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full() {
+    for (leaves, is_full) in [(false, false), (true, false), (false, true)] {
+        let mut voter = Instance::with_offer(Some(2), Some(OPEN));
+        voter.run(2);
+        if leaves {
+            voter.protocol.leave(LEAVE_TIMEOUT, voter.now);
+        }
+        voter.member().status.disk.is_full = is_full;
+        voter.member().status.tie = Some(ID);
+        let since = voter.now;
+        assert_eq!((0..30).find_map(|_| voter.turn()), BREAK_TIE);
+        let waited = (voter.now - since).as_millis();
+        let expected = if leaves || is_full { 800..=1300 } else { 0..=400 };
+        assert!(expected.contains(&waited), "{waited} ms");
+    }
+}
+
+#[test]
+fn ties_can_be_broken_only_with_an_open_offer_and_a_working_anchor() {
+    for (offer, expected) in [
+        (None, RecordedOffer::Missing),
+        (Some(OPEN), RecordedOffer::Open(ID)),
+        (Some(LOST), RecordedOffer::Unavailable),
+    ] {
+        let mut voter = Instance::with_offer(Some(2), offer);
+        let status = voter.member().status.clone();
+        assert_eq!(voter.protocol.recorded_offer(&status), RecordedOffer::Unavailable);
+        voter.run(1);
+        assert_eq!(voter.protocol.recorded_offer(&status), expected);
+        assert_eq!(voter.protocol.can_break_ties(&status), offer == Some(OPEN));
+        assert!(
+            !voter.protocol.can_break_ties(&Status { release: Release::V0_7, ..status.clone() })
+        );
+        voter.fails_reads = true;
+        voter.run(6);
+        assert!(!voter.protocol.can_break_ties(&status));
+    }
+}

@@ -1,0 +1,221 @@
+//! Tests of the node's part in a tie-break. The test plays the `Member` and its anchor.
+
+use super::*;
+use crate::{consensus::OfferId, wire::Body};
+
+const OFFER: OfferId = OfferId::new(7).unwrap();
+
+/// Returns two voters that have confirmed the offer, with the leader first.
+fn pair() -> (Cluster, [NodeId; 2]) {
+    let mut cluster = Cluster::elected(2);
+    cluster.run(2);
+    record(&mut cluster, RecordedOffer::Open(OFFER));
+    let leader = cluster.leader().unwrap();
+    (cluster, [leader, id(3 - leader.as_u64())])
+}
+
+fn record(cluster: &mut Cluster, offer: RecordedOffer) {
+    for node in cluster.nodes.values_mut() {
+        node.set_recorded_offer(offer);
+    }
+    cluster.run(2);
+}
+
+fn win(cluster: &mut Cluster, winner: NodeId) {
+    let node = cluster.node(winner);
+    node.win_offer(OFFER, node.status().incarnation.boot.nonce);
+    cluster.settle();
+}
+
+fn claimable(cluster: &Cluster, member: NodeId) -> Option<OfferId> {
+    cluster.nodes[&member].consensus.claimable_offer()
+}
+
+/// Returns the ticks after which `member` reports a tie, if it does so within 3 s.
+fn ticks_until_tie(cluster: &mut Cluster, member: NodeId) -> Option<usize> {
+    (0..60).find(|_| {
+        let has_tie = cluster.node(member).status().tie == Some(OFFER);
+        cluster.run(usize::from(!has_tie));
+        has_tie
+    })
+}
+
+/// Leaves room in the log for a vote, but not for a large entry.
+fn fill_disk(cluster: &mut Cluster, member: NodeId) {
+    let log_room_bytes = Some(24 << 10);
+    cluster.node(member).set_disk(DiskUse { log_room_bytes, ..DiskUse::default() });
+}
+
+fn submit_large_write(cluster: &mut Cluster, at: NodeId) -> Ticket {
+    let put = Op::Put { path: "/large".parse().unwrap(), data: vec![0; 50_000].into() };
+    cluster.submit(at, plain(put.into()))
+}
+
+#[test]
+fn an_offer_is_confirmed_once_and_healthy_voters_have_no_tie() {
+    let (mut cluster, voters) = pair();
+    let last_index = cluster.node(voters[0]).status().last_index;
+    for voter in voters {
+        assert_eq!(claimable(&cluster, voter), Some(OFFER));
+        assert_eq!(ticks_until_tie(&mut cluster, voter), None);
+        assert!(!cluster.node(voter).has_new_tie());
+    }
+    // A new leader adds only its empty entry.
+    cluster.node(voters[0]).transfer_leader(voters[1]).unwrap();
+    cluster.run(10);
+    assert_eq!(cluster.node(voters[1]).status().last_index, last_index + 1);
+}
+
+#[test]
+fn no_offer_is_confirmed_beside_an_earlier_release() {
+    let mut cluster = Cluster::new(2);
+    cluster.on_0_4.insert(id(2));
+    cluster.restart(id(2));
+    cluster.elect();
+    record(&mut cluster, RecordedOffer::Open(OFFER));
+    assert_eq!([1, 2].map(|voter| claimable(&cluster, id(voter))), [None, None]);
+}
+
+#[test]
+fn a_closed_connection_is_a_tie_at_once_and_silence_after_a_second() {
+    for survivor in [0, 1] {
+        let (mut cluster, voters) = pair();
+        let (survivor, lost) = (voters[survivor], voters[1 - survivor]);
+        cluster.node(survivor).disconnected(lost);
+        assert!(cluster.node(survivor).has_new_tie());
+        cluster.run(4);
+        assert_eq!(cluster.node(survivor).status().tie, None, "the partner is back");
+
+        cluster.kill(lost);
+        let ticks = ticks_until_tie(&mut cluster, survivor).unwrap();
+        assert!((18..=22).contains(&ticks), "{ticks}");
+        cluster.run(10);
+        assert!(!cluster.node(survivor).has_new_tie(), "the owner hurries only at first");
+
+        win(&mut cluster, survivor);
+        assert_eq!(cluster.node(survivor).status().tie, None);
+        assert_eq!(cluster.node(survivor).membership.voters(), [survivor].into());
+        cluster.write(survivor, create("/alone")).unwrap();
+    }
+}
+
+#[test]
+fn a_win_of_another_offer_or_for_another_boot_is_not_used() {
+    let (mut cluster, [leader, follower]) = pair();
+    cluster.kill(follower);
+    let node = cluster.node(leader);
+    let boot_nonce = node.status().incarnation.boot.nonce;
+    node.win_offer(OFFER, boot_nonce + 1);
+    cluster.run(2);
+    cluster.node(leader).win_offer(OfferId::MAX, boot_nonce);
+    cluster.run(2);
+    assert_eq!(cluster.node(leader).membership.voters().len(), 2);
+}
+
+#[test]
+fn only_the_voter_with_room_has_a_tie_when_a_disk_is_full() {
+    let (mut cluster, [leader, follower]) = pair();
+    fill_disk(&mut cluster, follower);
+    let ticket = submit_large_write(&mut cluster, leader);
+    let ticks = ticks_until_tie(&mut cluster, leader).unwrap();
+    assert!((29..=31).contains(&ticks), "{ticks}");
+    assert_eq!(ticks_until_tie(&mut cluster, follower), None);
+    win(&mut cluster, leader);
+    assert!(cluster.reply(leader, ticket).is_ok());
+}
+
+#[test]
+fn no_member_counts_on_a_leader_that_cannot_commit_until_there_is_room_again() {
+    for full in [&[0][..], &[1, 2]] {
+        let mut cluster = Cluster::elected(3);
+        let leader = cluster.leader().unwrap();
+        let mut members = [1, 2, 3].map(id);
+        members.sort_by_key(|member| *member != leader);
+        let working =
+            |cluster: &Cluster, at: usize| cluster.nodes[&members[at]].status().working_leader();
+        cluster.run(40);
+        assert_eq!([0, 1, 2].map(|at| working(&cluster, at)), [Some(leader); 3], "it is idle");
+
+        for &at in full {
+            fill_disk(&mut cluster, members[at]);
+        }
+        submit_large_write(&mut cluster, leader);
+        cluster.run(35);
+        for &at in full.iter().chain(&[0]) {
+            assert_eq!(working(&cluster, at), None, "{full:?}");
+            cluster.node(members[at]).set_disk(DiskUse::default());
+        }
+        cluster.run(25);
+        assert_eq!([0, 1, 2].map(|at| working(&cluster, at)), [Some(leader); 3], "{full:?}");
+    }
+}
+
+#[test]
+fn a_restarted_partner_counts_only_after_a_win_or_without_an_offer() {
+    for (survivor, wins) in [(0, false), (0, true), (1, false), (1, true)] {
+        let (mut cluster, voters) = pair();
+        let (survivor, restarted) = (voters[survivor], voters[1 - survivor]);
+        let commit = cluster.node(survivor).status().commit;
+        cluster.restart(restarted);
+        cluster.run(2);
+        assert_eq!(cluster.node(survivor).status().tie, Some(OFFER));
+        assert_eq!(ticks_until_tie(&mut cluster, restarted), None);
+        assert_eq!(cluster.node(survivor).status().commit, commit);
+
+        if wins {
+            win(&mut cluster, survivor);
+        } else {
+            record(&mut cluster, RecordedOffer::Missing);
+        }
+        cluster.run(60);
+        cluster.write(restarted, create("/back")).unwrap();
+    }
+}
+
+#[test]
+fn the_loser_follows_a_winner_that_has_restarted() {
+    let (mut cluster, [loser, winner]) = pair();
+    cluster.lose = Box::new(|_| true);
+    win(&mut cluster, winner);
+    cluster.restart(winner);
+    cluster.lose = Box::new(|_| false);
+    cluster.run(60);
+    assert_eq!(cluster.node(loser).status().role, Role::Learner);
+}
+
+#[test]
+fn no_third_voter_is_proposed_to_a_partner_that_has_just_died() {
+    let (mut cluster, [leader, follower]) = pair();
+    cluster.join(3);
+    cluster.change(leader, Request::AddLearner(id(3))).unwrap();
+    cluster.run(20);
+    assert_eq!(claimable(&cluster, leader), Some(OFFER), "a learner changes nothing");
+
+    cluster.kill(follower);
+    cluster.submit(leader, Request::Promote(id(3)));
+    assert!(ticks_until_tie(&mut cluster, leader).is_some());
+}
+
+#[test]
+fn a_new_offer_is_not_confirmed_to_a_partner_that_is_lost() {
+    let (mut cluster, [leader, follower]) = pair();
+    cluster.kill(follower);
+    cluster.node(leader).disconnected(follower);
+    record(&mut cluster, RecordedOffer::Open(OfferId::MAX));
+    assert_eq!(claimable(&cluster, leader), Some(OFFER));
+}
+
+#[test]
+fn the_first_voter_goes_on_if_the_second_never_acknowledges_its_promotion() {
+    let (mut cluster, [leader, follower]) = pair();
+    cluster.change(leader, Request::Demote(follower)).unwrap();
+    assert_eq!(claimable(&cluster, leader), None);
+
+    let is_append = |frame: &Frame| matches!(&frame.body, Body::Raft(m) if !m.entries.is_empty());
+    cluster.lose = Box::new(is_append);
+    cluster.change(leader, Request::Promote(follower)).unwrap();
+    assert_eq!([leader, follower].map(|voter| claimable(&cluster, voter)), [Some(OFFER), None]);
+    win(&mut cluster, leader);
+    cluster.write(leader, create("/alone")).unwrap();
+    assert_eq!(cluster.node(leader).membership.voters(), [leader].into());
+}
