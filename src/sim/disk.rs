@@ -152,13 +152,6 @@ impl Disk {
         self.control.lock().full = full;
     }
 
-    /// Sets whether no file can grow. Unlike after [`set_full`](Self::set_full), the log can still
-    /// use the space that it has reserved, and its member keeps answering heartbeats.
-    #[cfg(feature = "tcp")]
-    pub(super) fn set_filled(&self, is_filled: bool) {
-        self.memory.set_capacity(if is_filled { 0 } else { u64::MAX });
-    }
-
     pub(super) fn set_lying(&self, lying: bool) {
         self.control.lock().lying = lying;
         if !lying {

@@ -19,8 +19,9 @@ pub(in crate::node) struct PeerActivity {
     last_frame_ticks: BTreeMap<NodeId, u64>,
     /// The peers whose connections have closed since their last frames.
     closed: BTreeSet<NodeId>,
-    /// The tick since which a change of the voters has been waiting for their responses.
-    pub(in crate::node) quorum_check_since: Option<u64>,
+    /// The tick since which a change of the voters has been waiting for their responses, and the
+    /// last index of the log at that tick.
+    pub(in crate::node) quorum_check_since: Option<(u64, u64)>,
 }
 
 impl PeerActivity {
@@ -139,7 +140,8 @@ impl Node {
     }
 
     /// Returns `true` if a quorum of the voters after `change` has responded since the change was
-    /// requested. Without this check, a member that has just crashed would count as responsive.
+    /// requested, and has acknowledged the log up to then. Without this check, a member that has
+    /// just crashed, or whose disk has just filled up, would count as responsive.
     pub(in crate::node) fn has_confirmed_quorum(&mut self, change: MembershipChange) -> bool {
         let mut after = self.membership.clone();
         after.apply(change);
@@ -151,21 +153,24 @@ impl Node {
         // A pending change is retried on every tick, so a much older check has been abandoned, and
         // the responses since its start show nothing about the present.
         let tick = self.clock.tick;
-        let check_ticks_max = 2 * u64::from(self.config.election_ticks);
-        let since = match self.heard.quorum_check_since {
-            Some(since) if tick - since <= check_ticks_max => since,
-            _ => tick,
+        let check_ticks_max = u64::from(self.consensus.lag_ticks_max());
+        let (since, last_index) = match self.heard.quorum_check_since {
+            Some((since, last_index)) if tick - since <= check_ticks_max => (since, last_index),
+            _ => (tick, self.consensus.last_index()),
         };
 
         let has_responded = |voter: NodeId| {
-            voter == self.config.id || (self.heard.after(voter, since) && self.keeps_up(voter))
+            let has_log = Mutant::LaggingCounted.active()
+                || self.consensus.progress(voter).is_some_and(|known| known.matched >= last_index);
+            voter == self.config.id
+                || (self.heard.after(voter, since) && has_log && self.keeps_up(voter))
         };
         let confirmed = voters.iter().filter(|&&voter| has_responded(voter)).count();
         // A promotion that a lost partner never acknowledges would prevent the tie-break.
         let lacks_partner = matches!(change, MembershipChange::Promote(_))
             && self.consensus.partner().is_some_and(|partner| !has_responded(partner.member));
         let has_quorum = confirmed * 2 > voters.len() && !lacks_partner;
-        self.heard.quorum_check_since = if has_quorum { None } else { Some(since) };
+        self.heard.quorum_check_since = if has_quorum { None } else { Some((since, last_index)) };
         has_quorum
     }
 }

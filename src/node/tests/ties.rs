@@ -184,16 +184,24 @@ fn the_loser_follows_a_winner_that_has_restarted() {
 }
 
 #[test]
-fn no_third_voter_is_proposed_to_a_partner_that_has_just_died() {
-    let (mut cluster, [leader, follower]) = pair();
-    cluster.join(3);
-    cluster.change(leader, Request::AddLearner(id(3))).unwrap();
-    cluster.run(20);
-    assert_eq!(claimable(&cluster, leader), Some(OFFER), "a learner changes nothing");
+fn no_third_voter_is_proposed_to_a_partner_that_has_just_died_or_run_out_of_space() {
+    for dies in [true, false] {
+        let (mut cluster, [leader, follower]) = pair();
+        cluster.join(3);
+        cluster.change(leader, Request::AddLearner(id(3))).unwrap();
+        cluster.run(20);
+        assert_eq!(claimable(&cluster, leader), Some(OFFER), "a learner changes nothing");
 
-    cluster.kill(follower);
-    cluster.submit(leader, Request::Promote(id(3)));
-    assert!(ticks_until_tie(&mut cluster, leader).is_some());
+        if dies {
+            cluster.kill(follower);
+        } else {
+            fill_disk(&mut cluster, follower);
+            submit_large_write(&mut cluster, leader);
+            cluster.settle();
+        }
+        cluster.submit(leader, Request::Promote(id(3)));
+        assert!(ticks_until_tie(&mut cluster, leader).is_some(), "dies: {dies}");
+    }
 }
 
 #[test]

@@ -130,5 +130,6 @@ impl Protocol {
 }
 
 /// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to its
-/// partner. That partner may notice the tie up to an election timeout later, and needs two calls.
-const HEAD_START: Duration = Duration::from_millis(800);
+/// partner. That partner may notice the tie a heartbeat later, and needs two calls. A longer time
+/// would keep a leaving survivor from going on within 3 s.
+const HEAD_START: Duration = Duration::from_millis(500);

@@ -111,7 +111,7 @@ fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full()
         let since = voter.now;
         assert_eq!((0..30).find_map(|_| voter.turn()), BREAK_TIE);
         let waited = (voter.now - since).as_millis();
-        let expected = if leaves || is_full { 800..=1300 } else { 0..=400 };
+        let expected = if leaves || is_full { 600..=1000 } else { 0..=400 };
         assert!(expected.contains(&waited), "{waited} ms");
     }
 }

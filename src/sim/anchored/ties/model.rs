@@ -1,7 +1,7 @@
 //! The rules of `consensus/tie_break.rs` under random faults, without nodes and without time.
 //!
-//! Any process may claim its offer at any moment, also while its partner is healthy. Claims land
-//! late, leaders read stale offers, the record is deleted, and the voters change all the time. That
+//! Any process may claim its offer at any moment, also while its partner is healthy. Claims and
+//! their replies are late, leaders read stale offers, the record is deleted, and the voters change all the time. That
 //! gives far more interleavings than the instances, which claim only after a loss.
 
 use std::{
@@ -32,6 +32,8 @@ struct Model {
     record: Option<(OfferId, Option<Process>)>,
     /// The claims on their way to the record.
     claims: Vec<(OfferId, Process)>,
+    /// The replies to successful claims, on their way back.
+    wins: Vec<(OfferId, Process)>,
     /// The term and the data of each entry that any member has applied.
     applied: BTreeMap<u64, (u64, Bytes)>,
     /// The leader of each term.
@@ -79,6 +81,7 @@ impl Model {
             sides: [0; MEMBERS],
             record: None,
             claims: Vec::new(),
+            wins: Vec::new(),
             applied: BTreeMap::new(),
             leaders: BTreeMap::new(),
             reads: Vec::new(),
@@ -88,8 +91,9 @@ impl Model {
     }
 
     fn run_with_faults(&mut self, seed: u64) -> Result<(), String> {
-        // Rare claims let the voters change several times between a claim and its use.
+        // Slow replies let the voters and the offer change between a claim and its use.
         let claim_ppm = [1_000_000, 1_000_000, 250_000, 60_000][(seed % 4) as usize];
+        let reply_ppm = [1_000_000, 300_000, 100_000][(seed % 3) as usize];
         for _ in 0..STEPS {
             let at = self.rng.below(MEMBERS as u64) as usize;
             match self.rng.below(1000) {
@@ -104,11 +108,9 @@ impl Model {
                 840..860 => self.read_offer(at),
                 860..900 => self.confirm(at),
                 900..930 => self.change_voters(at),
-                930..970 if self.rng.chance(claim_ppm) => self.claim(at),
-                970..988 => {
-                    let is_answered = self.rng.chance(800_000);
-                    self.land_claim(is_answered);
-                }
+                930..955 if self.rng.chance(claim_ppm) => self.claim(at),
+                955..975 => self.land_claim(),
+                975..988 if self.rng.chance(reply_ppm) => self.report_win(),
                 988..990 => self.record = None,
                 990..996 => {
                     let count = 1 + self.rng.below(2);
@@ -131,6 +133,7 @@ impl Model {
     fn lose_one_of_two(&mut self) -> Result<(), String> {
         self.sides = [0; MEMBERS];
         self.claims.clear();
+        self.wins.clear();
         self.has_slow_disks = false;
         self.run_calmly(None)?;
 
@@ -171,7 +174,8 @@ impl Model {
                     self.confirm(at);
                 } else if survivor == Some(at) {
                     self.claim(at);
-                    self.land_claim(true);
+                    self.land_claim();
+                    self.report_win();
                 }
                 self.drain(at)?;
             }
@@ -247,8 +251,8 @@ impl Model {
         }
     }
 
-    /// Lets a random claim reach the record. Its sender learns of a success now, or never.
-    fn land_claim(&mut self, is_answered: bool) {
+    /// Lets a random claim reach the record.
+    fn land_claim(&mut self) {
         if self.claims.is_empty() {
             return;
         }
@@ -256,9 +260,19 @@ impl Model {
         let (offer, process) = self.claims.swap_remove(at);
         if self.record == Some((offer, None)) {
             self.record = Some((offer, Some(process)));
+            self.wins.push((offer, process));
         }
+    }
+
+    /// Lets a random winner learn of its win, unless it has restarted since.
+    fn report_win(&mut self) {
+        if self.wins.is_empty() {
+            return;
+        }
+        let at = self.rng.below(self.wins.len() as u64) as usize;
+        let (offer, process) = self.wins.swap_remove(at);
         let member = &mut self.members[position(process.member)];
-        if self.record == Some((offer, Some(member.process))) && is_answered {
+        if member.process == process {
             member.consensus.set_won_offer(offer);
         }
     }

@@ -42,6 +42,7 @@ scripts! {
     lose_six_instances_one_by_one
     #[ignore = "slow"]
     crash_the_second_instance_again_and_again
+    #[ignore = "slow"]
     cut_off_a_voter_that_leaves
     delete_the_record_after_a_win
     delete_the_record_and_restart_a_voter
@@ -134,18 +135,22 @@ impl Deployment {
         })
     }
 
-    /// The voter that stays wins, although its anchor is slower.
+    /// The voter that stays wins each time, although its anchor is slower.
     fn cut_off_a_voter_that_leaves(&mut self) -> Result<(), String> {
-        let leaving = self.rng.below(2) as usize;
-        let staying = 1 - leaving;
-        self.anchor().slowness.insert(staying, Duration::from_millis(100));
-        self.isolate(leaving);
-        let machine = &self.cluster.machines[leaving];
-        let controller = machine.controller().ok_or("the pod does not run")?;
-        controller.lock().leave_within(LEAVE_TIMEOUT, machine.clock.at(self.cluster.now));
+        for _ in 0..4 {
+            let leaving = self.rng.below(2) as usize;
+            let staying = 1 - leaving;
+            self.anchor().slowness.insert(staying, Duration::from_millis(100));
+            self.isolate(leaving);
+            let machine = &self.cluster.machines[leaving];
+            let controller = machine.controller().ok_or("the pod does not run")?;
+            controller.lock().leave_within(LEAVE_TIMEOUT, machine.clock.at(self.cluster.now));
+            self.expect_survival(staying, 0, seconds(4))?;
 
-        self.expect_survival(staying, 0, seconds(5))?;
-        self.kill(leaving);
+            self.replace(&[leaving]);
+            self.heal();
+            self.wait_for_confirmation()?;
+        }
         Ok(())
     }
 
@@ -233,8 +238,7 @@ impl Deployment {
         let lineage = self.lineage();
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
         self.anchor().refuses_writes = true;
-        let loss = if self.rng.chance(500_000) { Loss::FullDisk } else { Loss::FilledDisk };
-        self.lose(1 - leader, loss, Duration::ZERO);
+        self.lose(1 - leader, Loss::FullDisk, Duration::ZERO);
         let mut write = None;
         self.wait_until("the leader cannot commit", |world| {
             world.poll_write(leader, LARGE_WRITE_BYTES, &mut write);

@@ -95,8 +95,7 @@ fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), Strin
             if !is_new || moment.pods[survivor].is_none() || moment.pods[victim].is_none() {
                 continue;
             }
-            // The victim's last messages can still lead the survivor into a window.
-            let is_in_window = !moments[step..].iter().take(STEPS_IN_FLIGHT).all(survives);
+            let is_in_window = !moments[step..].iter().take(steps_until_effect(loss)).all(survives);
             let case = Case { change, recovers, step, victim, loss };
             if let Err(why) = case.run(is_in_window) {
                 failures.push(format!("{case:?} at {moment:?}: {why}"));
@@ -104,6 +103,16 @@ fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), Strin
         }
     }
     ensure(failures.is_empty(), &failures.join("\n"))
+}
+
+/// Returns the steps for which the victim's messages can still lead the survivor into a window.
+fn steps_until_effect(loss: Loss) -> usize {
+    match loss {
+        Loss::Killed | Loss::Crashed | Loss::Frozen | Loss::CutOff => STEPS_IN_FLIGHT,
+        // A member pauses once a write has taken an election timeout.
+        Loss::HungDisk => STEPS_IN_FLIGHT + 10,
+        Loss::FullDisk => usize::MAX,
+    }
 }
 
 impl Case {
@@ -116,12 +125,13 @@ impl Case {
         let survivor = 1 - self.victim;
         world.lose(self.victim, self.loss, LOSS_TIME);
 
-        // In a partition, a voter that is still alive competes for the offer.
-        let may_compete = self.change == Change::Claim && self.loss == Loss::FilledDisk;
+        // In a partition, a voter that has not noticed the fault of its disk competes for the offer.
+        let is_disk_fault = matches!(self.loss, Loss::FullDisk | Loss::HungDisk);
+        let may_compete = self.change == Change::Claim && is_disk_fault;
         if is_in_window || may_compete {
             world.run_for(LOSS_TIME)?;
         } else {
-            let bytes = if self.loss == Loss::FilledDisk { LARGE_WRITE_BYTES } else { 0 };
+            let bytes = if self.loss == Loss::FullDisk { LARGE_WRITE_BYTES } else { 0 };
             let result = world.expect_survival(survivor, bytes, LOSS_TIME);
             result.map_err(|why| format!("{why}, {}", world.describe()))?;
             if self.change == Change::None && self.loss != Loss::Crashed {
@@ -253,6 +263,6 @@ mod tests {
 
     #[test]
     fn either_voter_survives_a_full_disk_of_the_other() {
-        try_each_step(Change::None, Loss::FilledDisk, false).unwrap();
+        try_each_step(Change::None, Loss::FullDisk, false).unwrap();
     }
 }
