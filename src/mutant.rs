@@ -242,7 +242,7 @@ mutants! {
     // Tie-breaks, in the order of their rules.
     RestoresOffer, "restores-offer", "tie-break", "a deleted offer is written again";
     UnappliedConfirmationCounts, "unapplied-confirmation", "tie-break", "a proposal confirms";
-    ConfirmationOutlivesVoters, "confirmation-outlives-voters", "tie-break", "a new pair needs none";
+    ConfirmationOutlivesVoters, "confirmation-outlives-voters", "tie-break", "one fits all pairs";
     AnyProcessClaims, "any-process-claims", "tie-break", "a rolled-back store may go on alone";
     BothWin, "both-win", "tie-break", "an offer that has a winner is claimed again";
     EarlierWinCounts, "earlier-win-counts", "tie-break", "a win of another offer is used";

@@ -202,8 +202,8 @@ impl Consensus {
     /// Returns the offer with which this process could go on alone now. This reads all entries that
     /// are not applied yet.
     ///
-    /// Any of those entries may be committed, and in force on the partner. None of them may give the
-    /// partner another way to a quorum without this member.
+    /// Any of those entries may be committed, and in force on the partner. None of them may give
+    /// the partner another way to a quorum without this member.
     pub(crate) fn claimable_offer(&self) -> Option<OfferId> {
         self.partner()?;
         let offer = self.tie_break.confirmation?.offer;
@@ -237,8 +237,8 @@ impl Consensus {
     /// with another process of its partner than the confirmed one.
     ///
     /// That process may run on a copy of the store, while the original wins the offer and goes on
-    /// alone. This member must win the offer instead. A sender that leads without this member's vote
-    /// has no need of it, and may be the restarted winner.
+    /// alone. This member must win the offer instead. A sender that leads without this member's
+    /// vote has no need of it, and may be the restarted winner.
     pub(crate) fn must_ignore(&self, sender: Process, message: &RaftMessage) -> bool {
         let Some(partner) = self.partner() else { return false };
         let is_other_process = partner.member == sender.member
@@ -258,7 +258,8 @@ impl Consensus {
         let raft = &self.raw.raft;
         let is_confirming =
             raft.has_pending_conf() && raft.pending_conf_index == self.tie_break.proposed_index;
-        // A confirmation that this member commits alone would let a partner go on that lacks entries.
+        // A confirmation that this member commits alone would let a partner go on that lacks
+        // entries.
         let is_alone = self.tie_break.overruled.is_some() && !Mutant::ConfirmsWhileAlone.active();
         is_confirming || is_alone
     }

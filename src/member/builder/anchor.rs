@@ -31,8 +31,9 @@ impl Builder {
     /// `empty` or, after a [rescue](crate::Member::rescue), `survivor`. Fencing tokens and
     /// [ids](crate::service::Ids) keep growing.
     ///
-    /// - Up to three healthy instances vote, on different machines if possible. If one of two voters
-    ///   is lost, the anchor lets the other go on alone within 3 s, with its sessions and locks.
+    /// - Up to three healthy instances vote, on different machines if possible. If one of two
+    ///   voters is lost, the anchor lets the other go on alone within 3 s, with its sessions and
+    ///   locks.
     /// - The first start takes about 17 s, and a later one up to 32 s. Calls wait for that: their
     ///   timeout counts from 40 s after the start, plus any `recover_after`.
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the

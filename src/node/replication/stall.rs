@@ -1,8 +1,8 @@
 //! The detection of a cluster that commits nothing although it should
 //! (docs/design/tie-break.md, "Noticing a loss").
 //!
-//! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full disks
-//! do. Such a leader must not count as a sign that the cluster is alive.
+//! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full
+//! disks do. Such a leader must not count as a sign that the cluster is alive.
 
 use crate::node::Node;
 

@@ -51,7 +51,8 @@ impl Protocol {
     /// the other rules apply.
     pub(super) fn decide_in_tie(&mut self, status: &Status, facts: &Facts<'_>) -> Option<Decision> {
         self.follow_tie(status, facts.now);
-        // Once the record is marked, a successor may be founded without regard to a winner's leases.
+        // Once the record is marked, a successor may be founded without regard to a winner's
+        // leases.
         let record = self.record_of_running_cluster(status)?.clone();
         let offer = record.offer?;
         let boot_nonce = status.incarnation.boot.nonce;
@@ -129,7 +130,7 @@ impl Protocol {
     }
 }
 
-/// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to its
-/// partner. That partner may notice the tie a heartbeat later, and needs two calls. A longer time
-/// would keep a leaving survivor from going on within 3 s.
+/// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to
+/// its partner. That partner may notice the tie a heartbeat later, and needs two calls. A longer
+/// time would keep a leaving survivor from going on within 3 s.
 const HEAD_START: Duration = Duration::from_millis(500);

@@ -1,8 +1,8 @@
 //! Deployments that lose one of two voters (docs/design/tie-break.md, "Tests").
 //!
 //! This file has the kinds of loss, the check of a survivor, and the random runs. `scripts.rs` has
-//! the directed sequences, `steps.rs` tries each loss at each step of a change, and `model.rs` tests
-//! the rules of consensus alone.
+//! the directed sequences, `steps.rs` tries each loss at each step of a change, and `model.rs`
+//! tests the rules of consensus alone.
 
 mod model;
 mod scripts;

@@ -1,8 +1,9 @@
 //! The rules of `consensus/tie_break.rs` under random faults, without nodes and without time.
 //!
 //! Any process may claim its offer at any moment, also while its partner is healthy. Claims and
-//! their replies are late, leaders read stale offers, the record is deleted, and the voters change all the time. That
-//! gives far more interleavings than the instances, which claim only after a loss.
+//! their replies are late, leaders read stale offers, the record is deleted, and the voters change
+//! all the time. That gives far more interleavings than the instances, which claim only after a
+//! loss.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -164,7 +165,8 @@ impl Model {
         Ok(())
     }
 
-    /// Runs without faults. The `survivor` keeps claiming. Without one, the leader keeps confirming.
+    /// Runs without faults. The `survivor` keeps claiming. Without one, the leader keeps
+    /// confirming.
     fn run_calmly(&mut self, survivor: Option<usize>) -> Result<(), String> {
         for _ in 0..CALM_TICKS {
             for at in 0..MEMBERS {

@@ -25,7 +25,8 @@ macro_rules! scripts {
             $(#[$attribute])*
             fn $name() {
                 for seed in 0..testkit::length::pick(1, 12) {
-                    let world = Deployment::pair(Conditions::IDEAL, Faults::none(), seed % 2 == 1, seed);
+                    let recovers = seed % 2 == 1;
+                    let world = Deployment::pair(Conditions::IDEAL, Faults::none(), recovers, seed);
                     let result = world.unwrap().play((stringify!($name), Deployment::$name));
                     result.unwrap_or_else(|why| panic!("seed {seed}: {why}"));
                 }
@@ -232,8 +233,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// The leader cannot commit, and no tie can be broken. It must stop renewing the record, so that
-    /// a recovery or a rescue can follow.
+    /// The leader cannot commit, and no tie can be broken. It must stop renewing the record, so
+    /// that a recovery or a rescue can follow.
     fn fill_the_disk_of_a_partner_without_an_offer(&mut self) -> Result<(), String> {
         let lineage = self.lineage();
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;

@@ -125,7 +125,8 @@ impl Case {
         let survivor = 1 - self.victim;
         world.lose(self.victim, self.loss, LOSS_TIME);
 
-        // In a partition, a voter that has not noticed the fault of its disk competes for the offer.
+        // In a partition, a voter that has not noticed the fault of its disk competes for the
+        // offer.
         let is_disk_fault = matches!(self.loss, Loss::FullDisk | Loss::HungDisk);
         let may_compete = self.change == Change::Claim && is_disk_fault;
         if is_in_window || may_compete {
