@@ -3,8 +3,10 @@
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 
 use std::{
+    cell::RefCell,
     collections::BTreeMap,
     fs, io,
+    path::PathBuf,
     sync::{Arc, Mutex},
     thread,
     time::Duration,
@@ -14,7 +16,7 @@ use quorate::{Identities, Limits, Member, Release, member::Anchor};
 use tempfile::TempDir;
 use testkit::{ports, wait};
 
-use super::releases::{V0_6, copy, stores};
+use super::releases::{V0_6, V0_7, copy, stores};
 
 #[test]
 fn a_blank_record_of_0_6_gets_a_first_cluster() {
@@ -67,7 +69,151 @@ fn a_cluster_that_0_6_closed_or_began_to_close_gets_an_empty_successor() {
     }
 }
 
-struct Instance {
+#[test]
+fn a_blank_record_of_0_7_gets_a_first_cluster() {
+    let instance = Instance::resume(V0_7, "blank");
+    instance.check_successor();
+    instance.check_empty();
+}
+
+#[test]
+fn a_founding_that_0_7_began_is_completed() {
+    let instance = Instance::resume(V0_7, "founding");
+    instance.check_same_cluster();
+    instance.check_empty();
+}
+
+#[test]
+fn an_anchored_member_of_0_7_keeps_its_cluster_and_data() {
+    let instance = Instance::resume(V0_7, "running");
+    instance.check_same_cluster();
+    instance.check_data();
+}
+
+#[test]
+fn a_rescue_that_0_7_began_keeps_the_data() {
+    let instance = Instance::resume(V0_7, "rescuing");
+    instance.check_successor();
+    instance.check_data();
+}
+
+#[test]
+fn a_cluster_is_founded_from_a_survivor_file_of_0_7() {
+    let instance = Instance::resume(V0_7, "survivor");
+    instance.check_same_cluster();
+    instance.check_data();
+}
+
+#[test]
+fn a_rescue_that_0_7_allowed_to_be_empty_needs_no_survivor() {
+    let instance = Instance::resume(V0_7, "rescuing-or-empty");
+    instance.check_successor();
+    instance.check_empty();
+}
+
+#[test]
+fn a_cluster_that_0_7_closed_or_began_to_close_gets_an_empty_successor() {
+    for stage in ["closing", "closed"] {
+        let instance = Instance::resume(V0_7, stage);
+        instance.check_successor();
+        instance.check_empty();
+    }
+}
+
+#[test]
+fn two_voters_of_0_7_keep_their_votes_and_data() {
+    check_two_voters(&Stage::load(V0_7, "anchored/two-voters"));
+}
+
+#[test]
+fn the_successor_of_a_cluster_that_0_7_closed_knows_the_downtime() {
+    Instance::resume(V0_7, "closed").check_downtime();
+}
+
+/// Restarts both voters of a stage, each at a new address.
+pub(crate) fn check_two_voters(stage: &Stage) -> [Instance; 2] {
+    let known = fs::read_to_string(stage.stored.join("data/MEMBERS")).expect("the members");
+    let started = ["data", "other-data"].map(|name| stage.start(Some(name)));
+    let instances = started.map(|started| stage.await_running(started));
+    for instance in &instances {
+        instance.check_same_cluster();
+        // A member that had discarded its store would have joined under a new id.
+        let status = instance.member.client().status().wait().expect("a status");
+        assert!(known.lines().any(|line| line.starts_with(&format!("{} ", status.id))));
+        assert_eq!(status.members.len(), 2);
+        assert!(status.members.values().all(|member| member.voter));
+    }
+    instances[0].check_data();
+    assert_eq!(instances[1].member.counter("/recipes/counter").add(1).wait(), Ok(43));
+    instances
+}
+
+/// A stored stage, and an anchor that starts with its record.
+pub(crate) struct Stage {
+    stored: PathBuf,
+    /// The stored addresses, and the unused ones that stand in for them.
+    addresses: RefCell<BTreeMap<String, String>>,
+    old_record: String,
+    record: Arc<Mutex<String>>,
+    /// The option of the instances.
+    pub(crate) recover_after: Option<Duration>,
+}
+
+impl Stage {
+    pub(crate) fn load(release: Release, stage: &str) -> Self {
+        let stored = stores(release).join(stage);
+        let mut addresses = BTreeMap::new();
+        let text = fs::read_to_string(stored.join("record")).expect("the record");
+        // The simulator checks the wait for old leases, which would take real time here.
+        let old_record = replace_addresses(&text, &mut addresses).replace("wait 30", "wait 0");
+        let record = Arc::new(Mutex::new(old_record.clone()));
+        Self { stored, addresses: addresses.into(), old_record, record, recover_after: None }
+    }
+
+    /// Starts an instance on a copy of the directory with this name or on an empty one, and waits
+    /// until its cluster runs.
+    pub(crate) fn resume(&self, directory: Option<&str>) -> Instance {
+        self.await_running(self.start(directory))
+    }
+
+    fn start(&self, directory: Option<&str>) -> (Member, TempDir) {
+        let data = tempfile::tempdir().expect("a directory");
+        if let Some(name) = directory {
+            copy(&self.stored.join(name), data.path());
+        }
+        let members = data.path().join("MEMBERS");
+        if let Ok(text) = fs::read_to_string(&members) {
+            let text = replace_addresses(&text, &mut self.addresses.borrow_mut());
+            fs::write(members, text).expect("a writable copy");
+        }
+
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let mut builder = Member::builder("anchored")
+            .data(data.path())
+            .listen("127.0.0.1:0")
+            .found_at_once(true)
+            .anchor(InMemory(Arc::clone(&self.record)), |calls| {
+                thread::spawn(move || runtime.block_on(calls))
+            });
+        if let Some(wait) = self.recover_after {
+            builder = builder.recover_after(wait);
+        }
+        (builder.start().expect("a later release opens the directory"), data)
+    }
+
+    fn await_running(&self, (member, data): (Member, TempDir)) -> Instance {
+        let old_record = self.old_record.clone();
+        wait::until_ok("a ready member", || member.health().ready);
+        let new_record = wait::until_some("a renewal of the record", || {
+            let text = self.record.lock().expect("no panic").clone();
+            let is_renewed = field(&text, "renewal") != field(&old_record, "renewal");
+            (is_renewed && field(&text, "state") == ["running"]).then_some(text)
+        });
+        Instance { member, old_record, new_record, _data: data }
+    }
+}
+
+pub(crate) struct Instance {
     member: Member,
     /// The record of the earlier release, and one that this instance has written in its place.
     old_record: String,
@@ -78,55 +224,26 @@ struct Instance {
 impl Instance {
     /// Starts an instance on a copy of a stage, and waits until its cluster runs.
     fn resume(release: Release, stage: &str) -> Self {
-        let stored = stores(release).join("anchored").join(stage);
-        let data = tempfile::tempdir().expect("a directory");
-        copy(&stored.join("data"), data.path());
-        let mut addresses = BTreeMap::new();
-        let members = data.path().join("MEMBERS");
-        if let Ok(text) = fs::read_to_string(&members) {
-            fs::write(members, replace_addresses(&text, &mut addresses)).expect("a writable copy");
-        }
-        let text = fs::read_to_string(stored.join("record")).expect("the record");
-        // The simulator checks the wait for old leases, which would take real time here.
-        let old_record = replace_addresses(&text, &mut addresses).replace("wait 30", "wait 0");
-
-        let record = Arc::new(Mutex::new(old_record.clone()));
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let member = Member::builder("anchored")
-            .data(data.path())
-            .listen("127.0.0.1:0")
-            .found_at_once(true)
-            .anchor(InMemory(Arc::clone(&record)), |calls| {
-                thread::spawn(move || runtime.block_on(calls))
-            })
-            .start()
-            .expect("a later release opens the directory");
-        wait::until_ok("a ready member", || member.health().ready);
-        let new_record = wait::until_some("a renewal of the record", || {
-            let text = record.lock().expect("no panic").clone();
-            let is_renewed = field(&text, "renewal") != field(&old_record, "renewal");
-            (is_renewed && field(&text, "state") == ["running"]).then_some(text)
-        });
-        Self { member, old_record, new_record, _data: data }
+        Stage::load(release, &format!("anchored/{stage}")).resume(Some("data"))
     }
 
-    fn check_same_cluster(&self) {
+    pub(crate) fn check_same_cluster(&self) {
         for key in ["lineages", "generations"] {
             assert_eq!(field(&self.new_record, key), field(&self.old_record, key));
         }
         assert!(self.token() > self.old_zxid());
     }
 
-    fn check_successor(&self) {
+    pub(crate) fn check_successor(&self) {
         assert_eq!(field(&self.new_record, "lineages")[1..], field(&self.old_record, "lineages"));
         assert!(self.token() > self.old_zxid() + (1 << 40));
     }
 
-    fn check_empty(&self) {
+    pub(crate) fn check_empty(&self) {
         assert_eq!(self.member.get("/app/id").wait(), Ok(None));
     }
 
-    fn check_data(&self) {
+    pub(crate) fn check_data(&self) {
         let member = &self.member;
         assert_eq!(member.counter("/recipes/counter").add(1).wait(), Ok(42));
         let old_id = member.get("/app/id").wait().expect("a read").expect("the last id");
@@ -138,6 +255,20 @@ impl Instance {
         admin.set_limits(Limits::default()).wait().expect("a write");
         let limits = admin.status().wait().expect("a status").limits;
         assert_eq!(limits.session_ttl_max, Duration::from_secs(30));
+    }
+
+    /// Checks that the new, empty tree dates the downtime from the old record's `active`.
+    pub(crate) fn check_downtime(&self) {
+        let downtime = self.member.get("/quorate/founded/downtime").wait().expect("a read");
+        let downtime = String::from_utf8(downtime.expect("the downtime").into()).expect("text");
+        assert_eq!(downtime.split(' ').next(), Some(field(&self.old_record, "active")[0]));
+    }
+
+    /// Checks that the cluster has this setting, and that its record has it as the wait.
+    pub(crate) fn check_setting(&self, wait: Option<Duration>) {
+        assert_eq!(self.member.client().status().wait().expect("a status").recover_after, wait);
+        let text = wait.map_or("endless".to_owned(), |wait| wait.as_secs().to_string());
+        assert_eq!(field(&self.new_record, "wait"), [text]);
     }
 
     fn token(&self) -> u64 {

@@ -7,10 +7,12 @@ mod member_directories;
 mod outcomes;
 mod ranges;
 mod recipes;
+mod recovery;
 mod releases;
 // Only Windows lets a reader block changes to a file.
 #[cfg(windows)]
 mod scanner;
+mod schedules;
 mod values_and_records;
 
 use std::sync::atomic::AtomicU64;

@@ -31,6 +31,7 @@ pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
 pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
 pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
+pub(crate) const V0_7: Release = Release { major: 0, minor: 7 };
 const NEWEST_RULES: Release = Release { major: 0, minor: 8 };
 
 #[test]
@@ -64,6 +65,11 @@ fn stores_of_0_6_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn stores_of_0_7_open_whole_and_their_recipes_continue() {
+    check_directories(V0_7);
+}
+
+#[test]
 fn records_of_0_3_open_whole_and_their_recipes_continue() {
     check_records(V0_3);
 }
@@ -84,6 +90,11 @@ fn records_of_0_6_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn records_of_0_7_open_whole_and_their_recipes_continue() {
+    check_records(V0_7);
+}
+
+#[test]
 fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
     check_restored(V0_3);
 }
@@ -101,6 +112,11 @@ fn a_cluster_that_0_5_restored_keeps_its_ancestry() {
 #[test]
 fn a_cluster_that_0_6_restored_keeps_its_ancestry() {
     check_restored(V0_6);
+}
+
+#[test]
+fn a_cluster_that_0_7_restored_keeps_its_ancestry() {
+    check_restored(V0_7);
 }
 
 #[test]
@@ -126,6 +142,11 @@ fn a_backup_of_0_5_is_restored_whole_and_its_recipes_continue() {
 #[test]
 fn a_backup_of_0_6_is_restored_whole_and_its_recipes_continue() {
     check_backup(V0_6);
+}
+
+#[test]
+fn a_backup_of_0_7_is_restored_whole_and_its_recipes_continue() {
+    check_backup(V0_7);
 }
 
 fn check_restored(release: Release) {
@@ -259,7 +280,10 @@ impl Store for Records {
 }
 
 /// Opens each member on the storage that `storage` returns for its id.
-fn open(configs: impl IntoIterator<Item = Config>, storage: impl Fn(&str) -> Storage) -> World {
+pub(crate) fn open(
+    configs: impl IntoIterator<Item = Config>,
+    storage: impl Fn(&str) -> Storage,
+) -> World {
     let mut cluster = World::default();
     cluster.step_time = Duration::from_millis(50);
     cluster.turns_per_step = 8;
@@ -280,7 +304,7 @@ fn first_host(cluster: &World) -> &Host {
 }
 
 /// Checks that the state is the one that the earlier release recovered from the same stores.
-fn check_recovered(cluster: &mut World, release: Release, stored: &Dir) {
+pub(crate) fn check_recovered(cluster: &mut World, release: Release, stored: &Dir) {
     let mut recovered = String::new();
     for Server { host, .. } in cluster.servers.values_mut() {
         host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });

@@ -6,6 +6,7 @@
 //! | `blank` | the same | has tried to found a cluster, without effect |
 //! | `founding` | the same | has the file `FOUNDING`, and has not started its node |
 //! | `running` | the same | is the only voter, and has used the recipes |
+//! | `two-voters`, from 0.7 on | `running` | is one of two voters; `other-data` has the other |
 //! | `rescuing` | the same | is one of two voters, of which the other is lost |
 //! | `survivor` | `founding` | has won that rescue, and has only `SURVIVOR` and `FOUNDING` |
 //! | `rescuing-or-empty` | the same | is empty, and all others are lost |
@@ -22,23 +23,26 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Member, member::Anchor};
+use quorate::{
+    Member,
+    member::{Anchor, Builder},
+};
 
 use crate::common::{Result, compress_log, use_recipes};
 
 pub(crate) fn write(dir: &Dir) -> Result<()> {
     let data = tempfile::tempdir()?;
-    let stages = Stages { output: dir.into(), data: data.path().into(), anchor: Shared::default() };
+    let stages = Stages::new(dir, data.path());
     stages.found()?;
     stages.rescue_with_survivor()?;
     let last = stages.rescue_without_survivor()?;
     stages.close(&last)
 }
 
-struct Stages {
-    output: PathBuf,
+pub(crate) struct Stages {
+    pub(crate) output: PathBuf,
     /// The parent of the directories of the instances.
-    data: PathBuf,
+    pub(crate) data: PathBuf,
     anchor: Shared,
 }
 
@@ -54,6 +58,10 @@ struct Register {
 }
 
 impl Stages {
+    pub(crate) fn new(output: &Dir, data: &Dir) -> Self {
+        Self { output: output.into(), data: data.into(), anchor: Shared::default() }
+    }
+
     fn found(&self) -> Result<()> {
         self.hold(Some("blank"));
         let founder = self.start("first")?;
@@ -63,10 +71,7 @@ impl Stages {
 
         self.hold(None);
         founder.ready().wait()?;
-        block_on(use_recipes(&founder))?;
-        let id = founder.ids("/app/ids", 1).next().wait()?;
-        founder.put("/app/id", id.to_string()).wait()?;
-        founder.close().wait()?;
+        write_data(&founder)?;
         self.hold(Some("running"));
         self.save("running", "first")?;
 
@@ -77,8 +82,7 @@ impl Stages {
     fn rescue_with_survivor(&self) -> Result<()> {
         let lost = self.start("first")?;
         let survivor = self.start("second")?;
-        survivor.ready().wait()?;
-        survivor.get("/app/id").wait()?;
+        self.save_two_voters("two-voters", &survivor)?;
         drop(lost);
 
         self.hold(Some("rescuing"));
@@ -114,34 +118,57 @@ impl Stages {
     }
 
     fn start(&self, instance: &str) -> Result<Member> {
-        let builder = Member::builder("anchored")
+        Ok(self.builder(instance).start()?)
+    }
+
+    pub(crate) fn builder(&self, instance: &str) -> Builder {
+        Member::builder("anchored")
             .data(self.data.join(instance))
             .listen("127.0.0.1:0")
             .found_at_once(true)
-            .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)));
-        Ok(builder.start()?)
+            .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)))
     }
 
-    fn hold(&self, state: Option<&'static str>) {
+    pub(crate) fn hold(&self, state: Option<&'static str>) {
         self.anchor.lock().held_state = state;
     }
 
+    /// Waits until the `second` instance votes, and saves it together with the first.
+    pub(crate) fn save_two_voters(&self, stage: &str, second: &Member) -> Result<()> {
+        second.ready().wait()?;
+        // From 0.7 on, this takes a minute.
+        wait_until(|| {
+            let status = second.client().status().wait();
+            status.is_ok_and(|status| status.members.values().filter(|m| m.voter).count() == 2)
+        });
+        second.get("/app/id").wait()?;
+        self.hold(Some("running"));
+        self.save(stage, "second")?;
+        self.copy_files("first", &self.output.join(stage).join("other-data"))?;
+        self.hold(None);
+        Ok(())
+    }
+
     /// Waits until the record is in the held state, and copies it and the files of `instance`.
-    fn save(&self, stage: &str, instance: &str) -> Result<()> {
+    pub(crate) fn save(&self, stage: &str, instance: &str) -> Result<()> {
         wait_until(|| self.anchor.lock().is_held());
         // Lets the instance finish its writes.
         thread::sleep(Duration::from_secs(3));
         let copy = self.output.join(stage).join("data");
-        fs::create_dir_all(&copy)?;
+        self.copy_files(instance, &copy)?;
+        let record = self.anchor.lock().record.clone().expect("it is in the held state");
+        Ok(fs::write(copy.with_file_name("record"), record)?)
+    }
+
+    fn copy_files(&self, instance: &str, copy: &Dir) -> Result<()> {
+        fs::create_dir_all(copy)?;
         for entry in fs::read_dir(self.data.join(instance))? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 fs::copy(entry.path(), copy.join(entry.file_name()))?;
             }
         }
-        compress_log(&copy)?;
-        let record = self.anchor.lock().record.clone().expect("it is in the held state");
-        Ok(fs::write(copy.with_file_name("record"), record)?)
+        compress_log(copy)
     }
 }
 
@@ -173,11 +200,19 @@ impl Register {
     }
 }
 
+/// Uses the recipes, and closes the service of `member`, so that no session remains.
+pub(crate) fn write_data(member: &Member) -> Result<()> {
+    block_on(use_recipes(member))?;
+    let id = member.ids("/app/ids", 1).next().wait()?;
+    member.put("/app/id", id.to_string()).wait()?;
+    Ok(member.close().wait()?)
+}
+
 fn block_on<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
 }
 
-fn wait_until(is_done: impl Fn() -> bool) {
+pub(crate) fn wait_until(is_done: impl Fn() -> bool) {
     while !is_done() {
         thread::sleep(Duration::from_millis(100));
     }

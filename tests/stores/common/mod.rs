@@ -70,14 +70,16 @@ pub(crate) fn write(contents: Contents) -> Result<()> {
 
 /// Hosts on virtual time.
 pub(crate) struct Cluster {
-    hosts: Vec<Host>,
+    pub(crate) hosts: Vec<Host>,
     now: Arc<Mutex<Duration>>,
+    /// The wall clock of the nodes at the start. That of the services starts at 0.
+    pub(crate) wall_start_ms: u64,
     /// Calls that never end, and are polled in every step.
     calls: Vec<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 impl Cluster {
-    fn in_directories(dir: &Dir, configs: Vec<Config>) -> Result<Self> {
+    pub(crate) fn in_directories(dir: &Dir, configs: Vec<Config>) -> Result<Self> {
         Self::open(configs, |config, network| {
             let id = config.id();
             let dir = dir.join(id.to_string());
@@ -118,7 +120,7 @@ impl Cluster {
                 u128::from(random).to_le_bytes()
             }));
         }
-        Ok(Self { hosts, now, calls: Vec::new() })
+        Ok(Self { hosts, now, wall_start_ms: 1_700_000_000_000, calls: Vec::new() })
     }
 
     fn step(&mut self) {
@@ -127,7 +129,7 @@ impl Cluster {
             *now += Duration::from_millis(50);
             *now
         };
-        let wall_ms = 1_700_000_000_000 + mono.as_millis() as u64;
+        let wall_ms = self.wall_start_ms + mono.as_millis() as u64;
         for _ in 0..8 {
             for host in &mut self.hosts {
                 let turn = host.turn(Now { mono, wall_ms });
@@ -182,7 +184,7 @@ impl Cluster {
     }
 }
 
-fn node_id(number: u64) -> NodeId {
+pub(crate) fn node_id(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")
 }
 
@@ -217,7 +219,13 @@ fn write_directories(dir: &Dir, contents: Contents) -> Result<Vec<u8>> {
 }
 
 /// Opens a copy of the stores, because opening a store changes it.
-fn write_expected_status(dir: &Dir, configs: Vec<Config>) -> Result<()> {
+pub(crate) fn write_expected_status(dir: &Dir, configs: Vec<Config>) -> Result<()> {
+    let copy = copy_stores(dir, &configs)?;
+    let status = Cluster::in_directories(copy.path(), configs)?.recovered_status()?;
+    Ok(fs::write(dir.join("expected"), status)?)
+}
+
+pub(crate) fn copy_stores(dir: &Dir, configs: &[Config]) -> Result<tempfile::TempDir> {
     let copy = tempfile::tempdir()?;
     for id in configs.iter().map(|config| config.id().to_string()) {
         fs::create_dir(copy.path().join(&id))?;
@@ -226,8 +234,7 @@ fn write_expected_status(dir: &Dir, configs: Vec<Config>) -> Result<()> {
             fs::copy(file.path(), copy.path().join(&id).join(file.file_name()))?;
         }
     }
-    let status = Cluster::in_directories(copy.path(), configs)?.recovered_status()?;
-    Ok(fs::write(dir.join("expected"), status)?)
+    Ok(copy)
 }
 
 fn write_records(dir: &Dir, contents: Contents) -> Result<()> {

@@ -1,0 +1,127 @@
+//! Clusters with automatic recovery continue from each stage that `tests/stores/recovery/mod.rs`
+//! saved.
+
+#![expect(clippy::disallowed_methods, reason = "the stores are real files")]
+
+use std::{fs, time::Duration};
+
+use quorate::{ClusterId, Config, NodeId, Service};
+
+use super::{
+    anchored::{Instance, Stage, check_two_voters},
+    releases::{V0_7, check_recovered, copy, open, stores},
+};
+
+/// A bare node has no option and no anchor, so it can have the setting only from its store.
+#[test]
+fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
+    for (stage, setting, predecessors) in [
+        ("running", Some(FIRST_WAIT), 0),
+        ("changed", Some(LATER_WAIT), 0),
+        ("two-voters", Some(LATER_WAIT), 0),
+        ("recovered", Some(LATER_WAIT), 1),
+        ("recovered-empty", Some(LATER_WAIT), 2),
+        ("turned-off", None, 2),
+    ] {
+        let stored = stores(V0_7).join("recovery").join(stage);
+        let expected = fs::read_to_string(stored.join("expected")).expect("the status");
+        let number = expected.split(' ').next().and_then(|word| word.parse().ok());
+        let id = number.and_then(NodeId::new).expect("the id of the member");
+        let data = tempfile::tempdir().expect("a directory");
+        copy(&stored.join("data"), data.path());
+        let name = ClusterId::named("anchored");
+        let has_joined = stage == "two-voters";
+        let config =
+            if has_joined { Config::joining(name, id) } else { Config::founding(name, id, [id]) };
+        let mut cluster = open([config.build().expect("in range")], |_| data.path().into());
+        check_recovered(&mut cluster, V0_7, &stored);
+        let status = cluster.status(id);
+        assert_eq!(status.recover_after, setting, "{stage}");
+        assert_eq!(status.predecessors.len(), predecessors, "{stage}");
+    }
+}
+
+#[test]
+fn a_founding_with_recovery_that_0_7_began_is_completed() {
+    let instance = resume("founding", Some(FIRST_WAIT));
+    instance.check_same_cluster();
+    instance.check_empty();
+}
+
+#[test]
+fn a_member_of_0_7_with_a_recovery_setting_keeps_its_cluster_and_data() {
+    for (stage, wait) in [("running", FIRST_WAIT), ("changed", LATER_WAIT)] {
+        let instance = resume(stage, Some(wait));
+        instance.check_same_cluster();
+        instance.check_data();
+    }
+}
+
+#[test]
+fn two_voters_of_0_7_with_a_recovery_setting_keep_their_votes_and_data() {
+    for instance in check_two_voters(&load("two-voters", Some(LATER_WAIT))) {
+        instance.check_setting(Some(LATER_WAIT));
+    }
+}
+
+#[test]
+fn a_recovery_that_0_7_began_keeps_the_data() {
+    let instance = resume("marked", Some(LATER_WAIT));
+    instance.check_successor();
+    instance.check_data();
+}
+
+#[test]
+fn a_recovery_that_0_7_won_or_completed_keeps_its_cluster_and_data() {
+    for stage in ["survivor", "recovered"] {
+        let instance = resume(stage, Some(LATER_WAIT));
+        instance.check_same_cluster();
+        instance.check_data();
+    }
+}
+
+#[test]
+fn a_cluster_that_0_7_recovered_without_a_tree_continues_with_and_without_its_setting() {
+    for (stage, wait) in [("recovered-empty", Some(LATER_WAIT)), ("turned-off", None)] {
+        let instance = resume(stage, wait);
+        instance.check_same_cluster();
+        instance.check_empty();
+    }
+}
+
+#[test]
+fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_downtime() {
+    let instance = load("running", Some(FIRST_WAIT)).resume(None);
+    instance.check_successor();
+    instance.check_empty();
+    instance.check_downtime();
+}
+
+#[test]
+fn a_backup_of_a_cluster_that_0_7_recovered_serves_without_an_anchor() {
+    let backup = fs::read(stores(V0_7).join("recovery/recovered/backup")).expect("the backup");
+    let data = tempfile::tempdir().expect("a directory");
+    let id = NodeId::new(1).expect("not 0");
+    let config = Config::restoring(ClusterId::named("restored"), id, [id], [backup.into()]);
+    let config = config.found_at_once(true).build().expect("a valid backup");
+    let mut cluster = open([config], |_| data.path().into());
+    let service = Service::new(cluster.client(id));
+    assert_eq!(cluster.finish(service.counter("/recipes/counter").add(1)), Ok(42));
+    assert_eq!(cluster.status(id).recover_after, None);
+}
+
+/// Resumes a stage with `wait` as the option, and checks that this is the setting.
+fn resume(stage: &str, wait: Option<Duration>) -> Instance {
+    let instance = load(stage, wait).resume(Some("data"));
+    instance.check_setting(wait);
+    instance
+}
+
+fn load(stage: &str, recover_after: Option<Duration>) -> Stage {
+    let mut stage = Stage::load(V0_7, &format!("recovery/{stage}"));
+    stage.recover_after = recover_after;
+    stage
+}
+
+const FIRST_WAIT: Duration = Duration::from_secs(20);
+const LATER_WAIT: Duration = Duration::from_secs(24);

@@ -1,0 +1,64 @@
+//! The schedules that `tests/stores/schedules/mod.rs` left behind continue as they do with the
+//! release that wrote them.
+
+use std::{
+    fs,
+    sync::mpsc,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::future::try_join_all;
+use quorate::{ClusterId, Config, Error, NodeId, Service, service::Schedule};
+use tokio::select;
+
+use super::releases::{V0_7, check_recovered, copy, open, stores};
+
+#[test]
+fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
+    let stored = stores(V0_7).join("schedules");
+    let data = tempfile::tempdir().expect("a directory");
+    copy(&stored.join("1"), data.path());
+    let id = NodeId::new(1).expect("not 0");
+    let config = Config::founding(ClusterId::named("schedules"), id, [id]).build();
+    let mut cluster = open([config.expect("in range")], |_| data.path().into());
+    // The writer's node had the same clock as its services.
+    cluster.wall_ms = None;
+    check_recovered(&mut cluster, V0_7, &stored);
+    cluster.run_for(START);
+
+    let service = Service::new(cluster.client(id));
+    let expected = fs::read_to_string(stored.join("continued")).expect("the runs and entries");
+    let expected: Vec<&str> = expected.lines().collect();
+    let lines = try_join_all(expected.iter().map(|line| resume(&service, line)));
+    assert_eq!(cluster.finish(lines).expect("the schedules work"), expected);
+}
+
+/// Runs the schedule that the `expected` line names, and formats its line as the writer does.
+async fn resume(service: &Service, expected: &str) -> Result<String, Error> {
+    let mut words = expected.split(' ');
+    let path = words.next().expect("a path");
+    let interval = words.next().and_then(|word| word.parse().ok()).expect("an interval");
+    let (sender, runs) = mpsc::channel();
+    let job = move |due, _| async move { sender.send(seconds(due)).expect("a receiver") };
+    select! {
+        ended = service.schedule(path, Schedule::every(Duration::from_secs(interval)), job) => {
+            panic!("the schedule ended: {ended:?}")
+        }
+        slept = service.sleep(LENGTH) => slept?,
+    }
+
+    let runs: Vec<u64> = runs.try_iter().collect();
+    let mut line = format!("{path} {interval} {runs:?}");
+    for entry in service.schedule_control(path).status().await?.entries {
+        let [first, last] = [*entry.times.start(), *entry.times.end()].map(seconds);
+        line += &format!(" {first}-{last}:{:?}", entry.outcome);
+    }
+    Ok(line)
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_secs()
+}
+
+const START: Duration = Duration::from_secs(135);
+const LENGTH: Duration = Duration::from_secs(30);
