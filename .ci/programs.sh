@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5|0.6 [--real-time]
+# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5|0.6|0.7 [--real-time]
 #
 # Compiles the examples, integration tests, benchmarks and packages of that release against this
 # tree, and runs its deterministic tests and its examples. The benchmarks are only compiled. From
@@ -32,6 +32,9 @@ main() {
     select_deterministic_tests
     if [ "$mode" = --real-time ]; then
         run_other_tests
+        if since 0.7; then
+            cargo test "${anchors[@]}" --example orders || failed+=("tests of the example orders")
+        fi
     else
         run_deterministic_tests
         run_examples
@@ -262,6 +265,10 @@ select_deterministic_tests() {
     if since 0.6; then
         select_tests --test=integration 'cost::*'
     fi
+    if since 0.7; then
+        select_tests --test=integration 'service::client::*' '-storage::anchored::*'
+        select_tests --test=outage '*'
+    fi
 }
 
 # select_tests TARGET [PATTERN | -PATTERN]...: adds the tests of a target that match a glob pattern
@@ -330,17 +337,18 @@ run_examples() {
     done
 }
 
-# The example and the other tests need servers, so they are only compiled. The target directory is
-# that of the step `anchors`.
+# The example and the other tests need servers, so they are only compiled.
 test_anchors() {
-    local crate=(--manifest-path anchors/Cargo.toml --all-features --target-dir "$target/anchors")
-    cargo build "${crate[@]}" --examples --test '*' && cargo test "${crate[@]}" --test conformance
+    cargo build "${anchors[@]}" --examples --test '*' &&
+        cargo test "${anchors[@]}" --test conformance
 }
 
 # The profile optimizes the library, but not the programs. They use deprecated items, and Cargo
 # repeats those warnings in every call.
 build=(--workspace --exclude quorate --exclude testkit --all-features --profile checked
     --message-format short)
+# The target directory is that of the step `anchors`.
+anchors=(--manifest-path anchors/Cargo.toml --all-features --target-dir "$target/anchors")
 # For each Cargo option that selects a test target, the names of its deterministic tests.
 declare -A selected=()
 never_run=()

@@ -33,8 +33,12 @@ case $release in
         commit=af77d4ed855c447e304f3ad8b908a03ac51ed1c8
         packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
         ;;
+    0.7)
+        commit=402207fca7fb1e92bac2d1b49b79331d68c3e993
+        packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
+        ;;
     *)
-        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4, 0.5 or 0.6" >&2
+        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4, 0.5, 0.6 or 0.7" >&2
         exit 2
         ;;
 esac

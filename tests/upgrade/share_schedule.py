@@ -198,7 +198,7 @@ def main(release: str, old_build: str, new_build: str) -> None:
         if release != "0.5":
             for build, instances in ((old_build, old), (new_build, new)):
                 operator.pause_twice()
-                if instances is old:
+                if instances is old and release == "0.6":
                     # Release 0.6 also skips the times before a pause.
                     operator.skippable.update(due_times(max(new[2].runs), now_ms()))
                 instances.append(Instance(cluster, build, 0))
