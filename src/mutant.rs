@@ -250,6 +250,8 @@ mutants! {
     IgnoresLaterConfirmation, "ignores-later-confirmation", "tie-break", "two offers are both used";
     ConfirmsWhileAlone, "confirms-while-alone", "tie-break", "the winner confirms for the loser";
     TrustsRestartedPartner, "trusts-restarted-partner", "tie-break", "a copy votes beside a winner";
+    IgnoresRecordedCommit, "ignores-recorded-commit", "tie-break", "an old store elects itself";
+    ClosesBesideLoser, "closes-beside-loser", "tie-break", "a winner's stop ends the loser's tree";
     UnfitVoterRaces, "unfit-voter-races", "tie-break", "a voter that leaves may win at once";
     StalledLeaderRenews, "stalled-leader-renews", "tie-break", "full disks prevent a recovery";
     KeepsDeadThirdVoter, "keeps-dead-third-voter", "tie-break", "a second loss stops three voters";

@@ -25,7 +25,7 @@ swarm() {
     "$program" --obstacles --seeds 30
     "$program" --anchored --seeds 500
     "$program" --recovery --seeds 500
-    "$program" --tie-breaks --seeds 620
+    "$program" --tie-breaks --seeds 624
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done

@@ -445,10 +445,10 @@ impl Client {
         drop(self.on_node(move |node| node.grant_permit(request, option)));
     }
 
-    /// Tells the node which offer the record has.
+    /// Tells the node which offer and which commit the record has.
     #[cfg(feature = "tcp")]
-    pub(crate) fn set_recorded_offer(&self, offer: crate::node::RecordedOffer) {
-        drop(self.on_node(move |node| node.set_recorded_offer(offer)));
+    pub(crate) fn set_recorded(&self, recorded: crate::node::Recorded) {
+        drop(self.on_node(move |node| node.set_recorded(recorded)));
     }
 
     /// Tells the node with this boot that it has won `offer`.

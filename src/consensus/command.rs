@@ -150,7 +150,7 @@ pub(crate) enum CampaignError {
     /// The node is already the leader.
     #[error("this member is already the leader")]
     Leads,
-    /// The node is not a voter, or has not caught up after losing its log tail.
+    /// The node is not a voter, or has not caught up after losing a part of its log.
     #[error("this member is not allowed to vote")]
     MayNotVote,
     /// A write is in flight or has not been drained yet.
@@ -327,7 +327,7 @@ impl Consensus {
         if self.role() == Role::Leader {
             return Err(CampaignError::Leads);
         }
-        if !self.may_vote || !self.raw.raft.promotable() {
+        if !self.may_vote || !self.raw.raft.promotable() || self.is_sole_voter_below_floor() {
             return Err(CampaignError::MayNotVote);
         }
         match self.call("campaign", |raw| raw.campaign()) {

@@ -26,6 +26,7 @@ mod command;
 mod confirmation;
 mod convert;
 mod ended;
+mod floor;
 mod grace;
 mod lag;
 mod late_ticks;
@@ -81,6 +82,7 @@ pub(crate) use self::{
     confirmation::{OfferId, Process},
     convert::is_append,
     ended::Ended,
+    floor::Commit,
     membership::{AppliedChange, MembershipChange},
     open::{OpenError, Options, RestoredLog},
     output::RaftWrite,
@@ -124,6 +126,8 @@ pub(crate) struct Consensus {
     needed_after: u64,
     suspicion: Option<Suspicion>,
     tie_break: TieBreak,
+    /// The latest commit that the caller knows of from outside the cluster.
+    floor: Commit,
     /// The last pre-vote request of this tick that was ignored because a leader was known.
     early_pre_vote: Option<(NodeId, RaftMessage)>,
     /// `false` until a node whose damaged log tail was truncated has caught up. It may have
@@ -190,6 +194,7 @@ impl Consensus {
             needed_after: 0,
             suspicion: None,
             tie_break: TieBreak::default(),
+            floor: Commit::default(),
             early_pre_vote: None,
             may_vote,
             announced: Announced { term: 0, commit: hard_state.commit },
@@ -224,7 +229,9 @@ impl Consensus {
         self.tick_windows();
         self.tick_probes();
         self.tick_suspicion();
-        if self.backoff.skips_tick(self.term()) || !self.may_vote {
+        self.step_down_below_floor();
+        let may_campaign = self.may_vote && !self.is_sole_voter_below_floor();
+        if self.backoff.skips_tick(self.term()) || !may_campaign {
             return;
         }
         self.tick_raft();
@@ -290,6 +297,9 @@ impl Consensus {
                 return Err(Rejected::Ignored(Ignored::Ended));
             }
         };
+        if self.elects_below_floor(kind, &message) {
+            return Err(Rejected::Ignored(Ignored::BelowFloor));
+        }
 
         if !self.may_vote {
             self.note_announced(kind, &mut message);
@@ -527,6 +537,11 @@ impl Consensus {
                 raw.raft.become_follower(term, raft::INVALID_ID);
             });
         }
+    }
+
+    /// Makes this member a follower without a leader, in the same term.
+    fn step_down(&mut self) {
+        self.call("step_down", |raw| raw.raft.become_follower(raw.raft.term, raft::INVALID_ID));
     }
 
     /// Returns `true` if any entries or a snapshot are not yet durable.

@@ -53,6 +53,7 @@ pub(crate) struct Partner {
     pub(crate) member: NodeId,
     /// The nonce of its process that may claim the same offer, if there is one.
     pub(crate) boot_nonce: Option<u64>,
+    pub(crate) offer: OfferId,
 }
 
 impl Consensus {
@@ -103,11 +104,10 @@ impl Consensus {
     /// The caller must repeat this before each drain, because it waits for the disk.
     pub(crate) fn break_tie(&mut self) -> Option<NodeId> {
         let won_offer = self.tie_break.won_offer?;
-        let confirmed_offer = self.tie_break.confirmation?.offer;
-        if won_offer != confirmed_offer && !Mutant::EarlierWinCounts.active() {
+        let Partner { member: partner, offer, .. } = self.partner()?;
+        if won_offer != offer && !Mutant::EarlierWinCounts.active() {
             return None;
         }
-        let partner = self.partner()?.member;
         // The log is checked here and not only at the claim. A claim can land after the partner has
         // returned, and has promoted another voter.
         let is_allowed = self.claimable_offer().is_some() || Mutant::ChecksOnlyAtClaim.active();
@@ -117,7 +117,7 @@ impl Consensus {
 
         if self.role() != Role::Follower {
             // A leader that kept proposing would always have a write in flight.
-            self.call("step down", |raw| raw.raft.become_follower(raw.raft.term, raft::INVALID_ID));
+            self.step_down();
         }
         // The check and the election must be one step, and raft would postpone or fail the election
         // in these cases (C4).
@@ -196,7 +196,8 @@ impl Consensus {
         if !is_named || !self.may_vote || self.tie_break.overruled.is_some() {
             return None;
         }
-        Some(Partner { member, boot_nonce: confirmation.boot_nonce_of(member) })
+        let boot_nonce = confirmation.boot_nonce_of(member);
+        Some(Partner { member, boot_nonce, offer: confirmation.offer })
     }
 
     /// Returns the offer with which this process could go on alone now. This reads all entries that
@@ -205,8 +206,11 @@ impl Consensus {
     /// Any of those entries may be committed, and in force on the partner. None of them may give
     /// the partner another way to a quorum without this member.
     pub(crate) fn claimable_offer(&self) -> Option<OfferId> {
-        self.partner()?;
-        let offer = self.tie_break.confirmation?.offer;
+        let offer = self.partner()?.offer;
+        // A copy of this member's store has taken its place, and has committed with the partner.
+        if self.is_below_floor() {
+            return None;
+        }
         let log = &self.raw.raft.raft_log;
         let context = GetEntriesContext::empty(false);
         // The entries are missing only during the installation of a snapshot.

@@ -81,6 +81,9 @@ pub(crate) enum Ignored {
     /// The node cannot vote, because it lost a possibly acknowledged tail or is still joining.
     #[error("this member is not allowed to vote")]
     MayNotVote,
+    /// The candidate lacks an entry that the anchor's record shows to be committed.
+    #[error("the candidate lacks a committed entry")]
+    BelowFloor,
     /// The node cannot campaign until its entries are durable.
     #[error("the latest log entries are not durable yet: retry once they are persisted")]
     Undrained,

@@ -73,7 +73,7 @@ pub(crate) use cluster::numbered::is_replacement;
 pub(crate) use cluster::numbered::observer_marker;
 pub use cluster::peers::StepError;
 #[cfg(feature = "tcp")]
-pub(crate) use cluster::ties::RecordedOffer;
+pub(crate) use cluster::ties::{Recorded, RecordedOffer};
 #[cfg(feature = "tcp")]
 pub(crate) use replication::permits::PermitRequest;
 #[cfg(feature = "sim")]

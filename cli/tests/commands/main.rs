@@ -334,8 +334,11 @@ fn empty_servers_join_the_one_with_the_restored_backup() {
     ensemble.start(1);
     ensemble.wait_for(1, &["status"], "accepts no writes until it has 2 voters");
     ensemble.wait_for(1, &["status"], "the voters (1) differ from the configured ones (1, 2, 3)");
+    ensemble.wait_for(1, &["status"], "the cluster depends on one voter");
+    ensemble.wait_for(1, &["status", "--json"], r#""depends_on_one_voter":true"#);
     [2, 3].into_iter().for_each(|id| ensemble.start(id));
     ensemble.wait_for(1, &["status"], "3, of which 3 vote");
+    ensemble.wait_for(1, &["status", "--json"], r#""depends_on_one_voter":false"#);
     // A later write makes the commit of the last promotion durable.
     ensemble.wait_for(3, &["set", "/shape", "round"], "");
     ensemble.stop();

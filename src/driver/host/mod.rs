@@ -264,8 +264,9 @@ impl Host {
         self.server.check_invariants()
     }
 
-    /// Returns the node, so that the simulator can corrupt its memory.
-    #[cfg(feature = "sim")]
+    /// Returns the node, for input before the first turn, and so that the simulator can corrupt its
+    /// memory.
+    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn node_mut(&mut self) -> &mut Node {
         &mut self.node
     }

@@ -47,6 +47,11 @@ impl Activity {
         self.schedules_stopped_at = if self.has_schedules { None } else { counts.stopped_at };
     }
 
+    /// Returns whether the services of this instance are ending, as they do before it leaves.
+    pub(super) fn is_shutting_down(&self) -> bool {
+        self.shutdown_began_at.is_some()
+    }
+
     /// Notes a record that was read or written.
     pub(super) fn observe(&mut self, record: &Record) {
         self.recorded = record.active_at.or(self.recorded);

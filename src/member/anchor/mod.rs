@@ -31,7 +31,7 @@ pub(super) use self::{
     facts::{Facts, KeptData, MemberFacts, Standing, Step},
     protocol::{Protocol, SpaceShortage, running_record},
     task::{AnchorTask, OnReply, UnspawnedTask},
-    votes::{ClusterView, MemberView},
+    votes::{ClusterView, MemberView, PROBATION},
 };
 pub(crate) use self::{
     protocol::LEAVE_TIMEOUT,

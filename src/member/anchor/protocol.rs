@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     config::RecoveryWait,
+    consensus::Commit,
     id::Lineage,
     member::{
         introduction::{LogPosition, Stage},
@@ -251,6 +252,7 @@ impl Protocol {
         }
         let mut own = running_record(status);
         own.members.clone_from(&member.addresses);
+        own.commit = Commit { term: status.commit_term, index: status.commit };
         let Some(relation) = self.relation(&own.lineages) else { return Decision::default() };
         // The renewals of a cluster that cannot commit would prevent a recovery or a rescue.
         let has_leader = status.working_leader().is_some();
@@ -289,8 +291,8 @@ impl Protocol {
                 // Members that have all moved can find each other only through the record.
                 self.enter_in_record(false, facts);
                 if member.is_isolated {
-                    let prefix = if status.tie.is_some() { LOST_TIE } else { "" };
-                    return Decision::wait(format!("{prefix}{}", self.lost_quorum_message()));
+                    let warning = self.explain_exclusion(status).map(str::to_owned);
+                    return Decision { warning, ..Decision::wait(self.lost_quorum_message()) };
                 }
             }
             Relation::Rescuing => return self.try_to_found(facts),
@@ -419,8 +421,12 @@ impl Protocol {
                 }
                 None
             }
-            _ if own.state == State::Closed => {
-                self.register.replace(own);
+            relation if own.state == State::Closed => {
+                let mark = self.mark_for_loser(&own);
+                if mark.is_some() && relation == Some(Relation::Rescuing) {
+                    return Some(Decision::step(Step::DiscardData));
+                }
+                self.register.replace(mark.unwrap_or(own));
                 Some(Decision::wait("recording in the anchor that the cluster has closed"))
             }
             // Otherwise an empty cluster could be founded beside this survivor.
@@ -631,6 +637,4 @@ const SUCCESSOR_WAIT: Duration = Duration::from_secs(20);
 pub(crate) const LEAVE_TIMEOUT: Duration = SUCCESSOR_WAIT.saturating_mul(2);
 const READING: &str = "reading the anchor";
 const FOUNDING: &str = "founding a new cluster";
-const LOST_TIE: &str = "the anchor does not let this instance go on without the other voter, which \
-    may be serving alone, so check the connection between them; ";
 const RESCUE: &str = "quorate rescue --data DIR";

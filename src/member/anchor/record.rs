@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     collections::{CollectOrdered, SmallMap},
     config::{MEMBERS_MAX, RecoveryWait},
-    consensus::OfferId,
+    consensus::{Commit, OfferId},
     id::Lineage,
     tcp::is_address,
 };
@@ -39,6 +39,8 @@ pub(crate) struct Record {
     /// The time since the Unix epoch at which jobs could last run, in whole milliseconds.
     pub(crate) active_at: Option<Duration>,
     pub(crate) offer: Option<Offer>,
+    /// The latest commit of the cluster that any writer of the record has known of.
+    pub(crate) commit: Commit,
 }
 
 /// The permission for one of two voters to go on without the other (docs/design/tie-break.md).
@@ -113,6 +115,7 @@ impl Record {
             nonce: 0,
             active_at: None,
             offer: None,
+            commit: Commit::default(),
         }
     }
 
@@ -182,6 +185,9 @@ impl Record {
         if let Some(active_at) = self.active_at {
             text.push_str(&format!("\nactive {}", active_at.as_millis()));
         }
+        if self.commit != Commit::default() {
+            text.push_str(&format!("\ncommit {} {}", self.commit.term, self.commit.index));
+        }
         if let Some(Offer { id, winner }) = self.offer {
             let winner = winner.map_or(OPEN.to_owned(), |nonce| nonce.to_string());
             text.push_str(&format!("\noffer {id} {winner}"));
@@ -241,6 +247,8 @@ impl Record {
                 .map(Duration::from_millis),
             // An offer that cannot be parsed counts as deleted, and the leader makes a new one.
             offer: fields.one("offer", parse_offer).ok(),
+            // Releases before 0.8 do not write this line.
+            commit: fields.one("commit", parse_commit).unwrap_or_default(),
         };
 
         let needs_lineage = !matches!(record.state, State::Blank | State::Rescuing { .. });
@@ -297,6 +305,11 @@ fn parse_wait(word: &str) -> Option<Option<Duration>> {
     }
     let seconds: u32 = word.parse().ok()?;
     Some(Some(Duration::from_secs(seconds.into())))
+}
+
+fn parse_commit(line: &str) -> Option<Commit> {
+    let (term, index) = line.split_once(' ')?;
+    Some(Commit { term: term.parse().ok()?, index: index.parse().ok()? })
 }
 
 fn parse_offer(line: &str) -> Option<Offer> {
@@ -373,6 +386,15 @@ mod tests {
         assert_eq!(record.active_at, Some(Duration::from_millis(1_500)));
         assert_eq!(record.to_text("orders"), with("1500"));
         assert_eq!(Record::parse(&with("soon"), "orders").unwrap().to_text("orders"), TEXT);
+    }
+
+    #[test]
+    fn the_last_commit_is_optional() {
+        let with = |words| TEXT.replace("nonce 5", &format!("nonce 5\ncommit {words}"));
+        let record = Record::parse(&with("3 12"), "orders").unwrap();
+        assert_eq!(record.commit, Commit { term: 3, index: 12 });
+        assert_eq!(record.to_text("orders"), with("3 12"));
+        assert_eq!(Record::parse(&with("3"), "orders").unwrap().to_text("orders"), TEXT);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 
 use super::{activity::Activity, record::Record};
-use crate::mutant::Mutant;
+use crate::{consensus::Commit, id::Lineage, mutant::Mutant};
 
 /// A call to the anchor. It cancels the previous one, if that is still running.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,6 +90,9 @@ pub(super) struct Register {
     write_failed_at: Option<Duration>,
     /// The highest zxid in any record so far. It outlasts a deletion of the record.
     highest_zxid: u64,
+    /// The cluster that a record has last described, and its latest commit in any record so far. It
+    /// outlasts a deletion too.
+    latest_commit: Option<(Lineage, Commit)>,
     pub(super) activity: Activity,
     /// The write that this turn has decided on.
     write: Option<Request>,
@@ -118,6 +121,7 @@ impl Register {
             read_time: Duration::ZERO,
             write_failed_at: None,
             highest_zxid: 0,
+            latest_commit: None,
             activity: Activity::default(),
             write: None,
             in_flight: None,
@@ -192,6 +196,9 @@ impl Register {
         }
         record.nonce = self.random_number();
         record.zxid = record.zxid.max(self.highest_zxid());
+        if let Some(lineage) = record.lineage() {
+            record.commit = record.commit.max(self.latest_commit(lineage));
+        }
         record.active_at = self.activity.time_for(record.state);
         let old = self.reading.as_ref().and_then(|reading| reading.text.clone());
         self.write = Some(Request::Replace { old, new: record.to_text(&self.cluster) });
@@ -293,6 +300,14 @@ impl Register {
         if Mutant::ForgetsRecordedZxid.active() { 0 } else { self.highest_zxid }
     }
 
+    /// Returns the latest commit of the cluster `lineage` that a record has shown.
+    pub(super) fn latest_commit(&self, lineage: Lineage) -> Commit {
+        match self.latest_commit {
+            Some((recorded, commit)) if recorded == lineage => commit,
+            _ => Commit::default(),
+        }
+    }
+
     /// Returns the time at which the next read or a timeout is due.
     pub(super) fn next_turn_at(&self) -> Duration {
         self.next_turn_at
@@ -313,6 +328,10 @@ impl Register {
         };
         if let Some(record) = &record {
             self.highest_zxid = self.highest_zxid.max(record.zxid);
+            if let Some(lineage) = record.lineage() {
+                let commit = record.commit.max(self.latest_commit(lineage));
+                self.latest_commit = Some((lineage, commit));
+            }
             self.activity.observe(record);
         }
 

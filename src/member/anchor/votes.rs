@@ -31,8 +31,9 @@ pub(in crate::member) struct MemberView {
     pub(in crate::member) absent_for: Duration,
     /// The time for which the leader has known the current process of a learner.
     pub(in crate::member) running_for: Duration,
-    /// Whether the member has reported that its disk is nearly full.
-    pub(in crate::member) has_full_disk: bool,
+    /// Whether the member would probably lose a vote again soon, because its disk is nearly full or
+    /// it keeps falling behind.
+    pub(in crate::member) is_unreliable: bool,
     /// Whether the member has asked to be removed.
     pub(in crate::member) leaves: bool,
     /// Identifies the machine on which the member runs, if that is known.
@@ -137,16 +138,16 @@ impl ClusterView {
 
     /// Returns the learner that gets the next vote: the one with the fewest voters on its machine.
     fn candidate(&self) -> Option<&MemberView> {
-        // As the second voter, a member with a full disk would soon stop all commits, lose its vote
-        // in a tie-break, and get it again. It is still better than losing the tree.
-        let accepts_full_disk = self.voters().any(|voter| voter.leaves);
+        // As the second voter, an unreliable member would soon stop all commits, lose its vote in a
+        // tie-break, and get it again. It is still better than losing the tree.
+        let accepts_unreliable = self.voters().any(|voter| voter.leaves);
         let learners = self.members.iter().filter(|member| {
             !member.is_voter
                 && member.is_available()
-                && (!member.has_full_disk || accepts_full_disk)
+                && (!member.is_unreliable || accepts_unreliable)
         });
         learners.min_by_key(|learner| {
-            (learner.has_full_disk, self.neighbors(learner), learner.machine.is_none())
+            (learner.is_unreliable, self.neighbors(learner), learner.machine.is_none())
         })
     }
 
@@ -168,7 +169,7 @@ impl ClusterView {
 pub(crate) const VOTERS: usize = 3;
 /// The time for which the second instance must run before it gets a vote, if ties cannot be broken.
 /// It is about the start of an application, to which no timeout of the cluster relates.
-const PROBATION: Duration = Duration::from_secs(60);
+pub(in crate::member) const PROBATION: Duration = Duration::from_secs(60);
 /// The absence after which a voter is demoted.
 const VOTER_ABSENCE_MAX: Duration = Duration::from_secs(5);
 /// The absence after which a learner is removed. By then its sessions have expired, so a learner
@@ -191,7 +192,7 @@ mod tests {
             is_healthy: !is_dead,
             absent_for: if is_dead { LEARNER_ABSENCE_MAX } else { Duration::ZERO },
             running_for: PROBATION,
-            has_full_disk: false,
+            is_unreliable: false,
             leaves: kind / 2 % 3 == 1,
             machine: Some(kind / 6),
         }
@@ -275,8 +276,8 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_with_a_full_disk_gets_only_a_vote_that_would_otherwise_be_lost() {
-        let full = MemberView { has_full_disk: true, ..member(2, 7) };
+    fn an_unreliable_learner_gets_only_a_vote_that_would_otherwise_be_lost() {
+        let full = MemberView { is_unreliable: true, ..member(2, 7) };
         assert_eq!(view(vec![member(1, 0), full]).changes(), []);
         assert_eq!(view(vec![member(1, 2), full]).changes(), [Change::Promote(full.id)]);
         let other = member(3, 1);

@@ -45,8 +45,12 @@ impl Controller {
         }
         let Some(mut anchor) = self.anchor.take() else { return };
         let decision = anchor.turn(&self.facts(now));
-        if let Some(status) = self.member_status() {
-            self.report.recorded_offer = anchor.recorded_offer(status);
+        let lineage = match &self.lifecycle {
+            Lifecycle::Verifying(check) => Some(check.lineage),
+            _ => self.member_status().map(|status| status.lineage),
+        };
+        if let Some(lineage) = lineage {
+            self.report.recorded = anchor.recorded(lineage);
         }
         self.anchor = Some(anchor);
 

@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{Controller, NodeStart};
+use super::{
+    Controller, NodeStart,
+    track_records::{Sighting, TrackRecords},
+};
 use crate::{
     collections::{CollectOrdered, SmallMap},
     driver::probes::stopping::voters,
@@ -31,9 +34,8 @@ pub(super) struct LeaderState {
     barrier: Option<u64>,
     /// For each member that is not synced, the last time at which it was synced or heard from.
     last_seen: SmallMap<NodeId, Duration>,
-    /// With an anchor, the boot counter of each learner, and the time since which it has had that
-    /// counter.
-    learner_runs: SmallMap<NodeId, (u64, Duration)>,
+    /// With an anchor, the past of each member's process.
+    track_records: TrackRecords,
     /// The change in flight, and the time at which it is given up.
     pending: Option<(Change, Duration)>,
     /// Changes that are skipped until the given time, so that they cannot block other changes.
@@ -51,17 +53,13 @@ impl LeaderState {
         self.last_seen.get(&id).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
-    /// Returns the time for which a learner has run without a restart.
-    fn running_for(&self, id: NodeId, now: Duration) -> Duration {
-        self.learner_runs.get(&id).map_or(Duration::ZERO, |(_, since)| now.saturating_sub(*since))
-    }
-
     /// Returns whether no change is in progress or delayed, and all members are synced.
     pub(super) fn is_idle(&self) -> bool {
         self.barrier.is_none()
             && self.pending.is_none()
             && self.last_seen.is_empty()
             && self.delayed.is_empty()
+            && !self.track_records.has_unsteady_learner()
     }
 }
 
@@ -89,7 +87,7 @@ impl Controller {
     pub(super) fn reconcile(&mut self, now: Duration) -> Option<Change> {
         self.observe_members(now);
         if self.anchor.is_some() {
-            self.observe_learner_runs(now);
+            self.update_track_records(now);
         }
         let leader = &self.node.as_ref()?.leader;
         let status = self.status().filter(|status| status.role == Role::Leader)?;
@@ -242,18 +240,19 @@ impl Controller {
         }
     }
 
-    /// Notes since when the process of each learner has run. A learner in a crash loop keeps its
-    /// member id, but not its boot counter.
-    fn observe_learner_runs(&mut self, now: Duration) {
+    /// Adds the latest status to the track records of the members.
+    fn update_track_records(&mut self, now: Duration) {
         let Some(node) = &mut self.node else { return };
         let Some((status, _)) = &node.status else { return };
-        let runs = &mut node.leader.learner_runs;
-        runs.retain(|id, _| status.members.contains_key(id));
+        let records = &mut node.leader.track_records;
+        // Only a leader knows which members keep up.
+        let leads = status.role == Role::Leader;
+        records.retain(|id| status.members.contains_key(&id));
         for (&id, entry) in &status.members {
             let Some(location) = self.directory.get(id) else { continue };
-            if !entry.voter && runs.get(&id).is_none_or(|(boot, _)| *boot != location.boot) {
-                runs.insert(id, (location.boot, now));
-            }
+            let is_synced = !leads || id == status.id || status.synced.contains(&id);
+            let sighting = Sighting { boot: location.boot, is_voter: entry.voter, is_synced };
+            records.observe(id, sighting, now);
         }
     }
 
@@ -300,8 +299,9 @@ impl Controller {
                 is_voter: entry.voter,
                 is_healthy: id == status.id || (may_vote && status.synced.contains(&id)),
                 absent_for: leader.absent_for(id, now),
-                running_for: leader.running_for(id, now),
-                has_full_disk: status.full_disks.contains(&id),
+                running_for: leader.track_records.running_for(id, now),
+                is_unreliable: status.full_disks.contains(&id)
+                    || leader.track_records.is_unsteady(id),
                 leaves: self.directory.get(id).is_some_and(|location| location.leaves),
                 machine,
             });

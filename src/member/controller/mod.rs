@@ -20,6 +20,7 @@ mod recovery;
 mod states;
 #[cfg(test)]
 mod tests;
+mod track_records;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,7 +49,7 @@ use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
     node::{
-        Conflict, PermitRequest, RecordedOffer, Status, Waiting,
+        Conflict, PermitRequest, Recorded, Status, Waiting,
         bootstrap_check::{BootstrapCheck, Permit},
     },
 };
@@ -157,7 +158,7 @@ struct LocalNode {
     succeeded: BTreeSet<Lineage>,
     /// The time since which the responsive voters have not been a quorum.
     isolated_since: Option<Duration>,
-    /// The time since which the node has known no leader.
+    /// The time since which the node has known no leader that commits.
     leaderless_since: Option<Duration>,
     /// With an anchor, whether the node has been a voter, or a learner in a cluster that had enough
     /// voters. From then on, its readiness no longer waits for a promotion.
@@ -188,8 +189,8 @@ pub(super) struct Report {
     pub(super) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
     pub(super) is_record_stale: bool,
-    /// The offer for a tie-break in the anchor's record.
-    pub(super) recorded_offer: RecordedOffer,
+    /// The part of the anchor's record that concerns the node.
+    pub(super) recorded: Recorded,
     /// Whether the instance cannot serve because of its anchor.
     pub(super) waits_for_anchor: bool,
     /// Whether the instance could probably renew the record if it led.
@@ -599,6 +600,8 @@ impl Controller {
         if status.leader.is_some() {
             node.refused_rescue = None;
             self.copies.note_leader();
+        }
+        if status.working_leader().is_some() {
             node.leaderless_since = None;
         } else {
             node.leaderless_since.get_or_insert(now);

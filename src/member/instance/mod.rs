@@ -358,8 +358,8 @@ impl Instance {
         if report.is_record_stale != self.published.is_record_stale {
             self.client.set_record_stale(report.is_record_stale);
         }
-        if report.recorded_offer != self.published.recorded_offer {
-            self.client.set_recorded_offer(report.recorded_offer);
+        if report.recorded != self.published.recorded {
+            self.client.set_recorded(report.recorded);
         }
         if self.published.waits_for_anchor && !report.waits_for_anchor {
             info!(self.logger, "no longer waiting for the anchor");

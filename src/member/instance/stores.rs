@@ -16,7 +16,7 @@ use crate::{
         discovery,
         succession::RescuedState,
     },
-    node::{DiskFault, Ended, LocalRecordError, OpenError, RecordedOffer, bootstrap_check::Permit},
+    node::{DiskFault, Ended, LocalRecordError, OpenError, Recorded, bootstrap_check::Permit},
     wal::WalError,
 };
 
@@ -81,7 +81,10 @@ impl Instance {
 
     /// Returns the node of a store that has turned out not to be a copy.
     pub(super) fn resume_verified(&mut self, now: Duration) -> Option<Host> {
-        let (host, boot) = self.stores.unverified.take()?;
+        let (mut host, boot) = self.stores.unverified.take()?;
+        // A store that was rolled back to a time with one voter would elect itself in its first
+        // tick.
+        host.node_mut().set_recorded(self.controller.lock().report().recorded);
         self.controller.lock().node_started(host.id(), boot, NodeStart::Resume, now);
         Some(host)
     }
@@ -373,7 +376,7 @@ impl Instance {
         self.published.warnings.clear();
         self.published.suspends_bootstrap = false;
         self.published.is_record_stale = false;
-        self.published.recorded_offer = RecordedOffer::default();
+        self.published.recorded = Recorded::default();
         Ok((host, boot))
     }
 }

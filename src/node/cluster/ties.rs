@@ -12,16 +12,26 @@ use crate::{
     wire::RaftMessage,
 };
 
-/// The offer in the anchor's record, as the owner of the node has last read it.
+/// What the owner of the node has last read in the anchor's record.
+#[cfg(feature = "tcp")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Recorded {
+    pub(crate) offer: RecordedOffer,
+    /// The latest commit of this cluster in any record so far.
+    pub(crate) commit: crate::consensus::Commit,
+}
+
+/// The state of the offer in the record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "only a `Member` has an anchor"))]
 pub(crate) enum RecordedOffer {
-    /// The record has not been read, is not that of the running cluster, or its offer has a winner.
+    /// The record has not been read, or is not that of the running cluster.
     #[default]
-    Unavailable,
+    Unknown,
     /// The record has no offer, as after a deletion.
     Missing,
     Open(OfferId),
+    Won(OfferId),
 }
 
 /// The node's knowledge of the record, and of a tie.
@@ -33,10 +43,14 @@ pub(in crate::node) struct Ties {
 }
 
 impl Node {
-    /// Sets the offer that the owner has found in the record.
+    /// Sets what the owner has found in the record.
     #[cfg(feature = "tcp")]
-    pub(crate) fn set_recorded_offer(&mut self, offer: RecordedOffer) {
-        self.ties.recorded_offer = offer;
+    pub(crate) fn set_recorded(&mut self, recorded: Recorded) {
+        self.ties.recorded_offer = recorded.offer;
+        // With this option, the operator has accepted the loss of committed entries.
+        if !self.config.accept_cut_tail {
+            self.consensus.raise_floor(recorded.commit);
+        }
         self.drain.is_due = true;
     }
 
@@ -117,10 +131,7 @@ impl Node {
     /// Returns whether `message` comes from a restarted partner, with which this member must not
     /// form a quorum before it has broken the tie.
     pub(in crate::node) fn ignores_for_tie(&self, from: NodeId, message: &RaftMessage) -> bool {
-        // No process can win a deleted offer, and only a leader makes a new one. The two voters
-        // would wait for each other.
-        if self.consensus.partner().is_none() || self.ties.recorded_offer == RecordedOffer::Missing
-        {
+        if !self.consensus.partner().is_some_and(|partner| self.is_offer_in_record(partner)) {
             return false;
         }
         self.process_of(from).is_some_and(|sender| self.consensus.must_ignore(sender, message))
@@ -129,13 +140,28 @@ impl Node {
     /// Returns whether this member cannot expect to commit together with `partner`.
     fn is_lost(&self, partner: Partner) -> bool {
         let running = self.process_of(partner.member).map(|process| process.boot_nonce);
-        let has_restarted = partner.boot_nonce.is_some() && partner.boot_nonce != running;
+        let has_restarted = partner.boot_nonce.is_some()
+            && partner.boot_nonce != running
+            && self.is_offer_in_record(partner);
         // While there is a leader, the partner's messages may only be waiting behind a large frame.
         let silence_ticks = u64::from(self.config.election_ticks) * SILENT_ELECTIONS;
         let is_silent = self.consensus.leader().is_none()
             && !self.heard.within(partner.member, self.clock.tick, silence_ticks);
         // A partner with a full disk still answers heartbeats, and only a stall shows its loss.
         has_restarted || self.heard.has_closed(partner.member) || is_silent || self.is_stalled()
+    }
+
+    /// Returns whether the record may still have the offer that was confirmed with `partner`.
+    ///
+    /// If not, a restarted partner counts like any other, or the two voters would wait for each
+    /// other forever. No process can win that offer now, and the record has the commit of an
+    /// earlier winner.
+    fn is_offer_in_record(&self, partner: Partner) -> bool {
+        match self.ties.recorded_offer {
+            RecordedOffer::Unknown => true,
+            RecordedOffer::Missing => false,
+            RecordedOffer::Open(offer) | RecordedOffer::Won(offer) => offer == partner.offer,
+        }
     }
 
     /// Returns the latest process of `member` that this member has admitted.

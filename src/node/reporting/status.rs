@@ -115,6 +115,8 @@ pub struct Status {
     pub(crate) recovery: Option<RecoverySetting>,
     /// Whether the member has seen no commit for some time, although there should have been one.
     pub(crate) is_stalled: bool,
+    /// The term of the entry at `commit`.
+    pub(crate) commit_term: u64,
     /// The offer to claim in the anchor's record, because the other of two voters is lost.
     pub(crate) tie: Option<OfferId>,
     /// The latest losses of a leader, oldest first. Only for the command line.
@@ -531,6 +533,7 @@ impl Node {
             recover_after: self.namespace.recovery().and_then(|setting| setting.wait.finite()),
             recovery: self.namespace.recovery(),
             is_stalled: self.is_stalled(),
+            commit_term: self.consensus.last_commit().term,
             tie: self.tie(),
             lag: self.lag(),
             promotable: self.promotable(),

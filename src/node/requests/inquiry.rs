@@ -191,6 +191,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         added_as_observers: BTreeSet::new(),
         awaits_promotion: false,
         is_stalled: false,
+        commit_term: 0,
         tie: None,
         removed_applicants: BTreeSet::new(),
         stopping: None,

@@ -1,7 +1,10 @@
 //! Tests of the node's part in a tie-break. The test plays the `Member` and its anchor.
 
 use super::*;
-use crate::{consensus::OfferId, wire::Body};
+use crate::{
+    consensus::{Commit, OfferId},
+    wire::Body,
+};
 
 const OFFER: OfferId = OfferId::new(7).unwrap();
 
@@ -16,7 +19,7 @@ fn pair() -> (Cluster, [NodeId; 2]) {
 
 fn record(cluster: &mut Cluster, offer: RecordedOffer) {
     for node in cluster.nodes.values_mut() {
-        node.set_recorded_offer(offer);
+        node.set_recorded(Recorded { offer, ..Recorded::default() });
     }
     cluster.run(2);
 }
@@ -151,24 +154,29 @@ fn no_member_counts_on_a_leader_that_cannot_commit_until_there_is_room_again() {
 }
 
 #[test]
-fn a_restarted_partner_counts_only_after_a_win_or_without_an_offer() {
-    for (survivor, wins) in [(0, false), (0, true), (1, false), (1, true)] {
+fn a_restarted_partner_counts_only_after_a_win_or_once_the_offer_is_gone() {
+    let ends = [None, Some(RecordedOffer::Missing), Some(RecordedOffer::Open(OfferId::MAX))];
+    for (survivor, end) in ends.into_iter().flat_map(|end| [(0, end), (1, end)]) {
         let (mut cluster, voters) = pair();
         let (survivor, restarted) = (voters[survivor], voters[1 - survivor]);
         let commit = cluster.node(survivor).status().commit;
         cluster.restart(restarted);
         cluster.run(2);
         assert_eq!(cluster.node(survivor).status().tie, Some(OFFER));
-        assert_eq!(ticks_until_tie(&mut cluster, restarted), None);
-        assert_eq!(cluster.node(survivor).status().commit, commit);
+        for offer in [RecordedOffer::Open(OFFER), RecordedOffer::Won(OFFER), Default::default()] {
+            record(&mut cluster, offer);
+            assert_eq!(ticks_until_tie(&mut cluster, restarted), None);
+            assert_eq!(cluster.node(survivor).status().commit, commit);
+        }
 
-        if wins {
-            win(&mut cluster, survivor);
-        } else {
-            record(&mut cluster, RecordedOffer::Missing);
+        match end {
+            Some(offer) => record(&mut cluster, offer),
+            None => win(&mut cluster, survivor),
         }
         cluster.run(60);
         cluster.write(restarted, create("/back")).unwrap();
+        cluster.run(1);
+        assert_eq!(cluster.node(survivor).status().tie, None, "a tie would prevent a new offer");
     }
 }
 
@@ -226,4 +234,35 @@ fn the_first_voter_goes_on_if_the_second_never_acknowledges_its_promotion() {
     win(&mut cluster, leader);
     cluster.write(leader, create("/alone")).unwrap();
     assert_eq!(cluster.node(leader).membership.voters(), [leader].into());
+}
+
+#[test]
+fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
+    for (voters, informed) in [(1, &[1][..]), (2, &[1]), (2, &[2]), (3, &[1, 2])] {
+        let mut cluster = Cluster::elected(voters);
+        cluster.run(2);
+        record(&mut cluster, RecordedOffer::Open(OFFER));
+        let mut commit = cluster.node(id(1)).consensus.last_commit();
+        for is_ahead in [false, true] {
+            commit.index += u64::from(is_ahead);
+            // This makes all voters elect a leader, if they may.
+            for member in 1..=voters {
+                cluster.restart(id(member));
+            }
+            for &member in informed {
+                let recorded = Recorded { offer: RecordedOffer::Missing, commit };
+                cluster.node(id(member)).set_recorded(recorded);
+            }
+            cluster.run(100);
+            assert_eq!(cluster.leader().is_none(), is_ahead, "{informed:?} of {voters}");
+            commit = cluster.node(id(1)).consensus.last_commit();
+        }
+    }
+
+    let (mut cluster, [leader, _]) = pair();
+    let commit = cluster.node(leader).consensus.last_commit();
+    let commit = Commit { term: commit.term + 1, index: 1 };
+    cluster.node(leader).set_recorded(Recorded { offer: RecordedOffer::Open(OFFER), commit });
+    cluster.run(1);
+    assert_eq!((cluster.leader(), claimable(&cluster, leader)), (None, None));
 }

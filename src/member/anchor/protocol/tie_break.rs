@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use super::Protocol;
 use crate::{
-    consensus::OfferId,
+    config::ANCHORED_TTL_MAX,
+    consensus::{Commit, OfferId},
+    id::Lineage,
     member::anchor::{
         facts::{Decision, Facts, Step},
-        record::{Offer, Record, Relation},
+        record::{Offer, Record, Relation, State},
     },
     mutant::Mutant,
-    node::{RecordedOffer, Status},
+    node::{Recorded, RecordedOffer, Status},
     release::Release,
 };
 
@@ -25,25 +27,26 @@ pub(super) struct Claims {
     tie: Option<(OfferId, Duration)>,
     /// The offer whose win has been passed to the node since the last tie began.
     reported_win: Option<OfferId>,
+    /// The term in which this process has last won, unless another member has caught up since.
+    won_in_term: Option<u64>,
 }
 
 impl Protocol {
-    /// Returns the state of the offer for the member with this `status`.
-    pub(in crate::member) fn recorded_offer(&self, status: &Status) -> RecordedOffer {
-        let Some(record) = self.record_of_running_cluster(status) else {
-            return RecordedOffer::Unavailable;
+    /// Returns what the record means for a node of the cluster `lineage`.
+    pub(in crate::member) fn recorded(&self, lineage: Lineage) -> Recorded {
+        let offer = match self.record_of_running_cluster(lineage).map(|record| record.offer) {
+            None => RecordedOffer::Unknown,
+            Some(None) => RecordedOffer::Missing,
+            Some(Some(Offer { id, winner: None })) => RecordedOffer::Open(id),
+            Some(Some(Offer { id, winner: Some(_) })) => RecordedOffer::Won(id),
         };
-        match record.offer {
-            None => RecordedOffer::Missing,
-            Some(Offer { id, winner: None }) => RecordedOffer::Open(id),
-            Some(Offer { winner: Some(_), .. }) => RecordedOffer::Unavailable,
-        }
+        Recorded { offer, commit: self.register.latest_commit(lineage) }
     }
 
     /// Returns whether this leader could survive the loss of its partner, if it had only one.
     pub(in crate::member) fn can_break_ties(&self, status: &Status) -> bool {
         status.release >= Release::V0_8
-            && matches!(self.recorded_offer(status), RecordedOffer::Open(_))
+            && matches!(self.recorded(status.lineage).offer, RecordedOffer::Open(_))
             && !self.has_error()
     }
 
@@ -53,7 +56,7 @@ impl Protocol {
         self.follow_tie(status, facts.now);
         // Once the record is marked, a successor may be founded without regard to a winner's
         // leases.
-        let record = self.record_of_running_cluster(status)?.clone();
+        let record = self.record_of_running_cluster(status.lineage)?.clone();
         let offer = record.offer?;
         let boot_nonce = status.incarnation.boot.nonce;
         if self.claims.reported_win == Some(offer.id) {
@@ -65,6 +68,7 @@ impl Protocol {
         let is_latest = self.register.reading().is_some_and(|last| last.is_latest(facts.now));
         if offer.winner == Some(boot_nonce) && is_latest {
             self.claims.reported_win = Some(offer.id);
+            self.claims.won_in_term = Some(status.term);
             return Some(Decision::step(Step::BreakTie { offer: offer.id, boot_nonce }));
         }
 
@@ -73,7 +77,10 @@ impl Protocol {
         if confirmed != offer.id || (is_taken && !Mutant::BothWin.active()) {
             return None;
         }
-        let is_unfit = self.departure.is_some() || status.disk.is_full;
+        // The departure begins only after the sessions are closed, which needs the tie to be
+        // broken.
+        let is_leaving = self.departure.is_some() || self.register.activity.is_shutting_down();
+        let is_unfit = is_leaving || status.disk.is_full;
         if !is_unfit || facts.now >= since + HEAD_START || Mutant::UnfitVoterRaces.active() {
             // The claim is a renewal, so that a mark or a rescue begins its wait anew.
             let offer = Some(Offer { id: offer.id, winner: Some(boot_nonce) });
@@ -83,7 +90,40 @@ impl Protocol {
         if !self.has_error() {
             self.register.read_soon();
         }
-        Some(Decision::wait("asking the anchor for permission to go on without the other voter"))
+        let warning = self.register.error().map(|error| {
+            format!("cannot go on without the other voter, because the anchor fails: {error}")
+        });
+        Some(Decision { warning, ..Decision::wait(CLAIMING) })
+    }
+
+    /// Returns the record with which this instance ends its cluster in place of the `closed` one,
+    /// if the loser of a tie may still have the tree. A closed record would make it delete that.
+    pub(super) fn mark_for_loser(&self, closed: &Record) -> Option<Record> {
+        if self.claims.won_in_term.is_none() || Mutant::ClosesBesideLoser.active() {
+            return None;
+        }
+        Some(Record {
+            state: State::Rescuing { allows_empty: !self.never_found },
+            wait: Some(ANCHORED_TTL_MAX),
+            members: self.addresses().to_vec(),
+            ..closed.clone()
+        })
+    }
+
+    /// Explains why a member without a leader stays so, if the record shows that.
+    pub(super) fn explain_exclusion(&self, status: &Status) -> Option<&'static str> {
+        let log_end = Commit { term: status.last_term, index: status.last_index };
+        if log_end < self.register.latest_commit(status.lineage) {
+            return Some(
+                "this instance lacks writes that the cluster has committed, so it cannot lead: \
+                 check its connection to the instances that have gone on without it",
+            );
+        }
+        status.tie?;
+        Some(
+            "the anchor does not let this instance go on without the other voter: check the \
+             connection between them, and if that voter has restarted, restart this instance too",
+        )
     }
 
     /// Returns the offer for a renewal of the record by the member with this `status`.
@@ -102,17 +142,25 @@ impl Protocol {
     pub(super) fn must_make_offer(&self, status: &Status) -> bool {
         // In a tie, a new offer could erase the partner's win before the partner has learned of it.
         let leads = status.working_leader() == Some(status.id) && status.tie.is_none();
+        // The write that ends a winner's offer must have a commit that its partner lacks.
+        let has_committed = status.commit_term == status.term;
         // A write in place of a missing record can take effect again after the next deletion.
         let lacks_offer = self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage)
                 && record.offer.is_none_or(|offer| offer.winner.is_some())
         });
         // A member of an earlier release drops the offer with each of its writes.
-        leads && lacks_offer && status.release >= Release::V0_8
+        leads && has_committed && lacks_offer && status.release >= Release::V0_8
     }
 
-    /// Notes the beginning or the end of a tie.
+    /// Notes the beginning or the end of a tie, and the end of the time as the only copy.
     fn follow_tie(&mut self, status: &Status, now: Duration) {
+        let is_after_win = self.claims.won_in_term.is_some_and(|term| status.term > term);
+        let follows_other = status.leader.is_some_and(|leader| leader != status.id);
+        if is_after_win && (follows_other || !status.synced.is_empty()) {
+            self.claims.won_in_term = None;
+        }
+
         if status.tie == self.claims.tie.map(|(offer, _)| offer) {
             return;
         }
@@ -123,9 +171,9 @@ impl Protocol {
         }
     }
 
-    fn record_of_running_cluster(&self, status: &Status) -> Option<&Record> {
+    fn record_of_running_cluster(&self, lineage: Lineage) -> Option<&Record> {
         let record = self.register.record()?;
-        let is_current = record.relation(&[status.lineage]) == Relation::Current;
+        let is_current = record.relation(&[lineage]) == Relation::Current;
         if is_current { Some(record) } else { None }
     }
 }
@@ -134,3 +182,4 @@ impl Protocol {
 /// its partner. That partner may notice the tie a heartbeat later, and needs two calls. A longer
 /// time would keep a leaving survivor from going on within 3 s.
 const HEAD_START: Duration = Duration::from_millis(500);
+const CLAIMING: &str = "asking the anchor for permission to go on without the other voter";

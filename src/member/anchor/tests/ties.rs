@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::{
-    consensus::OfferId, member::anchor::record::Offer, node::RecordedOffer, release::Release,
+    consensus::{Commit, OfferId},
+    member::anchor::record::Offer,
+    node::RecordedOffer,
+    release::Release,
 };
 
 const ID: OfferId = OfferId::new(7).unwrap();
@@ -37,6 +40,7 @@ fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_of
             (|status| status.leader = NodeId::new(2), false),
             (|status| status.is_stalled = true, false),
             (|status| status.tie = Some(OfferId::MAX), false),
+            (|status| status.term = 1, false),
             (|status| status.release = Release::V0_7, false),
         ] {
             let mut voter = Instance::with_offer(Some(1), offer);
@@ -95,23 +99,27 @@ fn a_read_does_not_prove_a_win() {
     voter.fails_writes = true;
     assert_eq!(voter.run(10), None);
     voter.assert_waits_for("the anchor, which cannot be used");
+    assert!(voter.warning.take().unwrap().contains("cannot go on without the other voter"));
     assert!(voter.reads <= 12, "{} reads", voter.reads);
 }
 
 #[test]
 fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full() {
-    for (leaves, is_full) in [(false, false), (true, false), (false, true)] {
+    let fit: fn(&mut Instance) = |_| {};
+    for (change, waits) in [
+        (fit, false),
+        (|voter| voter.protocol.leave(LEAVE_TIMEOUT, voter.now), true),
+        (|voter| voter.protocol.activity().set_wall(voter.now, Some(voter.now)), true),
+        (|voter| voter.member().status.disk.is_full = true, true),
+    ] {
         let mut voter = Instance::with_offer(Some(2), Some(OPEN));
         voter.run(2);
-        if leaves {
-            voter.protocol.leave(LEAVE_TIMEOUT, voter.now);
-        }
-        voter.member().status.disk.is_full = is_full;
+        change(&mut voter);
         voter.member().status.tie = Some(ID);
         let since = voter.now;
         assert_eq!((0..30).find_map(|_| voter.turn()), BREAK_TIE);
         let waited = (voter.now - since).as_millis();
-        let expected = if leaves || is_full { 600..=1000 } else { 0..=400 };
+        let expected = if waits { 600..=1000 } else { 0..=400 };
         assert!(expected.contains(&waited), "{waited} ms");
     }
 }
@@ -121,13 +129,13 @@ fn ties_can_be_broken_only_with_an_open_offer_and_a_working_anchor() {
     for (offer, expected) in [
         (None, RecordedOffer::Missing),
         (Some(OPEN), RecordedOffer::Open(ID)),
-        (Some(LOST), RecordedOffer::Unavailable),
+        (Some(LOST), RecordedOffer::Won(ID)),
     ] {
         let mut voter = Instance::with_offer(Some(2), offer);
         let status = voter.member().status.clone();
-        assert_eq!(voter.protocol.recorded_offer(&status), RecordedOffer::Unavailable);
+        assert_eq!(voter.protocol.recorded(OLD).offer, RecordedOffer::Unknown);
         voter.run(1);
-        assert_eq!(voter.protocol.recorded_offer(&status), expected);
+        assert_eq!(voter.protocol.recorded(OLD).offer, expected);
         assert_eq!(voter.protocol.can_break_ties(&status), offer == Some(OPEN));
         assert!(
             !voter.protocol.can_break_ties(&Status { release: Release::V0_7, ..status.clone() })
@@ -135,5 +143,37 @@ fn ties_can_be_broken_only_with_an_open_offer_and_a_working_anchor() {
         voter.fails_reads = true;
         voter.run(6);
         assert!(!voter.protocol.can_break_ties(&status));
+    }
+}
+
+#[test]
+fn the_recorded_commit_never_falls_and_outlasts_a_deletion() {
+    let mut voter = Instance::with_offer(Some(2), Some(OPEN));
+    voter.member().status.commit_term = 2;
+    voter.member().status.commit = 9;
+    voter.run(6);
+    assert_eq!(voter.record().commit, Commit { term: 2, index: 9 });
+
+    let later = Commit { term: 3, index: 5 };
+    voter.record().commit = later;
+    voter.run(6);
+    voter.record = None;
+    voter.run(6);
+    assert_eq!((voter.record().commit, voter.protocol.recorded(OLD).commit), (later, later));
+    assert_eq!(voter.protocol.recorded(OTHER).commit, Commit::default());
+}
+
+#[test]
+fn a_voter_that_stays_without_a_leader_says_why_it_does_not_go_on() {
+    for (has_tie, term, expected) in
+        [(false, 0, None), (true, 0, Some("does not let")), (true, 1, Some("lacks writes"))]
+    {
+        let mut voter = Instance::with_offer(None, Some(LOST));
+        voter.member().is_isolated = true;
+        voter.member().status.tie = has_tie.then_some(ID);
+        voter.record().commit.term = term;
+        voter.run(1);
+        assert_eq!(voter.warning.is_some(), expected.is_some());
+        assert!(voter.warning.unwrap_or_default().contains(expected.unwrap_or_default()));
     }
 }

@@ -25,7 +25,7 @@ use crate::{
 /// Simulates instances that lose one of two voters, with or without `recover_after`.
 ///
 /// The first seeds each play one script, and the next ones one kind of loss at each step of one
-/// change. From seed 120 on, they mix all faults on any network, and a third of them do so with
+/// change. From seed 124 on, they mix all faults on any network, and a third of them do so with
 /// round trips and commits of 300 ms. Each seed also runs the model several times.
 ///
 /// # Errors

@@ -43,6 +43,8 @@ struct Model {
     reads: Vec<u64>,
     /// Whether writes stay in flight for a random time.
     has_slow_disks: bool,
+    /// The probability that a leader is cut off just after it has applied a membership entry.
+    isolation_ppm: u32,
     /// Whether a copy of a disk has run. Until then, members accept their restarted partners, as
     /// they do if the record has no offer.
     has_copy: bool,
@@ -77,6 +79,7 @@ impl Model {
         Self {
             members: members.collect(),
             has_slow_disks: rng.chance(300_000),
+            isolation_ppm: if rng.chance(500_000) { 250_000 } else { 0 },
             rng,
             network: VecDeque::new(),
             sides: [0; MEMBERS],
@@ -117,11 +120,8 @@ impl Model {
                     let count = 1 + self.rng.below(2);
                     self.sides = [0; MEMBERS].map(|_| self.rng.below(count));
                 }
-                996..999 => {
-                    // Cutting off one member after another lets a change reach only a bare quorum.
-                    self.sides = [0; MEMBERS];
-                    self.sides[at] = 1;
-                }
+                // Cutting off one member after another lets a change reach only a bare quorum.
+                996..999 => self.isolate(at),
                 999 => self.restart(at),
                 _ => {}
             }
@@ -136,6 +136,7 @@ impl Model {
         self.claims.clear();
         self.wins.clear();
         self.has_slow_disks = false;
+        self.isolation_ppm = 0;
         self.run_calmly(None)?;
 
         let leads = |at: &usize| self.members[*at].consensus.committed_in_term();
@@ -186,6 +187,11 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    fn isolate(&mut self, at: usize) {
+        self.sides = [0; MEMBERS];
+        self.sides[at] = 1;
     }
 
     /// Delivers, drops or duplicates a message, usually one of the oldest.
@@ -344,6 +350,11 @@ impl Model {
             consensus.applied_change(&entry).map_err(|error| error.to_string())?;
         }
         consensus.applied(entry.index);
+        // The other members then have the change, but do not know that it is committed.
+        let has_changed = entry.kind == EntryKind::Membership && consensus.role() == Role::Leader;
+        if has_changed && self.rng.chance(self.isolation_ppm) {
+            self.isolate(at);
+        }
         Ok(())
     }
 }

@@ -48,6 +48,9 @@ scripts! {
     delete_the_record_after_a_win
     delete_the_record_and_restart_a_voter
     roll_back_a_voter
+    roll_back_a_voter_to_the_time_when_it_was_alone
+    #[ignore = "slow"]
+    stop_the_winner_while_the_loser_is_away
     restart_a_voter_whose_partner_lacks_the_anchor
     #[ignore = "slow"]
     claim_against_a_successor
@@ -173,7 +176,8 @@ impl Deployment {
         self.without_recovery(|world| {
             world.delete_the_record_now();
             world.crash(1, Duration::ZERO);
-            world.expect_grant(seconds(15))
+            world.expect_grant(seconds(15))?;
+            world.wait_for_confirmation()
         })
     }
 
@@ -190,6 +194,41 @@ impl Deployment {
             world.run_for(seconds(7))?;
             ensure(world.sole_voters().is_empty(), "the rolled-back store goes on alone")
         })
+    }
+
+    /// By its store, the voter needs no other vote. It cannot hear the winner either.
+    fn roll_back_a_voter_to_the_time_when_it_was_alone(&mut self) -> Result<(), String> {
+        self.crash(1, seconds(4));
+        self.run_for(BOUND)?;
+        ensure(self.sole_voters() == [0], "the first pod does not go on")?;
+        let image = self.cluster.machines[0].disk.image();
+        self.wait_for_confirmation()?;
+        self.run_for(seconds(6))?;
+
+        self.without_recovery(|world| {
+            world.isolate(0);
+            world.crash(0, Duration::ZERO);
+            world.cluster.machines[0].replace_disk(image);
+            world.cluster.machines[0].destroyed = true;
+            world.run_for(seconds(7))?;
+            ensure(world.sole_voters() == [1], "the rolled-back store has elected itself")
+        })
+    }
+
+    /// The winner has no successor, and ends its cluster. The loser's copy of the tree survives.
+    fn stop_the_winner_while_the_loser_is_away(&mut self) -> Result<(), String> {
+        let old = self.environments[PRODUCTION].observed.borrow().acknowledged.len();
+        if self.rng.chance(500_000) {
+            self.cut_off(1);
+        } else {
+            self.crash(1, seconds(35));
+        }
+        self.stop(0);
+        self.wait_until("the winner has stopped", |world| !world.pods.contains_key(&0))?;
+        // The loser lacks the writes since the tie.
+        self.environments[PRODUCTION].observed.borrow_mut().acknowledged.truncate(old);
+        self.heal();
+        self.check_origin("survivor")
     }
 
     /// The restarted voter could be a copy, whose original can still win. It votes again only after

@@ -1,0 +1,63 @@
+//! The commit that the anchor's record knows of, below which no log may lead
+//! (docs/design/tie-break.md, "Copies and rollbacks").
+//!
+//! Raft elects only a member that has every committed entry, so this rule prevents no election
+//! between intact stores. It stops copied and rolled-back stores, which would otherwise form a
+//! quorum of voters that the cluster no longer has.
+
+use raft::eraftpb::MessageType;
+
+use super::{Consensus, Role};
+use crate::{mutant::Mutant, wire::RaftMessage};
+
+/// The position of a committed entry, ordered as Raft compares logs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct Commit {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+impl Consensus {
+    /// Reports that the cluster has committed the entry at this position.
+    pub(crate) fn raise_floor(&mut self, commit: Commit) {
+        if !Mutant::IgnoresRecordedCommit.active() {
+            self.floor = self.floor.max(commit);
+        }
+    }
+
+    /// Returns the position of the last entry that this member knows to be committed.
+    pub(crate) fn last_commit(&self) -> Commit {
+        let index = self.commit();
+        Commit { term: self.term_at(index).unwrap_or(0), index }
+    }
+
+    /// Returns whether the log lacks an entry that is known to be committed.
+    pub(crate) fn is_below_floor(&self) -> bool {
+        Commit { term: self.last_term(), index: self.last_index() } < self.floor
+    }
+
+    /// Returns whether `message` would help to elect a member that lacks a committed entry.
+    pub(super) fn elects_below_floor(&self, kind: MessageType, message: &RaftMessage) -> bool {
+        match kind {
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
+                Commit { term: message.log_term, index: message.index } < self.floor
+            }
+            MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
+                !message.reject && self.is_below_floor()
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether this member must not campaign, because it would need no other vote.
+    pub(super) fn is_sole_voter_below_floor(&self) -> bool {
+        self.is_below_floor() && self.raw.store().members().voters == [self.id.as_u64()]
+    }
+
+    /// Ends the leadership of a member that has turned out to lack a committed entry.
+    pub(super) fn step_down_below_floor(&mut self) {
+        if self.role() == Role::Leader && self.is_below_floor() {
+            self.step_down();
+        }
+    }
+}

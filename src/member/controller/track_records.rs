@@ -1,0 +1,124 @@
+//! What a member remembers of the processes of its peers, in order to judge whether a learner
+//! should get a vote (docs/design/anchor.md, "Votes").
+
+use std::time::Duration;
+
+use crate::{collections::SmallMap, id::NodeId, member::anchor::PROBATION};
+
+/// The track record of the current process of each member.
+#[derive(Debug, Default)]
+pub(super) struct TrackRecords(SmallMap<NodeId, TrackRecord>);
+
+/// The state of a member in one status.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sighting {
+    /// The boot counter. A member in a crash loop keeps its id, but not this.
+    pub(super) boot: u64,
+    pub(super) is_voter: bool,
+    pub(super) is_synced: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct TrackRecord {
+    boot: u64,
+    is_voter: bool,
+    first_seen_at: Duration,
+    demoted_at: Option<Duration>,
+    /// For a learner that has lost its vote twice in a row, the last time at which it was behind.
+    unsteady_at: Option<Duration>,
+}
+
+impl TrackRecords {
+    /// Forgets the members for which `keeps` returns `false`.
+    pub(super) fn retain(&mut self, keeps: impl Fn(NodeId) -> bool) {
+        self.0.retain(|id, _| keeps(*id));
+    }
+
+    pub(super) fn observe(&mut self, id: NodeId, sighting: Sighting, now: Duration) {
+        let Sighting { boot, is_voter, is_synced } = sighting;
+        let mut record = match self.0.get(&id) {
+            Some(known) if known.boot == boot => *known,
+            _ => TrackRecord {
+                boot,
+                is_voter,
+                first_seen_at: now,
+                demoted_at: None,
+                unsteady_at: None,
+            },
+        };
+
+        if is_voter {
+            record.unsteady_at = None;
+        } else if record.is_voter {
+            if record.demoted_at.is_some_and(|earlier| now < earlier + RELAPSE) {
+                record.unsteady_at = Some(now);
+            }
+            record.demoted_at = Some(now);
+        } else if let Some(behind_at) = record.unsteady_at {
+            if !is_synced {
+                record.unsteady_at = Some(now);
+            } else if now >= behind_at + PROBATION {
+                record.unsteady_at = None;
+            }
+        }
+        record.is_voter = is_voter;
+        self.0.insert(id, record);
+    }
+
+    /// Returns the time for which a member has run without a restart.
+    pub(super) fn running_for(&self, id: NodeId, now: Duration) -> Duration {
+        self.0.get(&id).map_or(Duration::ZERO, |record| now.saturating_sub(record.first_seen_at))
+    }
+
+    /// Returns whether a learner has lost its vote twice in a row, and has not kept up for long
+    /// enough since. With a slow disk, it would cause a tie-break after each promotion.
+    pub(super) fn is_unsteady(&self, id: NodeId) -> bool {
+        self.0.get(&id).is_some_and(|record| record.unsteady_at.is_some())
+    }
+
+    /// Returns whether a learner must be watched, because it has yet to get its vote back.
+    pub(super) fn has_unsteady_learner(&self) -> bool {
+        self.0.values().any(|record| record.unsteady_at.is_some())
+    }
+}
+
+/// The time within which a second demotion of a process has the same cause as the first. It is
+/// shorter than the 15 s between two losses that a cluster must survive.
+const RELAPSE: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Observes a member at these seconds, as (boot, is_voter, is_synced). Returns the second at
+    /// which it is steady, if it keeps up from then on.
+    fn steady_at(sightings: &[(u64, (u64, bool, bool))]) -> u64 {
+        let id = NodeId::new(1).unwrap();
+        let mut records = TrackRecords::default();
+        let mut is_steady = |second, (boot, is_voter, is_synced)| {
+            let sighting = Sighting { boot, is_voter, is_synced };
+            records.observe(id, sighting, Duration::from_secs(second));
+            assert_eq!(records.has_unsteady_learner(), records.is_unsteady(id));
+            !records.is_unsteady(id)
+        };
+        for &(second, sighting) in sightings {
+            is_steady(second, sighting);
+        }
+        let (last, (boot, is_voter, _)) = sightings[sightings.len() - 1];
+        (last..).find(|second| is_steady(*second, (boot, is_voter, true))).unwrap()
+    }
+
+    #[test]
+    fn a_process_that_loses_its_vote_twice_in_a_row_must_keep_up_for_a_minute() {
+        let (voter, behind, synced) = ((1, true, true), (1, false, false), (1, false, true));
+        let twice = [(0, voter), (1, behind), (3, voter), (6, behind)];
+        assert_eq!(steady_at(&twice[..2]), 1);
+        assert_eq!(steady_at(&twice), 66);
+        assert_eq!(steady_at(&[&twice[..], &[(20, synced)]].concat()), 66);
+        assert_eq!(steady_at(&[&twice[..], &[(20, behind)]].concat()), 80);
+        assert_eq!(steady_at(&[&twice[..], &[(20, voter)]].concat()), 20);
+        assert_eq!(steady_at(&[&twice[..], &[(20, (2, false, false))]].concat()), 20, "a restart");
+        assert_eq!(steady_at(&[&twice[..3], &[(11, behind)]].concat()), 11, "another cause");
+        assert_eq!(steady_at(&[&twice[..2], &[(2, behind)]].concat()), 2);
+    }
+}
