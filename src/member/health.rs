@@ -238,10 +238,19 @@ pub(crate) fn readiness(
     controller: &Controller,
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Result<(), Unhealthy> {
-    Unhealthy::check(status, is_connected, |cause| match controller.waiting() {
+    let result = Unhealthy::check(status, is_connected, |cause| match controller.waiting() {
         Some(reason) => reason.to_owned(),
         None => controller.describe(cause),
-    })?;
+    });
+    // A node in a tie hears its partner, and would blame an election or the transport.
+    let is_stalled = status.is_stalled && controller.settings().anchor.is_some();
+    if is_stalled && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {
+        if let Some(reason) = controller.waiting() {
+            let cause = Waiting::Cluster(reason.to_owned());
+            return Err(Unhealthy::Waiting { cause, message: reason.to_owned() });
+        }
+    }
+    result?;
     // Otherwise a rolling update would stop the next voter before this one has its vote.
     if controller.awaits_promotion(status) && !Mutant::ReadyBeforeVote.active() {
         return Err(Unhealthy::NotReady(NotReady::AwaitingPromotion));

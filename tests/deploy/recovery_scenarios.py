@@ -95,7 +95,7 @@ def lose_one_of_two(service: Deployment, is_holder: bool) -> None:
 
 
 def longest_pause_of_orders(pod: Pod) -> float:
-    """Places orders of new customers for longer than a TTL. Returns the longest time without one."""
+    """Places orders of new customers for over a TTL. Returns the longest time without one."""
     times = [time.monotonic()]
     while time.monotonic() < times[0] + 12:
         if pod.http("POST", f"/orders/{time.time_ns()}", HTTP_PORT)[0] == 200:

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use super::{BOUND, LARGE_WRITE_BYTES, Loss};
 use crate::{
-    member::anchor::{LEAVE_TIMEOUT, State},
+    member::{
+        anchor::{LEAVE_TIMEOUT, State},
+        readiness,
+    },
     sim::{
         anchored::{Deployment, PRODUCTION, ensure, recovery::seconds, scenarios::Script},
         runner::Runner as _,
@@ -244,7 +247,10 @@ impl Deployment {
             ensure(world.status(restarted).is_some(), "it has not restarted")?;
             let is_same = world.status(1 - restarted).map(|status| status.commit) == commit;
             ensure(is_same, "the voters have formed a quorum")?;
-            let reason = world.waiting(1 - restarted);
+            let status = world.status(1 - restarted).ok_or("the partner has stopped")?;
+            let controller = world.cluster.machines[1 - restarted].controller();
+            let controller = controller.ok_or("the partner has stopped")?;
+            let reason = format!("{:?}", readiness(&status, &controller.lock(), |_| true));
             ensure(reason.contains("the anchor, which cannot be used"), &reason)
         })
     }
