@@ -180,6 +180,11 @@ impl Model {
                     self.land_claim();
                     self.report_win();
                 }
+                // A winner makes the next offer, as any leader does.
+                if survivor == Some(at) && self.members[at].consensus.partner().is_none() {
+                    self.read_offer(at);
+                    self.confirm(at);
+                }
                 self.drain(at)?;
             }
             while !self.network.is_empty() {
