@@ -8,7 +8,7 @@
 use raft::eraftpb::MessageType;
 
 use super::{Consensus, Role};
-use crate::{mutant::Mutant, wire::RaftMessage};
+use crate::wire::RaftMessage;
 
 /// The position of a committed entry, ordered as Raft compares logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -19,8 +19,9 @@ pub(crate) struct Commit {
 
 impl Consensus {
     /// Reports that the cluster has committed the entry at this position.
+    #[cfg(feature = "tcp")]
     pub(crate) fn raise_floor(&mut self, commit: Commit) {
-        if !Mutant::IgnoresRecordedCommit.active() {
+        if !crate::mutant::Mutant::IgnoresRecordedCommit.active() {
             self.floor = self.floor.max(commit);
         }
     }

@@ -65,6 +65,7 @@ impl Consensus {
     }
 
     /// Records that this process has won `offer`. [`break_tie`](Self::break_tie) uses the win.
+    #[cfg(any(test, feature = "tcp"))]
     pub(crate) fn set_won_offer(&mut self, offer: OfferId) {
         self.tie_break.won_offer = Some(offer);
     }

@@ -117,3 +117,24 @@ fn a_member_that_has_lost_its_commit_index_does_not_campaign_with_voters_of_two_
     cluster.tick_all(60);
     assert_eq!([2, 3].map(|node| cluster.node(node).term()), [cluster.node(1).term(); 2]);
 }
+
+#[test]
+fn a_confirmation_outlasts_a_change_of_the_learners_but_not_of_the_voters() {
+    let mut cluster = pair();
+    cluster.change(1, MembershipChange::AddLearner(id(4)));
+    assert_eq!([1, 2].map(|node| cluster.node(node).claimable_offer()), [Some(OFFER); 2]);
+    cluster.change(1, MembershipChange::Promote(id(3)));
+    cluster.change(1, MembershipChange::Demote(id(3)));
+    assert_eq!([1, 2].map(|node| cluster.node(node).claimable_offer()), [None; 2]);
+}
+
+#[test]
+fn a_member_that_cannot_claim_does_not_ignore_its_restarted_partner() {
+    let mut cluster = pair();
+    let restarted = Process { member: id(1), boot_nonce: 99 };
+    let request = message(PRE_VOTE, 3);
+    assert!(cluster.node(2).must_ignore(restarted, &request));
+    cluster.cut.insert((2, 1));
+    cluster.change(1, MembershipChange::Promote(id(3)));
+    assert!(!cluster.node(2).must_ignore(restarted, &request), "neither voter could go on");
+}

@@ -121,4 +121,14 @@ mod tests {
         assert_eq!(steady_at(&[&twice[..3], &[(11, behind)]].concat()), 11, "another cause");
         assert_eq!(steady_at(&[&twice[..2], &[(2, behind)]].concat()), 2);
     }
+
+    #[test]
+    fn a_removed_member_is_forgotten() {
+        let id = NodeId::new(1).unwrap();
+        let mut records = TrackRecords::default();
+        records.observe(id, Sighting { boot: 1, is_voter: false, is_synced: true }, Duration::ZERO);
+        assert_eq!(records.running_for(id, PROBATION), PROBATION);
+        records.retain(|_| false);
+        assert_eq!(records.running_for(id, PROBATION), Duration::ZERO);
+    }
 }

@@ -266,3 +266,13 @@ fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
     cluster.run(1);
     assert_eq!((cluster.leader(), claimable(&cluster, leader)), (None, None));
 }
+
+#[test]
+fn voters_that_hear_each_other_and_elect_no_leader_have_a_tie() {
+    let (mut cluster, [_, follower]) = pair();
+    // Only requests for pre-votes arrive.
+    cluster.lose = Box::new(|frame| matches!(&frame.body, Body::Raft(raft) if raft.kind != 17));
+    assert!(ticks_until_tie(&mut cluster, follower).is_some_and(|ticks| ticks > 30));
+    win(&mut cluster, follower);
+    assert_eq!(cluster.node(follower).status().working_leader(), Some(follower));
+}

@@ -177,3 +177,34 @@ fn a_voter_that_stays_without_a_leader_says_why_it_does_not_go_on() {
         assert!(voter.warning.unwrap_or_default().contains(expected.unwrap_or_default()));
     }
 }
+
+#[test]
+fn a_win_is_passed_on_again_if_the_tie_returns() {
+    let mut voter = Instance::in_tie(Some(OPEN));
+    assert_eq!(voter.run(1), BREAK_TIE);
+    voter.member().status.tie = None;
+    voter.run(1);
+    voter.member().status.tie = Some(ID);
+    assert_eq!(voter.run(1), BREAK_TIE);
+}
+
+#[test]
+fn a_winner_closes_the_record_only_if_another_member_has_caught_up_since() {
+    let partner = NodeId::new(2).unwrap();
+    for has_caught_up in [false, true] {
+        // The partner still counts as synced for a moment after its connection has closed.
+        let mut winner = Instance::in_tie(Some(OPEN));
+        winner.member().status.synced = [partner].into();
+        assert_eq!(winner.run(1), BREAK_TIE);
+        let status = &mut winner.member().status;
+        (status.term, status.leader, status.tie) = (1, Some(status.id), None);
+        status.synced.retain(|_| has_caught_up);
+        winner.run(1);
+
+        winner.position = Position::Outside { former: Some(OLD) };
+        winner.keep_data(State::Closed);
+        assert_eq!(winner.run(3), Some(Step::DiscardData));
+        let marked = State::Rescuing { allows_empty: true };
+        assert_eq!(winner.record().state, if has_caught_up { State::Closed } else { marked });
+    }
+}
