@@ -303,7 +303,7 @@ impl Node {
     /// retry later.
     fn check_quorum_after(&mut self, change: MembershipChange) -> Result<(), Option<RequestError>> {
         if let Some(silent) = self.lost_majority(change) {
-            self.heard.quorum_check_since = None;
+            self.heard.quorum_check = None;
             // A new leader may not have heard from every live member yet.
             let is_new_leader = self.leadership.as_ref().is_some_and(|leadership| {
                 self.clock.tick - leadership.since_tick <= u64::from(self.consensus.lag_ticks_max())

@@ -19,9 +19,18 @@ pub(in crate::node) struct PeerActivity {
     last_frame_ticks: BTreeMap<NodeId, u64>,
     /// The peers whose connections have closed since their last frames.
     closed: BTreeSet<NodeId>,
-    /// The tick since which a change of the voters has been waiting for their responses, and the
-    /// last index of the log at that tick.
-    pub(in crate::node) quorum_check_since: Option<(u64, u64)>,
+    pub(in crate::node) quorum_check: Option<QuorumCheck>,
+}
+
+/// The wait of a change of the voters for their responses.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct QuorumCheck {
+    /// The tick at which the wait began.
+    since: u64,
+    /// The last index of the log at that tick.
+    last_index: u64,
+    /// The tick at which the change was last tried.
+    tried_at: u64,
 }
 
 impl PeerActivity {
@@ -150,12 +159,15 @@ impl Node {
             return true;
         }
 
-        // A pending change is retried on every tick, so a much older check has been abandoned, and
-        // the responses since its start show nothing about the present.
+        // The responses since the start of an old check show nothing about the present. A pending
+        // change is retried on every tick, and waits for as long as a slow voter may lag.
         let tick = self.clock.tick;
-        let check_ticks_max = u64::from(self.consensus.lag_ticks_max());
-        let (since, last_index) = match self.heard.quorum_check_since {
-            Some((since, last_index)) if tick - since <= check_ticks_max => (since, last_index),
+        let is_current = |check: &QuorumCheck| {
+            let is_abandoned = tick - check.tried_at > 2 * u64::from(self.config.election_ticks);
+            !is_abandoned && tick - check.since <= u64::from(self.consensus.lag_ticks_max())
+        };
+        let (since, last_index) = match self.heard.quorum_check {
+            Some(check) if is_current(&check) => (check.since, check.last_index),
             _ => (tick, self.consensus.last_index()),
         };
 
@@ -170,7 +182,8 @@ impl Node {
         let lacks_partner = matches!(change, MembershipChange::Promote(_))
             && self.consensus.partner().is_some_and(|partner| !has_responded(partner.member));
         let has_quorum = confirmed * 2 > voters.len() && !lacks_partner;
-        self.heard.quorum_check_since = if has_quorum { None } else { Some((since, last_index)) };
+        let check = QuorumCheck { since, last_index, tried_at: tick };
+        self.heard.quorum_check = if has_quorum { None } else { Some(check) };
         has_quorum
     }
 }
