@@ -1,12 +1,15 @@
 //! An anchor in an annotation of a Kubernetes Lease.
 
-use std::io::{self, ErrorKind};
+use std::{
+    fmt,
+    io::{self, ErrorKind},
+};
 
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::{Api, Client, ResourceExt as _, api::PostParams};
+use kube::{Api, Client, Config, ResourceExt as _, api::PostParams};
 use quorate::member::Anchor;
 
-use crate::report::with_causes;
+use crate::{link::Link, report::with_causes};
 
 /// An [`Anchor`] that keeps its record in the annotation `quorate/record` of a Lease.
 ///
@@ -14,32 +17,68 @@ use crate::report::with_causes;
 /// annotation. Allow the pods to `get` and `update` it. Its other fields are neither used nor
 /// changed.
 ///
+/// A read is one request, and so is a write of the record that was last read or written. If any
+/// other field of the Lease has changed since, that write returns `false`, and the next succeeds.
+///
 /// ```no_run
 /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate_anchors::KubernetesLease;
 ///
-/// let client = kube::Client::try_default().await?;
+/// let lease = KubernetesLease::from_config(kube::Config::infer().await?, "orders")?;
 /// let member = quorate::Member::builder("orders")
 ///     .data("/data")
 ///     .listen("0.0.0.0:7001")
-///     .anchor(KubernetesLease::new(client, "orders"), tokio::spawn)
+///     .anchor(lease, tokio::spawn)
 ///     .start()?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
 pub struct KubernetesLease {
-    leases: Api<Lease>,
+    transport: Transport,
     namespace: String,
     name: String,
     creates: bool,
+    /// The Lease of the latest response, with which a write needs no read of its own. It may be
+    /// stale, because the API server compares its version.
+    known: Option<Lease>,
 }
 
 impl KubernetesLease {
-    /// Uses the Lease `name` in the client's default namespace, which in a pod is the pod's own.
+    /// Uses the Lease `name` in the default namespace of `config`, which in a pod is the pod's own.
+    ///
+    /// The anchor has a client of its own, and so has each clone. It replaces that client after a
+    /// dropped call or a failed connection. It turns off [`Config::default_retry`], because a
+    /// member repeats its calls, and reports their errors in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if kube cannot create a client from `config`, as with an invalid certificate.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn from_config(mut config: Config, name: impl Into<String>) -> Result<Self, kube::Error> {
+        config.default_retry = false;
+        let namespace = config.default_namespace.clone();
+        let link = Link::new(Some(Client::try_from(config.clone())?));
+        let transport = Transport::Owned { config: Box::new(config), link };
+        Ok(Self { transport, namespace, name: name.into(), creates: false, known: None })
+    }
+
+    /// Uses the Lease `name` in the default namespace of a client that the application has built.
+    ///
+    /// **Prefer [`from_config`](Self::from_config)**, unless the client needs middleware. Then use
+    /// the client for nothing else, and turn off [`Config::default_retry`]:
+    ///
+    /// - A shared client has a pool of idle connections. If they die silently, as when a load
+    ///   balancer fails, each of them costs a call of 5 s. That pauses a cluster with
+    ///   `recover_after`.
+    /// - By default, kube repeats a throttled request until the member drops the call. The member
+    ///   then reports a timeout in place of the status 429.
     pub fn new(client: Client, name: impl Into<String>) -> Self {
         let namespace = client.default_namespace().to_owned();
-        let leases = Api::default_namespaced(client);
-        Self { leases, namespace, name: name.into(), creates: false }
+        let transport = Transport::Provided(client);
+        Self { transport, namespace, name: name.into(), creates: false, known: None }
     }
 
     /// Creates the Lease with the first write, and again after a deletion. Default: false, with
@@ -64,12 +103,42 @@ impl KubernetesLease {
         self
     }
 
-    /// Returns `None` if the Lease is missing and may be created.
-    async fn get(&self) -> io::Result<Option<Lease>> {
-        match self.leases.get(&self.name).await {
-            Ok(lease) => Ok(Some(lease)),
-            Err(kube::Error::Api(status)) if status.is_not_found() && self.creates => Ok(None),
-            Err(error) => Err(self.explain("get", &error)),
+    /// Returns [`Self::new_lease`] if the Lease is missing and may be created.
+    async fn get(&mut self) -> io::Result<Lease> {
+        let name = self.name.clone();
+        let request = move |leases: Api<Lease>| async move { leases.get(&name).await };
+        let lease = match self.transport.send(request).await {
+            Ok(lease) => lease,
+            Err(kube::Error::Api(status)) if status.is_not_found() && self.creates => {
+                self.new_lease()
+            }
+            Err(error) => return Err(self.explain("get", &error)),
+        };
+        self.known = Some(lease.clone());
+        Ok(lease)
+    }
+
+    /// Returns `false` if the Lease is no longer the version that `lease` was made from.
+    async fn put(&mut self, lease: Lease) -> io::Result<bool> {
+        // An update carries the `resourceVersion` and the `uid` that were read. Without the `uid`,
+        // the API server would create a Lease that has been deleted since, whatever its version.
+        let verb = if lease.metadata.uid.is_some() { "update" } else { "create" };
+        let name = self.name.clone();
+        let request = move |leases: Api<Lease>| async move {
+            leases.replace(&name, &PostParams::default(), &lease).await
+        };
+        match self.transport.send(request).await {
+            Ok(written) => {
+                self.known = Some(written);
+                Ok(true)
+            }
+            Err(kube::Error::Api(status)) if status.is_conflict() => {
+                // The record may be unchanged, as after a new label. Every later write would then
+                // use this version again, and fail.
+                self.known = None;
+                Ok(false)
+            }
+            Err(error) => Err(self.explain(verb, &error)),
         }
     }
 
@@ -93,6 +162,10 @@ impl KubernetesLease {
                 let remedy = format!("the pod's role must allow {verbs} on this Lease");
                 (ErrorKind::PermissionDenied, format!("{}; {remedy}", status.message))
             }
+            kube::Error::Api(status) if status.code == TOO_MANY_REQUESTS => {
+                let cause = "the API server is throttling requests";
+                (ErrorKind::Other, format!("{} (status {}); {cause}", status.message, status.code))
+            }
             kube::Error::Api(status) => {
                 (ErrorKind::Other, format!("{} (status {})", status.message, status.code))
             }
@@ -105,27 +178,99 @@ impl KubernetesLease {
 
 impl Anchor for KubernetesLease {
     async fn read(&mut self) -> io::Result<Option<String>> {
-        Ok(self.get().await?.and_then(|mut lease| lease.annotations_mut().remove(ANNOTATION)))
+        Ok(record(&self.get().await?).map(str::to_owned))
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
-        let (verb, mut lease) = match self.get().await? {
-            Some(lease) => ("update", lease),
-            None => ("create", self.new_lease()),
+        let mut lease = match &self.known {
+            Some(known) if record(known) == old => known.clone(),
+            _ => self.get().await?,
         };
-        let current = lease.annotations_mut().insert(ANNOTATION.to_owned(), new.to_owned());
-        if current.as_deref() != old {
+        if record(&lease) != old {
             return Ok(false);
         }
-        // An update carries the `resourceVersion` and the `uid` that were read. Without the `uid`,
-        // the API server would create a Lease that has been deleted since, whatever its version.
-        match self.leases.replace(&self.name, &PostParams::default(), &lease).await {
-            Ok(_) => Ok(true),
-            Err(kube::Error::Api(status)) if status.is_conflict() => Ok(false),
-            Err(error) => Err(self.explain(verb, &error)),
+        lease.annotations_mut().insert(ANNOTATION.to_owned(), new.to_owned());
+        self.put(lease).await
+    }
+}
+
+/// The source of the client for each request.
+enum Transport {
+    Provided(Client),
+    /// Each client makes one request at a time, so its pool has no spare connections.
+    Owned {
+        config: Box<Config>,
+        link: Link<Client>,
+    },
+}
+
+impl Transport {
+    async fn send<F>(
+        &mut self,
+        request: impl FnOnce(Api<Lease>) -> F + Send + 'static,
+    ) -> kube::Result<Lease>
+    where
+        F: Future<Output = kube::Result<Lease>> + Send + 'static,
+    {
+        let (config, link) = match self {
+            Self::Provided(client) => {
+                return request(Api::default_namespaced(client.clone())).await;
+            }
+            Self::Owned { config, link } => (Config::clone(config), link),
+        };
+        let connect = async move { Client::try_from(config).map_err(ClientFailure) };
+        let request = move |client: Client| async move {
+            match request(Api::default_namespaced(client.clone())).await {
+                Err(error) if !is_from_working_server(&error) => Err(ClientFailure(error)),
+                result => Ok((client, result)),
+            }
+        };
+        // A client reconnects by itself after the server has closed its connection.
+        link.call(|_| true, connect, request).await.map_err(|failure| failure.0)?
+    }
+}
+
+impl Clone for Transport {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Provided(client) => Self::Provided(client.clone()),
+            Self::Owned { config, .. } => {
+                Self::Owned { config: config.clone(), link: Link::new(None) }
+            }
         }
     }
 }
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The configuration may have credentials in its headers or in the URL of its proxy.
+        f.write_str(match self {
+            Self::Provided(_) => "Provided",
+            Self::Owned { .. } => "Owned",
+        })
+    }
+}
+
+/// An error after which the client is replaced.
+struct ClientFailure(kube::Error);
+
+impl From<io::Error> for ClientFailure {
+    fn from(error: io::Error) -> Self {
+        Self(kube::Error::Service(error.into()))
+    }
+}
+
+/// Returns whether a new client would get the same error. After a status of 500 or more, a load
+/// balancer may choose another server. After 401, a new client loads its credentials again.
+fn is_from_working_server(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if (402..500).contains(&status.code))
+}
+
+fn record(lease: &Lease) -> Option<&str> {
+    lease.annotations().get(ANNOTATION).map(String::as_str)
+}
+
+const TOO_MANY_REQUESTS: u16 = 429;
 
 const ANNOTATION: &str = "quorate/record";
 

@@ -13,6 +13,8 @@
 mod conformance;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
+#[cfg(any(feature = "kubernetes", feature = "postgres"))]
+mod link;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(any(feature = "kubernetes", feature = "postgres"))]

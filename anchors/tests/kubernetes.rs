@@ -1,19 +1,29 @@
 //! `KubernetesLease` against the API server that tests/deploy/test_anchors.py starts.
 #![cfg(test)]
 
-use std::{env, io::ErrorKind};
+mod proxy;
 
-use axum::http::{Method, Request};
+use std::{env, io::ErrorKind, time::Duration};
+
+use axum::{
+    Router,
+    http::{Method, Request, StatusCode},
+};
+use futures_util::future::join_all;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use kube::{Api, Client, Config, ResourceExt as _, client::Body, config::Kubeconfig};
 use quorate::member::Anchor;
 use quorate_anchors::{KubernetesLease, check};
+use testkit::wait::DEADLINE;
+use tokio::{net::TcpListener, time::timeout};
+
+use self::proxy::{Proxy, SLOW, read_until};
 
 #[tokio::test]
 async fn it_conforms() {
     let leases = Api::default_namespaced(client().await);
     create(&leases, "conforms").await;
-    let open = async || Ok(KubernetesLease::new(client().await, "conforms"));
+    let open = async || Ok(KubernetesLease::from_config(config().await, "conforms").unwrap());
     let delete = async || {
         leases.delete("conforms", &Default::default()).await.unwrap();
         create(&leases, "conforms").await;
@@ -90,6 +100,86 @@ async fn a_write_keeps_the_other_fields() {
 }
 
 #[tokio::test]
+async fn a_write_after_a_read_or_a_write_is_one_request() {
+    let (proxy, anchor) = through_proxy("requests", Duration::ZERO).await;
+    let mut anchor = anchor.create_if_missing(true);
+    assert_eq!(anchor.read().await.unwrap(), None);
+    proxy.take_round_trips();
+    assert!(anchor.replace(None, "first").await.unwrap());
+    assert_eq!(proxy.take_round_trips(), 1);
+    assert!(anchor.replace(Some("first"), "second").await.unwrap());
+    assert_eq!(proxy.take_round_trips(), 1);
+
+    let mut other = KubernetesLease::new(client().await, "requests");
+    assert!(other.replace(Some("second"), "third").await.unwrap());
+    assert!(!anchor.replace(Some("second"), "too late").await.unwrap());
+    assert_eq!(proxy.take_round_trips(), 1);
+    assert_eq!(anchor.read().await.unwrap().unwrap(), "third");
+    assert!(anchor.replace(Some("third"), "fourth").await.unwrap());
+    assert_eq!(proxy.take_round_trips(), 2);
+}
+
+#[tokio::test]
+async fn a_record_that_the_anchor_has_not_seen_can_be_replaced() {
+    create(&Api::default_namespaced(client().await), "unseen").await;
+    let mut anchor = KubernetesLease::new(client().await, "unseen");
+    let mut other = anchor.clone();
+    assert!(anchor.replace(None, "first").await.unwrap());
+    assert!(other.replace(Some("first"), "second").await.unwrap());
+    assert!(anchor.replace(Some("second"), "third").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_new_label_costs_at_most_one_write_and_is_kept() {
+    let leases = Api::default_namespaced(client().await);
+    create(&leases, "labelled").await;
+    let mut anchor = KubernetesLease::new(client().await, "labelled");
+    assert!(anchor.replace(None, "first").await.unwrap());
+    let mut lease = leases.get("labelled").await.unwrap();
+    lease.labels_mut().insert("backup".to_owned(), "no".to_owned());
+    leases.replace("labelled", &Default::default(), &lease).await.unwrap();
+
+    let mut write = async || anchor.replace(Some("first"), "second").await.unwrap();
+    assert!(write().await || write().await);
+    assert_eq!(leases.get("labelled").await.unwrap().labels(), lease.labels());
+}
+
+#[tokio::test]
+async fn silent_connections_cost_one_call() {
+    create(&Api::default_namespaced(client().await), "silent").await;
+    let (proxy, mut anchor) = through_proxy("silent", Duration::from_millis(100)).await;
+    // If the clones shared a client, these calls would fill its pool.
+    let mut clones = vec![anchor.clone(); 4];
+    join_all(clones.iter_mut().map(Anchor::read)).await;
+    anchor.read().await.unwrap();
+
+    proxy.freeze();
+    proxy.thaw();
+    assert!(timeout(Duration::from_millis(100), anchor.read()).await.is_err());
+    timeout(DEADLINE, anchor.read()).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_is_established_even_if_that_outlasts_a_call() {
+    create(&Api::default_namespaced(client().await), "slow").await;
+    let (_proxy, mut anchor) = through_proxy("slow", SLOW).await;
+    read_until(&mut anchor, Result::is_ok).await;
+}
+
+#[tokio::test]
+async fn throttling_is_reported_and_not_retried() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let response = (StatusCode::TOO_MANY_REQUESTS, [("Retry-After", "3600")], "try again later");
+    tokio::spawn(axum::serve(listener, Router::new().fallback(response)).into_future());
+
+    let mut anchor =
+        KubernetesLease::from_config(Config::new(url.parse().unwrap()), "any").unwrap();
+    let error = timeout(DEADLINE, anchor.read()).await.unwrap().unwrap_err().to_string();
+    assert!(error.contains("(status 429); the API server is throttling"), "{error}");
+}
+
+#[tokio::test]
 async fn a_missing_lease_is_an_error_and_is_not_created() {
     let mut anchor = KubernetesLease::new(client().await, "missing");
     assert_eq!(anchor.replace(None, "first").await.unwrap_err().kind(), ErrorKind::NotFound);
@@ -110,7 +200,7 @@ async fn a_missing_permission_names_its_remedy() {
 async fn a_failed_connection_names_its_cause() {
     let mut config = config().await;
     config.cluster_url = format!("https://{}", testkit::ports::socket_address()).parse().unwrap();
-    let error = KubernetesLease::new(config.try_into().unwrap(), "any").read().await.unwrap_err();
+    let error = KubernetesLease::from_config(config, "any").unwrap().read().await.unwrap_err();
     assert!(error.to_string().contains("Connection refused"), "{error}");
 }
 
@@ -130,7 +220,14 @@ async fn client() -> Client {
 async fn with_role_of_manifest(name: &str) -> KubernetesLease {
     let mut config = config().await;
     config.auth_info.impersonate = Some("system:serviceaccount:default:orders".to_owned());
-    KubernetesLease::new(config.try_into().unwrap(), name).create_if_missing(true)
+    KubernetesLease::from_config(config, name).unwrap().create_if_missing(true)
+}
+
+async fn through_proxy(name: &str, delay: Duration) -> (Proxy, KubernetesLease) {
+    let mut config = config().await;
+    let proxy = Proxy::start(config.cluster_url.port_u16().unwrap(), delay).await;
+    config.cluster_url = format!("https://127.0.0.1:{}", proxy.port).parse().unwrap();
+    (proxy, KubernetesLease::from_config(config, name).unwrap())
 }
 
 async fn create(leases: &Api<Lease>, name: &str) -> Lease {

@@ -34,7 +34,7 @@ pub(crate) async fn builder() -> Result<Builder, BoxError> {
 
 async fn with_anchor() -> Result<Builder, BoxError> {
     let name = variable("LEASE")?;
-    let lease = KubernetesLease::new(kube::Client::try_default().await?, name);
+    let lease = KubernetesLease::from_config(kube::Config::infer().await?, name)?;
     let mut builder = Member::builder(cluster_name())
         .data(variable("DATA")?)
         .listen(SocketAddr::new(interface()?, 7001))
