@@ -1,7 +1,14 @@
 //! `PostgresRow` against the server that tests/deploy/test_anchors.py starts.
 #![cfg(test)]
 
-use std::{env, io::ErrorKind, time::Duration};
+mod proxy;
+
+use std::{
+    env,
+    io::ErrorKind,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use quorate::{Member, member::Anchor};
 use quorate_anchors::{PostgresRow, check};
@@ -15,6 +22,8 @@ use tokio::{
 };
 use tokio_postgres::{Client, Config, NoTls, config::SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
+
+use self::proxy::{CALL_TIMEOUT, Proxy, SLOW, read_until};
 
 #[tokio::test]
 async fn it_conforms_with_any_name_and_leaves_other_rows_alone() {
@@ -64,6 +73,107 @@ async fn it_conforms_through_pgbouncer_in_each_pool_mode() {
 }
 
 #[tokio::test]
+async fn a_pool_of_its_own_is_not_starved_by_the_application() {
+    let schema = Schema::create("crowded").await;
+    let mut config = schema.config(variable("TEST_PGBOUNCER_PORT").parse().unwrap());
+    let (application, connection) = config.dbname("application").connect(NoTls).await.unwrap();
+    tokio::spawn(connection);
+    application.batch_execute("BEGIN").await.unwrap();
+
+    let mut starved = PostgresRow::new(config.clone(), NoTls, "orders");
+    assert!(timeout(Duration::from_secs(1), starved.read()).await.is_err());
+    config.dbname("anchor");
+    let mut anchor = PostgresRow::new(config, NoTls, "orders");
+    assert!(timeout(DEADLINE, anchor.replace(None, "first")).await.unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn each_call_is_one_round_trip() {
+    let schema = Schema::create("round_trips").await;
+    let proxy = Proxy::start(port(), Duration::ZERO).await;
+    let mut anchor = PostgresRow::new(schema.config(proxy.port), NoTls, "orders");
+    anchor.read().await.unwrap();
+    proxy.take_round_trips();
+    assert!(anchor.replace(None, "first").await.unwrap());
+    assert!(anchor.replace(Some("first"), "second").await.unwrap());
+    assert_eq!(anchor.read().await.unwrap().unwrap(), "second");
+    assert_eq!(proxy.take_round_trips(), 3);
+}
+
+#[tokio::test]
+async fn a_connection_is_established_even_if_that_outlasts_a_call() {
+    let schema = Schema::create("slow").await;
+    let proxy = Proxy::start(port(), SLOW).await;
+    let mut anchor = PostgresRow::new(schema.config(proxy.port), NoTls, "orders");
+    read_until(&mut anchor, Result::is_ok).await;
+}
+
+#[tokio::test]
+async fn a_slow_host_is_not_given_up_because_another_refuses() {
+    let schema = Schema::create("slow_second").await;
+    let proxy = Proxy::start(port(), SLOW).await;
+    let mut config = schema.config(testkit::ports::socket_address().port());
+    config.host("127.0.0.1").port(proxy.port);
+    read_until(&mut PostgresRow::new(config, NoTls, "orders"), Result::is_ok).await;
+}
+
+#[tokio::test]
+async fn a_refusal_is_reported_even_if_it_outlasts_a_call() {
+    let proxy = Proxy::start(port(), 2 * SLOW).await;
+    let mut anchor = PostgresRow::new(config("unknown", proxy.port), NoTls, "orders");
+    read_until(&mut anchor, |result| {
+        let Err(error) = result else { return false };
+        error.to_string().ends_with("role \"unknown\" does not exist")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_connection_that_hangs_in_its_handshake_does_not_delay_the_next() {
+    let schema = Schema::create("handshake").await;
+    let proxy = Proxy::start(port(), Duration::ZERO).await;
+    let mut anchor = PostgresRow::new(schema.config(proxy.port), NoTls, "orders");
+    proxy.freeze();
+    for _ in 0..3 {
+        assert!(timeout(Duration::from_millis(100), anchor.read()).await.is_err());
+    }
+    proxy.thaw();
+    assert_eq!(timeout(DEADLINE, anchor.read()).await.unwrap().unwrap(), None);
+}
+
+#[tokio::test]
+async fn each_connection_gets_the_current_password() {
+    let schema = Schema::create("with_password").await;
+    let password = Arc::new(Mutex::new(Ok("first")));
+    let source = Arc::clone(&password);
+    let current = move || {
+        let password: Result<&str, &str> = *source.lock().unwrap();
+        async move { Ok(config("with_password", port()).password(password?).clone()) }
+    };
+    let mut anchor = PostgresRow::from_fn(current, NoTls, "orders");
+    schema.run("ALTER ROLE with_password PASSWORD 'first'").await;
+    assert!(anchor.replace(None, "first").await.unwrap());
+
+    // An open connection needs no password.
+    *password.lock().unwrap() = Err("no token");
+    schema.run("ALTER ROLE with_password PASSWORD 'second'").await;
+    anchor.read().await.unwrap();
+
+    let end = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
+    assert_eq!(schema.admin.execute(end, &[&"with_password"]).await.unwrap(), 1);
+    // This call may still use the lost connection.
+    anchor.read().await.unwrap_err();
+    let error = anchor.read().await.unwrap_err().to_string();
+    assert!(error.contains("cannot get the configuration: no token"), "{error}");
+
+    *password.lock().unwrap() = Ok("first");
+    let error = anchor.read().await.unwrap_err().to_string();
+    assert!(error.contains("password authentication failed"), "{error}");
+    *password.lock().unwrap() = Ok("second");
+    assert!(anchor.replace(Some("first"), "second").await.unwrap());
+}
+
+#[tokio::test]
 async fn it_gets_past_hosts_that_hang_or_refuse() {
     let schema = Schema::create("hosts").await;
     // The kernel accepts the connections, as it does for a server that is frozen.
@@ -77,10 +187,9 @@ async fn it_gets_past_hosts_that_hang_or_refuse() {
         }
         config.connect_timeout(DEADLINE);
         let mut anchor = PostgresRow::new(config, NoTls, "orders");
-        // A member drops each call after 5 s.
         let read = async {
             loop {
-                if let Ok(record) = timeout(Duration::from_secs(5), anchor.read()).await {
+                if let Ok(record) = timeout(CALL_TIMEOUT, anchor.read()).await {
                     return record.unwrap();
                 }
             }

@@ -1,4 +1,4 @@
-"""A PostgreSQL server without passwords, by default on loopback."""
+"""A PostgreSQL server, by default on loopback. Only the user `with_password` needs a password."""
 
 import os
 import shutil
@@ -30,7 +30,8 @@ class Postgres:
 
         options = "--no-sync --no-locale --encoding=UTF8 --auth=trust --username=postgres data"
         self.run(initdb, *options.split())
-        (self.directory / "data/pg_hba.conf").write_text("host all all samenet trust\n")
+        rules = "host all with_password samenet scram-sha-256\nhost all all samenet trust\n"
+        (self.directory / "data/pg_hba.conf").write_text(rules)
         request = (
             "req -x509 -newkey rsa:2048 -nodes -keyout data/server.key -out data/server.crt "
             f"-subj /CN=test -addext subjectAltName=IP:{host} -addext basicConstraints=CA:FALSE"
@@ -55,17 +56,23 @@ class Postgres:
         self.run(self.programs / "psql", *self.address, "-X", "-U", "postgres", "-c", statements)
 
     def start_pgbouncer(self, user: str) -> int:
-        """Returns the port of a pooler that has a database for each pool mode, with its name."""
+        """Returns the port of a pooler that has a database for each pool mode, with its name.
+
+        The databases `application` and `anchor` have one connection each, as the user `crowded`.
+        """
         program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
         assert program, "pgbouncer is missing: apt-get install pgbouncer"
         [port] = free_ports(1)
-        target = f"host={self.host} port={self.port} dbname=postgres user={user}"
+        server = f"host={self.host} port={self.port} dbname=postgres"
+        target = f"{server} user={user}"
         lines = [
             "[databases]",
             f"session = {target} pool_mode=session",
             # The clients outnumber these connections, and so have to share them.
             f"transaction = {target} pool_mode=transaction pool_size=2",
             f"statement = {target} pool_mode=statement pool_size=2",
+            f"application = {server} user=crowded pool_mode=transaction pool_size=1",
+            f"anchor = {server} user=crowded pool_mode=transaction pool_size=1",
             "[pgbouncer]",
             f"listen_addr = {self.host}",
             f"listen_port = {port}",

@@ -11,51 +11,25 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::{
-    net::lookup_host,
-    time::{Instant, timeout, timeout_at},
-};
+use tokio::{net::lookup_host, time::timeout};
 use tokio_postgres::{
     Config,
     config::{Host, LoadBalanceHosts},
 };
 
 /// Calls `attempt` for the addresses of `config`, and returns the first success or the last error.
-pub(super) async fn connect<T, E, F>(
-    config: &Config,
-    attempt: impl Fn(Config) -> F,
-) -> Result<T, Failure<E>>
+pub(super) async fn connect<T, E, F>(config: &Config, attempt: impl Fn(Config) -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
 {
-    let report_at = Instant::now() + REPORT_DELAY;
-    let try_address = |address| async { Ok(attempt(address).await?) };
-    let try_host = |host| async { race(addresses(host).await, report_at, &try_address).await };
-    race(hosts(config), report_at, try_host).await
+    let try_host = |host| async { race(addresses(host).await, &attempt).await };
+    race(hosts(config), try_host).await
 }
 
-/// The error of one host.
-pub(super) struct Failure<E> {
-    pub(super) error: E,
-    /// Whether another host has not answered. That may be the real cause, if this one is a standby.
-    pub(super) another_hangs: bool,
-}
-
-impl<E> From<E> for Failure<E> {
-    fn from(error: E) -> Self {
-        Self { error, another_hangs: false }
-    }
-}
-
-/// Starts the next attempt when one fails, or after its share of [`SPREAD`]. Once one has failed,
-/// the others have until `report_at`.
-async fn race<T, E, F>(
-    mut configs: Vec<Config>,
-    report_at: Instant,
-    attempt: impl Fn(Config) -> F,
-) -> Result<T, Failure<E>>
+/// Starts the next attempt when one fails, or after its share of [`SPREAD`].
+async fn race<T, E, F>(mut configs: Vec<Config>, attempt: impl Fn(Config) -> F) -> Result<T, E>
 where
-    F: Future<Output = Result<T, Failure<E>>>,
+    F: Future<Output = Result<T, E>>,
 {
     let first = configs.first().expect("`hosts` and `addresses` return at least one");
     let share = SPREAD.div_f64((configs.len() - 1).max(1) as f64);
@@ -66,24 +40,17 @@ where
 
     let mut waiting = configs.into_iter();
     let mut running = FuturesUnordered::new();
-    let mut failure = None;
     loop {
         running.extend(waiting.next().map(&attempt));
         let ended = if waiting.len() > 0 {
             timeout(delay, running.next()).await.unwrap_or(None)
-        } else if let Some(last) = failure.take() {
-            match timeout_at(report_at, running.next()).await {
-                Ok(None) => return Err(last),
-                Ok(ended) => ended,
-                Err(_) => return Err(Failure { another_hangs: true, ..last }),
-            }
         } else {
             running.next().await
         };
         match ended {
             Some(Ok(connection)) => return Ok(connection),
-            Some(Err(latest)) => failure = Some(latest),
-            None => {}
+            Some(Err(last)) if waiting.len() == 0 && running.is_empty() => return Err(last),
+            Some(Err(_)) | None => {}
         }
     }
 }
@@ -159,11 +126,8 @@ fn without_hosts(config: &Config) -> Config {
 }
 
 /// The time within which all hosts are tried, and likewise all addresses of a host. Twice this must
-/// be less than [`REPORT_DELAY`].
+/// be less than [`REPORT_DELAY`](super::REPORT_DELAY).
 const SPREAD: Duration = Duration::from_secs(2);
-
-/// A member drops a call after 5 s, and would then report only that, without any host's error.
-const REPORT_DELAY: Duration = Duration::from_millis(4500);
 
 #[cfg(test)]
 mod tests {
@@ -196,14 +160,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_earlier_host_is_preferred_and_a_slow_one_is_not_given_up() {
         assert_eq!(winner("", &[Ok(1), Ok(0)]).await, Ok(0));
-        assert_eq!(winner("", &[Ok(4), Err(0)]).await, Ok(0));
+        assert_eq!(winner("", &[Ok(20), Err(0)]).await, Ok(0));
         assert_eq!(winner("", &[Ok(3), Ok(3), Ok(3), Ok(3), Ok(0)]).await, Ok(4));
         assert_eq!(winner("", &[Err(0), Err(0)]).await, Err(1));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_error_is_reported_before_a_member_drops_the_call() {
-        assert_eq!(winner("", &[Ok(5), Err(0)]).await, Err(1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -228,6 +187,6 @@ mod tests {
             sleep(Duration::from_secs(seconds)).await;
             outcome.map(|_| index).map_err(|_| index)
         };
-        connect(&config, attempt).await.map_err(|failure| failure.error)
+        connect(&config, attempt).await
     }
 }

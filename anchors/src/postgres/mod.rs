@@ -7,15 +7,22 @@
 mod hosts;
 
 use std::{
+    error::Error as StdError,
     fmt,
+    future::{pending, ready},
     io::{self, ErrorKind},
+    pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{
+    TryFutureExt as _,
+    future::{BoxFuture, select},
+};
 use postgres_protocol::escape::escape_literal;
 use quorate::member::Anchor;
-use tokio::task::AbortHandle;
+use tokio::time::sleep;
 use tokio_postgres::{
     Client, Config, Error, SimpleQueryMessage, Socket,
     config::TargetSessionAttrs,
@@ -23,8 +30,10 @@ use tokio_postgres::{
     tls::{MakeTlsConnect, TlsConnect},
 };
 
-use self::hosts::Failure;
-use crate::report::with_causes;
+use crate::{
+    link::{Link, Slot, Task},
+    report::with_causes,
+};
 
 /// An [`Anchor`] that keeps its record in a row of the table `quorate_anchors`.
 ///
@@ -39,7 +48,9 @@ use crate::report::with_causes;
 /// because an instance with the wrong database would then found a second cluster.
 ///
 /// The anchor has one connection. It connects at the first call, and again after a lost
-/// connection, an error or a dropped call.
+/// connection, an error or a dropped call. Connecting may take up to 30 s, even if the call is
+/// dropped, and the next call makes a second attempt meanwhile. After that, each call is one round
+/// trip. Behind a pooler, the anchor needs a pool that the application does not use.
 ///
 /// **The row must never return to an earlier value**, so a standby that can be promoted must be
 /// synchronous. Writes use `synchronous_commit = on`, whatever the server's default is.
@@ -59,8 +70,9 @@ use crate::report::with_causes;
 pub struct PostgresRow {
     name: String,
     connect: Box<dyn Fn() -> Connecting + Send + Sync>,
-    /// The connection, if its last call has succeeded.
-    idle: Option<Connection>,
+    link: Link<Connection>,
+    /// The latest error of connecting that no call has returned.
+    unreported: Slot<Failure>,
 }
 
 impl PostgresRow {
@@ -69,43 +81,85 @@ impl PostgresRow {
     /// `tls` is any connector that [`Config::connect`] accepts. Of several hosts in `config`, the
     /// first that accepts writes is used. A host that hangs delays the others by at most 2 s, and
     /// so does an address of a host. The default of `connect_timeout` is 2 s.
-    pub fn new<T>(mut config: Config, tls: T, name: impl Into<String>) -> Self
+    ///
+    /// If the password can change or expire, use [`from_fn`](Self::from_fn).
+    pub fn new<T>(config: Config, tls: T, name: impl Into<String>) -> Self
     where
         T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
         T::Stream: Send,
         T::TlsConnect: Send,
         <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
     {
-        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(CONNECT_TIMEOUT);
-        }
+        Self::from_fn(move || ready(Ok(config.clone())), tls, name)
+    }
+
+    /// Calls `config` for each new connection, and is otherwise like [`new`](Self::new).
+    ///
+    /// Use this for a password that is rotated, or a token that expires. Every configuration must
+    /// lead to the same table. If `config` fails, the member reports its error and tries again, so
+    /// the error must not contain a secret. Its future may be dropped, and two may run at once.
+    ///
+    /// ```no_run
+    /// # async fn fetch_token() -> std::io::Result<String> { unimplemented!() }
+    /// use quorate_anchors::PostgresRow;
+    /// use tokio_postgres::{Config, NoTls};
+    ///
+    /// let current = || async {
+    ///     let mut config: Config = "host=database user=orders".parse()?;
+    ///     config.password(fetch_token().await?);
+    ///     Ok(config)
+    /// };
+    /// let anchor = PostgresRow::from_fn(current, NoTls, "orders");
+    /// ```
+    pub fn from_fn<C, F, T>(config: C, tls: T, name: impl Into<String>) -> Self
+    where
+        C: Fn() -> F + Send + Sync + 'static,
+        F: Future<Output = Result<Config, Box<dyn StdError + Send + Sync>>> + Send + 'static,
+        T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+        T::Stream: Send,
+        T::TlsConnect: Send,
+        <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
+    {
+        let unreported = Slot::new(None);
+        let failures = unreported.clone();
+        let source = Arc::new(config);
         let connect = move || -> Connecting {
-            let config = config.clone();
+            let source = Arc::clone(&source);
             let tls = tls.clone();
+            let failures = failures.clone();
             Box::pin(async move {
-                let attempt = |host: Config| {
-                    let tls = tls.clone();
-                    async move { host.connect(tls).await }
+                let result = match source().await {
+                    Ok(config) => Connection::open(config, tls, &failures).await,
+                    Err(error) => Err(Failure::of_configuration(&*error)),
                 };
-                let (client, socket) = hosts::connect(&config, attempt).await?;
-                Ok(Connection { client, task: tokio::spawn(socket).abort_handle() })
+                match &result {
+                    Ok(_) => drop(failures.take()),
+                    Err(failure) => failures.put(failure.clone()),
+                }
+                result
             })
         };
-        Self { name: name.into(), connect: Box::new(connect), idle: None }
+        Self { name: name.into(), connect: Box::new(connect), link: Link::new(None), unreported }
     }
 
     /// Runs `statement`, and returns the first column of its row, if it has one.
-    async fn query(&mut self, statement: &str) -> Result<Option<String>, Failure<Error>> {
-        // The call owns the connection, so an error or a drop closes it. Otherwise, all later calls
-        // would queue behind a response that never arrives, or go to a former primary.
-        let connection = match self.idle.take() {
-            Some(connection) if !connection.client.is_closed() => connection,
-            _ => (self.connect)().await?,
+    async fn query(&mut self, statement: &str) -> Result<Option<String>, Failure> {
+        let statements = format!("{SETTINGS} {statement}");
+        let request = move |connection: Connection| async move {
+            let messages = connection.client.simple_query(&statements).await?;
+            Ok((connection, messages))
         };
-        let messages = connection.client.simple_query(&format!("{SETTINGS} {statement}")).await?;
-        self.idle = Some(connection);
-        for message in messages {
+        let is_open = |connection: &Connection| !connection.client.is_closed();
+        let call = self.link.call(is_open, (self.connect)(), request);
+        let report = async {
+            sleep(REPORT_DELAY).await;
+            let Some(failure) = self.unreported.take() else { return pending().await };
+            Err(failure)
+        };
+        let result = select(pin!(call), pin!(report)).await.factor_first().0;
+        // An earlier error must not be reported after this newer result.
+        self.unreported.take();
+        for message in result? {
             if let SimpleQueryMessage::Row(row) = message {
                 return Ok(row.try_get(0)?.map(str::to_owned));
             }
@@ -113,8 +167,8 @@ impl PostgresRow {
         Ok(None)
     }
 
-    fn explain(&self, verb: &str, failure: &Failure<Error>) -> io::Error {
-        let (kind, remedy) = match failure.error.code() {
+    fn explain(&self, verb: &str, failure: &Failure) -> io::Error {
+        let (kind, remedy) = match failure.code.as_ref() {
             Some(&SqlState::UNDEFINED_TABLE) => (
                 ErrorKind::NotFound,
                 "; run CREATE TABLE quorate_anchors (name text PRIMARY KEY, record text NOT NULL)",
@@ -126,10 +180,7 @@ impl PostgresRow {
             _ => (ErrorKind::Other, ""),
         };
         let name = &self.name;
-        let mut cause = with_causes(&failure.error);
-        if failure.another_hangs {
-            cause += "; another host does not answer";
-        }
+        let cause = &failure.cause;
         io::Error::new(kind, format!("cannot {verb} the PostgreSQL row {name:?}: {cause}{remedy}"))
     }
 }
@@ -167,20 +218,65 @@ impl fmt::Debug for PostgresRow {
     }
 }
 
-type Connecting = BoxFuture<'static, Result<Connection, Failure<Error>>>;
+type Connecting = BoxFuture<'static, Result<Connection, Failure>>;
 
-/// A client, and the task that owns its socket.
 struct Connection {
     client: Client,
-    task: AbortHandle,
+    /// It owns the socket, and would keep it open until it has received all responses.
+    _task: Task,
 }
 
-impl Drop for Connection {
-    fn drop(&mut self) {
-        // The task would keep the socket open until it has received all responses.
-        self.task.abort();
+impl Connection {
+    /// Puts the error of each host in `failures` at once, because another host may hang.
+    async fn open<T>(mut config: Config, tls: T, failures: &Slot<Failure>) -> Result<Self, Failure>
+    where
+        T: MakeTlsConnect<Socket> + Clone,
+        T::Stream: Send + 'static,
+    {
+        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+        if config.get_connect_timeout().is_none() {
+            config.connect_timeout(CONNECT_TIMEOUT);
+        }
+        let attempt = |host: Config| {
+            let tls = tls.clone();
+            async move { host.connect(tls).await }.inspect_err(|error| {
+                // The host that hangs may be the real cause, if this one is a standby.
+                let cause = with_causes(error) + "; another host does not answer";
+                failures.put(Failure { code: error.code().cloned(), cause });
+            })
+        };
+        let (client, socket) = hosts::connect(&config, attempt).await?;
+        Ok(Self { client, _task: Task(tokio::spawn(socket).abort_handle()) })
     }
 }
+
+/// The reason why a call has failed.
+#[derive(Clone)]
+struct Failure {
+    code: Option<SqlState>,
+    cause: String,
+}
+
+impl Failure {
+    fn of_configuration(error: &dyn StdError) -> Self {
+        Self { code: None, cause: format!("cannot get the configuration: {}", with_causes(error)) }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { code: error.code().cloned(), cause: with_causes(&error) }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self { code: None, cause: with_causes(&error) }
+    }
+}
+
+/// A member drops a call after 5 s, and would then report only that, without any host's error.
+const REPORT_DELAY: Duration = Duration::from_millis(4500);
 
 /// A member drops a call after 5 s, so an unreachable host must fail sooner to be reported.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
