@@ -13,7 +13,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -50,6 +50,8 @@ class ControlPlane:
         self.cleanup = cleanup
         self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
+        # Whether the API server is stopped on purpose, or has not become ready since.
+        self.is_down = False
         self.token = secrets.token_hex()
         self.certificate = self.directory / "certs/apiserver.crt"
         self.host = host
@@ -77,6 +79,20 @@ class ControlPlane:
             "--secure-port=0",
             "--controllers=" + ",".join(f"{name}-controller" for name in CONTROLLERS),
         )
+
+    @contextmanager
+    def outage(self) -> Iterator[None]:
+        """Kills the API server, and starts it again after the block."""
+        self.is_down = True
+        server = self.servers["kube-apiserver"]
+        server.kill()
+        server.wait()
+        try:
+            yield
+        finally:
+            self.start(*server.args)
+            until("the API server", self.is_ready)
+            self.is_down = False
 
     def kubectl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return self.run("kubectl", *arguments)
@@ -151,7 +167,7 @@ class ControlPlane:
         )
 
     def start(self, program: str, *arguments: str) -> None:
-        with (self.directory / f"{program}.log").open("w") as log:
+        with (self.directory / f"{program}.log").open("a") as log:
             server = subprocess.Popen([program, *arguments], stdout=log, stderr=log)
         self.cleanup.callback(server.wait)
         self.cleanup.callback(server.kill)

@@ -10,11 +10,12 @@ import threading
 import time
 import traceback
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import datetime, timezone
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from urllib.error import HTTPError
 
 from control_plane import WAIT_SECONDS_MAX, ControlPlane, Object
 from sandbox import PATH, Sandbox
@@ -79,13 +80,27 @@ class Kubelet:
 
     def follow_pods(self) -> None:
         while not self.closed.is_set():
-            for item in self.plane.watch(f"{self.path}/pods"):
+            for item in self.watch_pods():
                 known = {pod.name: pod for pod in self.pods}
                 name = item["metadata"]["name"]
                 if name not in known:
                     self.pods.append(Pod(self, item, self.bind(name)))
                 elif "deletionTimestamp" in item["metadata"]:
                     known[name].is_terminating = True
+
+    def watch_pods(self) -> Iterator[Object]:
+        """Ends early during an outage of the API server, which leaves the pods running."""
+        if self.plane.is_down:
+            self.closed.wait(0.2)
+            return
+        try:
+            yield from self.plane.watch(f"{self.path}/pods")
+        except (OSError, HTTPException) as error:
+            # After its start, the API server refuses watches until it has filled its cache.
+            is_starting = isinstance(error, HTTPError) and error.code == 429
+            if not (self.plane.is_down or is_starting):
+                raise
+            self.closed.wait(0.2)
 
     def bind(self, name: str) -> str:
         taken = [pod.node for pod in self.running() if not pod.is_terminating]

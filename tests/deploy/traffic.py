@@ -13,6 +13,8 @@ class Traffic:
         self.answers = 0
         # The fencing token of each order that was taken.
         self.tokens: list[int] = []
+        # The pod and the response of each order that has failed.
+        self.failed_orders: list[str] = []
         self.closed = threading.Event()
         self.threads = [kubelet.spawn(self.read_prices), kubelet.spawn(self.place_orders)]
 
@@ -48,8 +50,11 @@ class Traffic:
             ready = [pod for pod in self.kubelet.running() if pod.is_ready and pod.is_running()]
             if not ready:
                 continue
-            status, body = random.choice(ready).http("POST", "/orders/acme", HTTP_PORT)
+            pod = random.choice(ready)
+            status, body = pod.http("POST", "/orders/acme", HTTP_PORT)
             if status == 200:
                 previous = max(self.tokens, default=0)
                 assert int(body) > previous, f"an order has the token {body}, after {previous}"
                 self.tokens.append(int(body))
+            else:
+                self.failed_orders.append(f"{pod.name}: {status} {body}")
