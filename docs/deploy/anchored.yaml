@@ -112,9 +112,12 @@ spec:
           env:
             - { name: LEASE, value: orders }
             - { name: DATA, value: /data }
-            # For `recover_after`: a lost quorum needs no operator, but an outage of the API server
-            # pauses the jobs. docs/recovery.md helps to choose the time.
+            # For `recover_after`: a lost quorum needs no operator. docs/recovery.md helps to choose
+            # this time and the next.
             - { name: RECOVER_AFTER_SECONDS, value: "20" }
+            # For `outlast_anchor_outage`: two or more replicas go on for this long without the API
+            # server. If all voters are lost at once, new pods also wait for this long.
+            - { name: OUTLAST_OUTAGE_SECONDS, value: "300" }
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             # To authenticate members, enable this line before the first start, and run:
             #   openssl rand -hex 32 | kubectl create secret generic orders --from-file=secret=/dev/stdin

@@ -52,7 +52,9 @@ def main() -> None:
     with ExitStack() as cleanup, ThreadPoolExecutor(arguments.jobs) as pool:
         plane = ControlPlane(cleanup, sandbox.HOST)
         names = dict.fromkeys(arguments.scenarios or SCENARIOS)
-        results = list(pool.map(partial(run, plane, arguments.logs), names))
+        shared = [name for name in names if name not in recovery_scenarios.EXCLUSIVE]
+        results = list(pool.map(partial(run, plane, arguments.logs), shared))
+        results += [run(plane, arguments.logs, name) for name in names if name not in shared]
     print(f"{sum(results)} of {len(results)} scenarios passed; the logs are in {arguments.logs}")
     sys.exit(0 if all(results) else 1)
 

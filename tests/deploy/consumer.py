@@ -29,6 +29,7 @@ def main(program: str) -> None:
             "DATA": str(plane.directory / "data"),
             "POD_IP": "127.0.0.1",
             "RECOVER_AFTER_SECONDS": "20",
+            "OUTLAST_OUTAGE_SECONDS": "300",
         }
         service = cleanup.enter_context(subprocess.Popen([program], env=variables))
         cleanup.callback(service.kill)

@@ -74,7 +74,14 @@ class Deployment:
     def disable_recovery(self) -> None:
         """Removes `recover_after` from the manifest, and makes the quorum the readiness."""
         self.edit(r".*name: RECOVER_AFTER_SECONDS.*\n", "")
+        self.outlast_outage(None)
         self.edit("path: /ready", "path: /quorum")
+
+    def outlast_outage(self, seconds: int | None) -> None:
+        """Changes or removes `outlast_anchor_outage` in the manifest."""
+        self.edit(r".*name: OUTLAST_OUTAGE_SECONDS.*\n", "")
+        if seconds is not None:
+            self.add_variable("OUTLAST_OUTAGE_SECONDS", seconds)
 
     def start_traffic(self) -> None:
         self.traffic = Traffic(self.kubelet)

@@ -98,6 +98,8 @@ def reinstall(service: Deployment, recovers: bool = True, keeps_account: bool = 
     else:
         service.disable_recovery()
     if not keeps_account:
+        # A stop that is not recorded looks like the loss of all voters.
+        service.outlast_outage(None)
         service.edit(r".*resource-policy: keep.*\n", "")
         service.kubelet.allows_failures = True
     service.helm_install()

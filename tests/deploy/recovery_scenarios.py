@@ -2,6 +2,9 @@
 
 No scenario calls a rescue. Except for that of a tie-break, pauses are only reported, because they
 depend on the load of the machine. The simulator checks their bounds.
+
+The manifest also sets `outlast_anchor_outage`, to longer than any wait here. A scenario removes or
+shortens it if it loses all voters at once, or expects an outage to pause the cluster.
 """
 
 import math
@@ -14,7 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import anchored_scenarios
 from anchored_scenarios import (
@@ -32,9 +35,12 @@ from sandbox import HOST, HOST_IPV6
 
 RECOVER_AFTER_SECONDS = 20
 TIE_BREAK_SECONDS = 3
+OUTAGE_SECONDS = 120
+SHORT_OUTLAST_SECONDS = 40
 
 
 def kills(service: Deployment) -> None:
+    service.outlast_outage(None)
     service.start()
     with measured(service, "the holder"):
         lose(service, [service.job_leader()])
@@ -43,6 +49,21 @@ def kills(service: Deployment) -> None:
         lose(service, service.pods()[1:])
     with measured(service, "all"), recovery(service, "empty"):
         lose(service, service.pods())
+
+
+def all_voters_lost(service: Deployment) -> None:
+    """The new pods must wait for as long as the old ones could go on without the anchor."""
+    service.outlast_outage(SHORT_OUTLAST_SECONDS)
+    service.start()
+    await_renewal(service)
+    old = service.pods()
+    lost = time.time()
+    with measured(service), recovery(service, "empty"):
+        lose(service, old)
+    names = {pod.name for pod in old}
+    holdings = chain(*service.history().claims.values())
+    waited = min(held.at for held in holdings if held.pod not in names) - lost
+    assert waited >= SHORT_OUTLAST_SECONDS, f"a new pod held a claim after only {waited:.1f} s"
 
 
 def node_with_two_voters(service: Deployment) -> None:
@@ -141,6 +162,8 @@ def killed_in_shutdown(service: Deployment, grace: int, hook: int = 0) -> None:
 
 def crash_loop_fixed(service: Deployment, replicas: int) -> None:
     """A bad image fails only after its rollout, and the fix arrives during a long back-off."""
+    if replicas > 1:
+        service.outlast_outage(None)
     service.start(replicas)
     service.update()
     service.settle()
@@ -179,6 +202,7 @@ def leader_without_anchor(service: Deployment) -> None:
 
 
 def anchor_down(service: Deployment) -> None:
+    service.outlast_outage(None)
     service.start()
     with uninterrupted(service):
         service.set_anchor_reachable(False)
@@ -193,8 +217,37 @@ def anchor_down(service: Deployment) -> None:
     service.until("the end of the alert", lambda: not any(map(waits_for_anchor, service.pods())))
 
 
+def api_server_stopped(service: Deployment, replicas: int) -> None:
+    """No order fails and no job moves, during the outage or after it."""
+    service.start(replicas)
+    await_renewal(service)
+    traffic = service.traffic
+    earlier_failures = len(traffic.failed_orders)
+
+    def has_no_failure() -> bool:
+        failures = traffic.failed_orders[earlier_failures:]
+        assert not failures, f"orders have failed: {failures}"
+        return True
+
+    with uninterrupted(service):
+        with service.plane.outage():
+            earlier_orders = len(traffic.tokens)
+            service.throughout(OUTAGE_SECONDS, "no order fails", has_no_failure)
+            service.await_work(service.pods())
+            orders = len(traffic.tokens) - earlier_orders
+        await_renewal(service)
+        service.throughout(RECOVER_AFTER_SECONDS, "no order fails", has_no_failure)
+        service.settle()
+    assert has_no_failure()
+    assert orders, "no order was placed during the outage"
+    assert any("anchor" in line for line in service.warnings()), "the outage was not logged"
+    service.history().check_no_write_lost()
+    service.figures.append(f"{orders} orders without the API server")
+
+
 def anchor_only_for_new_pods(service: Deployment) -> None:
     """The new pod must not start an empty tree while the old ones answer."""
+    service.outlast_outage(None)
     service.start()
     old = service.pods()
     for pod in old:
@@ -208,6 +261,7 @@ def anchor_only_for_new_pods(service: Deployment) -> None:
 
 
 def cloned_namespace(service: Deployment) -> None:
+    service.outlast_outage(None)
     service.start()
     clone = Deployment(service.plane, "recovering-clone", service.logs)
     with closing(clone), uninterrupted(service):
@@ -225,6 +279,7 @@ def cloned_namespace(service: Deployment) -> None:
 
 
 def option_changed(service: Deployment) -> None:
+    service.outlast_outage(None)
     service.start(1)
     for change, seconds in ("=60", 60), ("-", None), ("=20", 20):
         service.kubectl("set", "env", "deployment/orders", f"RECOVER_AFTER_SECONDS{change}")
@@ -238,6 +293,7 @@ def postgres_kills(service: Deployment) -> None:
 
 
 def postgres_restarts(service: Deployment) -> None:
+    service.outlast_outage(None)
     with database(service) as server:
         service.start()
         with uninterrupted(service):
@@ -340,6 +396,17 @@ def expect_wait_for_anchor(service: Deployment, pods: list[Pod]) -> None:
     assert any("anchor" in line for line in service.warnings())
 
 
+def await_renewal(service: Deployment) -> None:
+    """Waits for a write that began after this call, and so lists the present voters."""
+    records = {service.record()}
+
+    def has_changed_twice() -> bool:
+        records.add(service.record())
+        return len(records) > 2
+
+    service.until("a renewal", has_changed_twice)
+
+
 def await_setting(service: Deployment, seconds: int | None) -> None:
     pod = service.pods()[0]
     service.until("the setting", lambda: service.status(pod)["recover_after_seconds"] == seconds)
@@ -366,6 +433,7 @@ EVENTS: dict[str, Callable[[Deployment], None]] = {
     "holder_of_two": partial(one_of_two, is_holder=True),
     "standby_of_two": partial(one_of_two, is_holder=False),
     "kills": kills,
+    "all_voters_lost": all_voters_lost,
     "postgres_kills": postgres_kills,
     "postgres_restarts": postgres_restarts,
     "postgres_address_hangs": postgres_address_hangs,
@@ -378,6 +446,10 @@ EVENTS: dict[str, Callable[[Deployment], None]] = {
     "majority_cut_off": majority_cut_off,
     "leader_without_anchor": leader_without_anchor,
     "anchor_down": anchor_down,
+    **{
+        f"api_server_stopped_{count}": partial(api_server_stopped, replicas=count)
+        for count in (3, 2)
+    },
     "anchor_only_for_new_pods": anchor_only_for_new_pods,
     "lease_deleted": anchored_scenarios.lease_deleted,
     "cloned_namespace": cloned_namespace,
@@ -391,3 +463,5 @@ EVENTS: dict[str, Callable[[Deployment], None]] = {
     "fast_takeover": fast_takeover,
 }
 SCENARIOS = {f"recovery_{name}": event for name, event in EVENTS.items()}
+# These stop the API server, which all scenarios share.
+EXCLUSIVE = {name for name in SCENARIOS if "api_server_stopped" in name}

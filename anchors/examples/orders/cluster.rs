@@ -43,6 +43,9 @@ async fn with_anchor() -> Result<Builder, BoxError> {
     if let Some(wait) = seconds("RECOVER_AFTER_SECONDS")? {
         builder = builder.recover_after(wait);
     }
+    if let Some(outage) = seconds("OUTLAST_OUTAGE_SECONDS")? {
+        builder = builder.outlast_anchor_outage(outage);
+    }
     Ok(builder)
 }
 
