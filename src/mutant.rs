@@ -239,6 +239,17 @@ mutants! {
     RecoversDespiteNeverFound, "recovers-despite-never-found", "recovery", "an empty tree starts";
     FounderUsesOwnOption, "founder-uses-own-option", "recovery", "the first setting is unrecorded";
     OverwritesUnrelated, "overwrites-unrelated", "recovery", "a forgotten cluster returns";
+    // Outages of the anchor, in the order of their rules.
+    UnlistedUsesShortWait, "unlisted-uses-short-wait", "outage", "a learner marks like a voter";
+    AnswerIsNoPromise, "answer-is-no-promise", "outage", "a promise does not restart the wait";
+    MajorityExtends, "majority-extends", "outage", "one follower's promise extends a permit";
+    PresentVotersExtend, "present-voters-extend", "outage", "a demoted voter is no longer asked";
+    ExtensionNeverEnds, "extension-never-ends", "outage", "promises outlast the record's wait";
+    LapsedPermitRevives, "lapsed-permit-revives", "outage", "a promise follows a mark";
+    SentRenewalIgnored, "sent-renewal-ignored", "outage", "a list without a reply binds nobody";
+    DeposedLeaderRenews, "deposed-leader-renews", "outage", "an old list of voters is recorded";
+    RenewalUndercutsPermit, "renewal-undercuts-permit", "outage", "the wait shrinks too early";
+    NeverMakesRoom, "never-makes-room", "outage", "renewals keep a new instance from applying";
     // Tie-breaks, in the order of their rules.
     RestoresOffer, "restores-offer", "tie-break", "a deleted offer is written again";
     UnappliedConfirmationCounts, "unapplied-confirmation", "tie-break", "a proposal confirms";

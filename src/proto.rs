@@ -1299,6 +1299,9 @@ pub struct ReadIndex {
     /// The request may wait for a round that the leader starts for another reason. Since 0.4.
     #[prost(bool, tag = "2")]
     pub is_deferrable: bool,
+    /// Since 0.8. The sender's latest promise not to replace the cluster.
+    #[prost(message, optional, tag = "3")]
+    pub promise: ::core::option::Option<PermitPromise>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexReply {
@@ -1311,6 +1314,28 @@ pub struct ReadIndexReply {
     /// Since 0.5. Set while the entries after `index` do not commit: the size of the largest.
     #[prost(uint64, optional, tag = "4")]
     pub stalled_bytes: ::core::option::Option<u64>,
+    /// Since 0.8. Set while the leader has a permit from the anchor.
+    #[prost(message, optional, tag = "5")]
+    pub permit: ::core::option::Option<PermitNotice>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PermitNotice {
+    /// The zxid of the setting for automatic recovery under which the permit was granted.
+    #[prost(uint64, tag = "1")]
+    pub setting_zxid: u64,
+    #[prost(uint64, tag = "2")]
+    pub remaining_us: u64,
+    /// Set if the leader asks for a promise: the time on its clock.
+    #[prost(uint64, optional, tag = "3")]
+    pub asked_at_us: ::core::option::Option<u64>,
+}
+/// The answer to a PermitNotice that has asked for it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PermitPromise {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub asked_at_us: u64,
 }
 /// The leader no longer has the entries that the receiver needs, and offers a snapshot instead.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1573,6 +1598,12 @@ pub struct AnchoredRecord {
     /// Since release 0.7. Whether its latest calls to the anchor have succeeded.
     #[prost(bool, tag = "8")]
     pub reaches_anchor: bool,
+    /// Since release 0.8. Set if it asks for an invitation: the time that its calls take.
+    #[prost(uint32, optional, tag = "9")]
+    pub asks_with_call_ms: ::core::option::Option<u32>,
+    /// Since release 0.8. Its option `outlast_anchor_outage`, or 0.
+    #[prost(uint32, tag = "10")]
+    pub outage_seconds: u32,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

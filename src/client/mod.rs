@@ -431,8 +431,11 @@ impl Client {
 
     /// Asks the node for the state with which it needs the anchor's record to be renewed.
     #[cfg(feature = "tcp")]
-    pub(crate) fn request_permit(&self) -> Completion<Option<crate::node::PermitRequest>> {
-        self.on_node(|node| node.request_permit())
+    pub(crate) fn request_permit(
+        &self,
+        needs: crate::node::PermitNeeds,
+    ) -> Completion<Option<crate::node::PermitRequest>> {
+        self.on_node(move |node| node.request_permit(needs))
     }
 
     /// Tells the node that the record has been renewed for `request`.
@@ -442,7 +445,7 @@ impl Client {
         request: crate::node::PermitRequest,
         option: Option<crate::config::RecoveryWait>,
     ) {
-        drop(self.on_node(move |node| node.grant_permit(request, option)));
+        drop(self.on_node(move |node| node.grant_permit(&request, option)));
     }
 
     /// Tells the node which offer and which commit the record has.

@@ -60,7 +60,6 @@ impl RecoveryWait {
 
     /// Returns the time for which a leader may serve after a renewal of the record. The leases that
     /// it grants in that time end within the wait.
-    #[cfg(feature = "tcp")]
     pub(crate) fn permit_time(self) -> Duration {
         self.duration() - self.ttl_max()
     }

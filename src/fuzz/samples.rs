@@ -46,7 +46,7 @@ pub(super) fn sealed(head: &[u8], kind: u16, body: &[u8]) -> Bytes {
 
 /// Returns a valid frame header.
 pub(super) fn head() -> Bytes {
-    frame_of(Body::ReadIndex { context: [0; 16], is_deferrable: false })
+    frame_of(Body::ReadIndex { context: [0; 16], is_deferrable: false, promise: None })
         .encode()
         .slice(..HEADER_BYTES)
 }
@@ -69,8 +69,14 @@ pub(super) fn bodies() -> [Body; 20] {
         Body::Refused { reason: Refusal::NotAMember, known: None, promise, answers: Some(5) },
         Body::Raft(message),
         Body::Forward(Forward { commands: bytes.clone(), term: 2, number: 1 }),
-        Body::ReadIndex { context: [3; 16], is_deferrable: false },
-        Body::ReadIndexReply { context: [3; 16], index: 9, term: 2, stalled_bytes: None },
+        Body::ReadIndex { context: [3; 16], is_deferrable: false, promise: None },
+        Body::ReadIndexReply {
+            context: [3; 16],
+            index: 9,
+            term: 2,
+            stalled_bytes: None,
+            permit: None,
+        },
         Body::SnapshotOffer { index: 9, term: 2 },
         Body::SnapshotPull { index: 9, term: 2, offset: 512 },
         Body::SnapshotChunk(Chunk { index: 9, term: 2, offset: 0, bytes, crc: Some(4) }),

@@ -198,4 +198,15 @@ pub enum MemberError {
         /// The time that was given.
         wait: Duration,
     },
+    /// The time of `outlast_anchor_outage` is too long. Choose at most one hour.
+    #[error(
+        "invalid `outlast_anchor_outage` {outage:?}: must be at most {:?}; to outlast any outage, \
+         remove `recover_after`",
+        RecoveryWait::MAX
+    )]
+    #[non_exhaustive]
+    OutageTooLong {
+        /// The time that was given.
+        outage: Duration,
+    },
 }

@@ -1,6 +1,6 @@
 //! The message that instances exchange in a probe, in both directions, and its encoding.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::BytesMut;
 use prost::Message as _;
@@ -86,6 +86,10 @@ pub(super) struct Anchored {
     pub(super) lists_caller: bool,
     /// Whether the sender's latest calls to its anchor have succeeded.
     pub(super) reaches_anchor: bool,
+    /// If the sender asks to be invited to apply, the time that its calls to its anchor take.
+    pub(super) asks_with_call_time: Option<Duration>,
+    /// The sender's option for the longest outage of the anchor to outlast.
+    pub(super) outage: Option<Duration>,
 }
 
 /// The position of a log entry, ordered as Raft compares logs.
@@ -239,6 +243,12 @@ impl Anchored {
             has_applied: self.has_applied,
             lists_caller: self.lists_caller,
             reaches_anchor: self.reaches_anchor,
+            asks_with_call_ms: self
+                .asks_with_call_time
+                .map(|time| time.as_millis().try_into().unwrap_or(u32::MAX)),
+            outage_seconds: self
+                .outage
+                .map_or(0, |outage| outage.as_secs().try_into().unwrap_or(u32::MAX)),
         }
     }
 
@@ -252,6 +262,13 @@ impl Anchored {
             has_applied: record.has_applied,
             lists_caller: record.lists_caller,
             reaches_anchor: record.reaches_anchor,
+            asks_with_call_time: record
+                .asks_with_call_ms
+                .map(|ms| Duration::from_millis(ms.into())),
+            outage: match record.outage_seconds {
+                0 => None,
+                seconds => Some(Duration::from_secs(seconds.into())),
+            },
         }
     }
 }
@@ -347,6 +364,8 @@ mod tests {
                 has_applied: true,
                 lists_caller: true,
                 reaches_anchor: true,
+                asks_with_call_time: Some(Duration::from_millis(1_500)),
+                outage: Some(Duration::from_secs(300)),
             }),
         };
         let bytes = introduction.encode();

@@ -44,6 +44,8 @@ pub(crate) struct AnchorSettings {
     pub(crate) machine: Option<u64>,
     /// The option for automatic recovery. The cluster obeys its replicated setting instead.
     pub(crate) recover_after: Option<RecoveryWait>,
+    /// The longest outage of the anchor to outlast, in whole seconds and not zero.
+    pub(crate) outage: Option<Duration>,
 }
 
 impl Settings {
@@ -74,6 +76,11 @@ impl Settings {
     /// Returns the option for automatic recovery.
     pub(super) fn recover_after(&self) -> Option<RecoveryWait> {
         self.anchor?.recover_after
+    }
+
+    /// Returns the option for outages of the anchor.
+    pub(super) fn outage(&self) -> Option<Duration> {
+        self.anchor?.outage
     }
 
     /// Returns the founder addresses, followed by the seeds.

@@ -75,7 +75,8 @@ pub use cluster::peers::StepError;
 #[cfg(feature = "tcp")]
 pub(crate) use cluster::ties::{Recorded, RecordedOffer};
 #[cfg(feature = "tcp")]
-pub(crate) use replication::permits::PermitRequest;
+pub(crate) use replication::permits::{ListedVoters, PermitNeeds, PermitRequest};
+pub(crate) use replication::promises::PermitStatus;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
 pub(crate) use reporting::certificates::CertificateExpiry;
@@ -148,6 +149,7 @@ use crate::{
         replication::entries::Unapplied,
         replication::leader::Leadership,
         replication::log::AppliedLog,
+        replication::promises::Promises,
         replication::stall::CommitProgress,
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
@@ -203,6 +205,7 @@ pub struct Node {
     full_disks: FullDisks,
     consensus: Consensus,
     commit_progress: CommitProgress,
+    promises: Promises,
     ties: Ties,
     following: Following,
     /// `Some` while this member is the leader.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{FrameError, Hello, Pin, Promise, RaftMessage, Refusal};
+use super::{FrameError, Hello, PermitNotice, PermitPromise, Pin, Promise, RaftMessage, Refusal};
 use crate::{
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, Zxid},
@@ -34,6 +34,7 @@ pub(crate) enum Body {
         context: [u8; 16],
         /// Whether the request may wait for a round that the leader starts for another reason.
         is_deferrable: bool,
+        promise: Option<PermitPromise>,
     },
     /// The leader's response to the [`ReadIndex`](Self::ReadIndex) with the same `context`.
     ReadIndexReply {
@@ -42,6 +43,7 @@ pub(crate) enum Body {
         term: u64,
         /// The size of the largest entry after `index`, if those do not commit.
         stalled_bytes: Option<u64>,
+        permit: Option<PermitNotice>,
     },
     /// The leader's offer of a snapshot, because it no longer has the entries that are needed.
     SnapshotOffer { index: u64, term: u64 },
@@ -225,17 +227,19 @@ impl Body {
                 let commands = commands.clone();
                 put(out, &proto::Forward { commands, term: *term, number: *number });
             }
-            &Self::ReadIndex { ref context, is_deferrable } => {
+            &Self::ReadIndex { ref context, is_deferrable, promise } => {
                 let context = Bytes::copy_from_slice(context);
-                put(out, &proto::ReadIndex { context, is_deferrable });
+                let promise = promise.map(PermitPromise::to_record);
+                put(out, &proto::ReadIndex { context, is_deferrable, promise });
             }
-            Self::ReadIndexReply { context, index, term, stalled_bytes } => put(
+            Self::ReadIndexReply { context, index, term, stalled_bytes, permit } => put(
                 out,
                 &proto::ReadIndexReply {
                     context: Bytes::copy_from_slice(context),
                     index: *index,
                     term: *term,
                     stalled_bytes: *stalled_bytes,
+                    permit: permit.map(PermitNotice::to_record),
                 },
             ),
             Self::SnapshotOffer { index, term } => {
@@ -333,13 +337,15 @@ impl Body {
             5 => {
                 let record: proto::ReadIndex = parse(bytes, "read index")?;
                 let context = context_from_bytes(&record.context)?;
-                Self::ReadIndex { context, is_deferrable: record.is_deferrable }
+                let promise = record.promise.map(PermitPromise::from_record);
+                Self::ReadIndex { context, is_deferrable: record.is_deferrable, promise }
             }
             6 => {
                 let record: proto::ReadIndexReply = parse(bytes, "read index reply")?;
                 let context = context_from_bytes(&record.context)?;
-                let proto::ReadIndexReply { index, term, stalled_bytes, .. } = record;
-                Self::ReadIndexReply { context, index, term, stalled_bytes }
+                let proto::ReadIndexReply { index, term, stalled_bytes, permit, .. } = record;
+                let permit = permit.map(PermitNotice::from_record);
+                Self::ReadIndexReply { context, index, term, stalled_bytes, permit }
             }
             7 => {
                 let record: proto::SnapshotOffer = parse(bytes, "snapshot offer")?;

@@ -19,6 +19,7 @@ mod entry;
 mod fragment;
 mod message;
 mod opening;
+mod permit;
 #[cfg(feature = "driver")]
 mod report;
 
@@ -34,6 +35,7 @@ pub(crate) use self::{
     fragment::{Fragment, MISSING_MAX, Split},
     message::{RaftMessage, SnapshotMeta},
     opening::{Hello, Opening, Openings, Pin, Promise, Refusal},
+    permit::{PermitNotice, PermitPromise},
 };
 use crate::{
     config::{SIZE_BYTES_MAX, TXN_OPS_MAX},

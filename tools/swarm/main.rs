@@ -7,8 +7,9 @@
 //! value only that seed of it.
 //! `--offender` does the same for a client that overloads the cluster, which runs only on request.
 //! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL,
-//! `--anchored`, for instances with an anchor, `--recovery`, for their automatic recovery, and
-//! `--tie-breaks`, for their loss of one of two voters.
+//! `--anchored`, for instances with an anchor, `--recovery`, for their automatic recovery,
+//! `--tie-breaks`, for their loss of one of two voters, and `--outages`, for an anchor that is away
+//! or slow.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -158,7 +159,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 23] = [
+const OPTIONS: [&str; 24] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -182,4 +183,5 @@ const OPTIONS: [&str; 23] = [
     "--anchored",
     "--recovery",
     "--tie-breaks",
+    "--outages",
 ];

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use quorate::sim::{
-    run_anchored, run_numbered, run_recovery, run_tie_breaks,
+    run_anchored, run_numbered, run_outages, run_recovery, run_tie_breaks,
     swarm::{run_obstacles, run_offender, run_schedules},
 };
 
@@ -49,7 +49,7 @@ impl Mode {
     }
 }
 
-pub(super) const MODES: [Mode; 7] = [
+pub(super) const MODES: [Mode; 8] = [
     Mode {
         flag: "--numbered",
         name: "numbered servers",
@@ -82,6 +82,13 @@ pub(super) const MODES: [Mode; 7] = [
         flag: "--tie-breaks",
         name: "tie-breaks",
         run_seed: run_tie_breaks,
+        is_default: false,
+        keeps_going: true,
+    },
+    Mode {
+        flag: "--outages",
+        name: "outages",
+        run_seed: run_outages,
         is_default: false,
         keeps_going: true,
     },

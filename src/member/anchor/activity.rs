@@ -47,6 +47,11 @@ impl Activity {
         self.schedules_stopped_at = if self.has_schedules { None } else { counts.stopped_at };
     }
 
+    /// Returns the wall-clock time of this turn.
+    pub(super) fn wall(&self) -> Option<Duration> {
+        self.wall
+    }
+
     /// Returns whether the services of this instance are ending, as they do before it leaves.
     pub(super) fn is_shutting_down(&self) -> bool {
         self.shutdown_began_at.is_some()

@@ -11,7 +11,7 @@ use crate::{
     consensus::OfferId,
     id::{Lineage, NodeId},
     member::introduction::{Introduction, LogPosition},
-    node::{PermitRequest, Status},
+    node::{PermitNeeds, PermitRequest, Status},
 };
 
 /// What the instance knows from other sources than its anchor.
@@ -86,7 +86,7 @@ pub(in crate::member) enum Step {
     /// Start a node that joins the cluster with this lineage.
     Join(Lineage),
     /// Ask the node for a [`PermitRequest`], and pass that to the protocol.
-    RequestPermit,
+    RequestPermit(PermitNeeds),
     /// Tell the node with this boot that it has won the offer, and may go on without its partner.
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Stop the instance, which has left.
@@ -105,6 +105,16 @@ pub(in crate::member) struct Decision {
     pub(in crate::member) waiting: Option<String>,
     /// A problem that does not keep the instance from serving.
     pub(in crate::member) warning: Option<String>,
+    /// Set while this leader serves only by the promises of its voters.
+    pub(in crate::member) outage: Option<Outage>,
+}
+
+/// An outage of the anchor that the cluster outlasts.
+#[derive(Debug)]
+pub(in crate::member) struct Outage {
+    /// The time for which the cluster can go on.
+    pub(in crate::member) remaining: Duration,
+    pub(in crate::member) warning: String,
 }
 
 impl Decision {

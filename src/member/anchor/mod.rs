@@ -8,6 +8,8 @@
 //! - `protocol/founding.rs` has the waits before a founding, and the founder's write.
 //! - `protocol/renewal.rs` and `protocol/recovery.rs` add the rules of automatic recovery, for the
 //!   leader and for the other instances.
+//! - `protocol/outage.rs` lets the voters stand in for the anchor, and reports on its outages.
+//! - `protocol/invitation.rs` makes room between the renewals for the write of a new instance.
 //! - `protocol/tie_break.rs` makes and claims the offer with which one of two voters goes on alone.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
@@ -29,7 +31,7 @@ use std::{future::Future, io};
 
 pub(super) use self::{
     facts::{Facts, KeptData, MemberFacts, Standing, Step},
-    protocol::{Protocol, SpaceShortage, running_record},
+    protocol::{OUTAGE_MARGIN, Protocol, SpaceShortage, running_record},
     task::{AnchorTask, OnReply, UnspawnedTask},
     votes::{ClusterView, MemberView, PROBATION},
 };

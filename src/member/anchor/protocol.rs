@@ -4,14 +4,16 @@
 //! stays true once any record has stated it.
 
 mod founding;
+mod invitation;
+mod outage;
 mod recovery;
 mod renewal;
 mod tie_break;
 
 use std::{iter, time::Duration};
 
-pub(in crate::member) use self::founding::SpaceShortage;
-use self::{renewal::Renewals, tie_break::Claims};
+pub(in crate::member) use self::{founding::SpaceShortage, renewal::OUTAGE_MARGIN};
+use self::{outage::Outages, renewal::Renewals, tie_break::Claims};
 use super::{
     activity::Activity,
     facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
@@ -45,7 +47,10 @@ pub(in crate::member) struct Protocol {
     /// The option for automatic recovery, which this instance applies as a leader or a founder.
     recover_after: Option<RecoveryWait>,
     renewals: Renewals,
+    outages: Outages,
     claims: Claims,
+    /// Whether the last turn has found that this process has yet to apply.
+    wants_to_apply: bool,
     /// The last time at which an instance with better data than this one was heard.
     better_data_heard_at: Option<Duration>,
     /// Whether the last attempt to found a cluster has followed an automatic mark.
@@ -86,7 +91,9 @@ impl Protocol {
             never_found: settings.never_found,
             recover_after: settings.recover_after(),
             renewals: Renewals::default(),
+            outages: Outages::new(settings.outage()),
             claims: Claims::default(),
+            wants_to_apply: false,
             better_data_heard_at: None,
             is_recovering: false,
             kept: None,
@@ -163,7 +170,10 @@ impl Protocol {
         }
         self.note_better_data(facts);
         self.follow_leadership(facts);
+        self.follow_promises(facts);
+        self.estimate_recovery(facts);
         self.advance_rescue(facts);
+        self.wants_to_apply = false;
 
         let mut decision = match &facts.standing {
             Standing::InTransition => Decision::default(),
@@ -190,6 +200,7 @@ impl Protocol {
             decision.warning = Some(format!("{effect}, because the anchor fails: {error}"));
         }
 
+        decision.outage = self.outage(facts);
         decision.granted = self.renewals.end_turn();
         decision.call = self.register.next_call(self.read_interval(facts), facts.now);
         decision
@@ -389,10 +400,10 @@ impl Protocol {
     /// Explains why this instance has not been able to join the cluster that `record` describes.
     fn reason_not_admitted(&self, record: &Record, reading: &Reading, facts: &Facts<'_>) -> String {
         let members = record.members.join(", ");
-        let is_renewed = facts.now < reading.since + OVERDUE;
-        if is_renewed && !record.applicants.contains(&self.nonce) {
-            "applying for admission in the anchor: if this persists, the anchor is so slow that \
-             other instances keep writing first"
+        let is_renewed = facts.now < reading.since + overdue_after(record);
+        if is_renewed && !record.applicants.contains(&self.nonce) && self.may_apply(reading) {
+            "applying for admission in the anchor: if this persists, other instances keep writing \
+             first, so check that this instance can connect to them"
                 .to_owned()
         } else if is_renewed {
             format!(
@@ -471,15 +482,18 @@ impl Protocol {
         let reading = self.register.reading().expect("the record has been read");
         let record = reading.record.as_ref().expect("a missing record is outdated");
         let is_due = if status.members.get(&status.id).is_some_and(|entry| entry.voter) {
-            // One renewal in each interval is enough. At a slow anchor, those of three voters would
-            // leave no gap in which a new instance could apply.
-            let has_news = status.leader == Some(status.id) && record.members != own.members;
+            // One renewal in each interval is enough.
+            let has_news = status.leader == Some(status.id)
+                && (record.members != own.members || self.must_invite(status, facts));
             has_news || self.must_make_offer(status) || !reading.is_renewed_by_other
         } else {
             // A learner writes only if the voters do not, so that a live cluster is not rescued.
             facts.now >= reading.since + RENEWAL_INTERVAL * 3 / 2
         };
         if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
+            return;
+        }
+        if self.leaves_room(facts) {
             return;
         }
         self.write_renewal(own, status, facts);
@@ -489,6 +503,7 @@ impl Protocol {
     /// read has just finished.
     fn write_renewal(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) -> bool {
         own.offer = self.offer_for_renewal(status);
+        own.invitation = self.invitation_for_renewal(status, facts);
         let record = self.register.record().expect("a missing record is outdated");
         // Once an empty tree may have served, earlier data must not return.
         if record.lineage() == own.lineage() && !self.renewals.is_for_empty_start() {
@@ -509,10 +524,14 @@ impl Protocol {
     /// Adds the address of this instance to the record if it has data, so that its peers and a
     /// rescue find it. If it `applies`, also adds its nonce to the applicants.
     fn enter_in_record(&mut self, applies: bool, facts: &Facts<'_>) {
-        let Some(record) = self.register.record() else { return };
+        let Some(reading) = self.register.reading() else { return };
+        let Some(record) = &reading.record else { return };
         let mut amended = record.clone();
         if applies && !record.applicants.contains(&self.nonce) {
-            amended.applicants.push(self.nonce);
+            self.wants_to_apply = true;
+            if self.may_apply(reading) {
+                self.add_application(&mut amended);
+            }
         }
         if self.own_rank(record, facts).is_some() && !record.members.contains(&facts.address) {
             amended.members.insert(0, facts.address.clone());
@@ -547,12 +566,13 @@ impl Protocol {
             record.lineage() == Some(status.lineage)
                 && (record.state != State::Running || record.members != member.addresses)
         });
-        let must_write = is_behind || self.must_make_offer(status);
+        let must_write =
+            is_behind || self.must_make_offer(status) || self.must_invite(status, facts);
         if status.leader == Some(status.id) && (must_write || self.register.error().is_some()) {
             return POLL_INTERVAL;
         }
         if status.recovery.is_some() {
-            let is_urgent = self.renewals.lacks_permit() || self.is_marked();
+            let is_urgent = self.renewals.lacks_renewal() || self.is_marked();
             return if is_urgent { POLL_INTERVAL } else { renewal::PERMIT_INTERVAL };
         }
         RENEWAL_INTERVAL
@@ -576,10 +596,10 @@ impl Protocol {
     }
 
     fn lost_quorum_message(&self) -> String {
-        if let Some(wait) = self.register.record().and_then(Record::recovery_wait) {
+        if let Some(prospect) = self.describe_recovery() {
             return format!(
-                "no leader answers for the cluster in the anchor, whose members were at {}: a \
-                 recovery follows once the record has not been renewed for {wait:?}",
+                "no leader answers for the cluster in the anchor, whose members were at {}: \
+                 {prospect}",
                 self.addresses().join(", ")
             );
         }
@@ -617,6 +637,11 @@ impl Departure {
 pub(in crate::member) fn running_record(status: &Status) -> Record {
     let lineages = iter::once(status.lineage).chain(status.predecessors.iter().copied());
     Record::new(State::Running, lineages.collect(), status.zxid.as_u64())
+}
+
+/// Returns the time after which the next renewal of `record` is overdue.
+fn overdue_after(record: &Record) -> Duration {
+    OVERDUE + record.invitation.as_ref().map_or(Duration::ZERO, |invitation| invitation.pause)
 }
 
 fn blank_record() -> Record {

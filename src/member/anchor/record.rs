@@ -8,7 +8,8 @@ use crate::{
     collections::{CollectOrdered, SmallMap},
     config::{MEMBERS_MAX, RecoveryWait},
     consensus::{Commit, OfferId},
-    id::Lineage,
+    id::{Lineage, NodeId},
+    node::ListedVoters,
     tcp::is_address,
 };
 
@@ -28,10 +29,14 @@ pub(crate) struct Record {
     /// The time for which the record must stay the same before an instance may found a cluster in
     /// its place. `None` is endless.
     pub(crate) wait: Option<Duration>,
+    /// The voters that may begin a recovery before `wait` has passed.
+    pub(crate) listed: Option<ListedVoters>,
     /// The addresses of the instances that have data.
     pub(crate) members: Vec<String>,
     /// The nonces of the processes that ask to join, oldest first.
     pub(crate) applicants: Vec<u64>,
+    /// `None` if any process may add itself to `applicants`.
+    pub(crate) invitation: Option<Invitation>,
     /// Changes with every write, except one that only adds an applicant or an address.
     pub(crate) renewal: u64,
     /// Changes with every write.
@@ -49,6 +54,15 @@ pub(crate) struct Offer {
     pub(crate) id: OfferId,
     /// The boot nonce of the member that has claimed the offer, or `None` while it is open.
     pub(crate) winner: Option<u64>,
+}
+
+/// A pause of the renewals, in which only the invited processes may apply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Invitation {
+    /// The longest time for which the renewals pause, in whole seconds.
+    pub(crate) pause: Duration,
+    /// The invited processes that have not applied yet.
+    pub(crate) nonces: Vec<u64>,
 }
 
 /// The state of the cluster that a record describes.
@@ -109,8 +123,10 @@ impl Record {
             generations: 1,
             zxid,
             wait: None,
+            listed: None,
             members: Vec::new(),
             applicants: Vec::new(),
+            invitation: None,
             renewal: 0,
             nonce: 0,
             active_at: None,
@@ -192,6 +208,18 @@ impl Record {
             let winner = winner.map_or(OPEN.to_owned(), |nonce| nonce.to_string());
             text.push_str(&format!("\noffer {id} {winner}"));
         }
+        if let Some(ListedVoters { wait, ids }) = &self.listed {
+            text.push_str(&format!("\nvoters {}", wait.as_secs()));
+            for id in ids.iter().take(MEMBERS_MAX) {
+                text.push_str(&format!(" {}", id.as_u64()));
+            }
+        }
+        if let Some(Invitation { pause, nonces }) = &self.invitation {
+            text.push_str(&format!("\ninvited {}", pause.as_secs()));
+            for nonce in nonces.iter().take(MEMBERS_MAX) {
+                text.push_str(&format!(" {nonce}"));
+            }
+        }
         text.push_str(&format!("\ngenerations {}\nlineages", self.generations));
         for lineage in self.lineages.iter().take(LINEAGES_MAX) {
             text.push_str(&format!(" {lineage}"));
@@ -249,6 +277,9 @@ impl Record {
             offer: fields.one("offer", parse_offer).ok(),
             // Releases before 0.8 do not write this line.
             commit: fields.one("commit", parse_commit).unwrap_or_default(),
+            // Without this line, all instances obey the longer wait, which is safe.
+            listed: fields.one("voters", parse_listed).ok(),
+            invitation: fields.one("invited", parse_invitation).ok(),
         };
 
         let needs_lineage = !matches!(record.state, State::Blank | State::Rescuing { .. });
@@ -318,6 +349,32 @@ fn parse_offer(line: &str) -> Option<Offer> {
     Some(Offer { id: id.parse().ok()?, winner })
 }
 
+fn parse_listed(line: &str) -> Option<ListedVoters> {
+    let (wait, numbers) = parse_seconds_and_numbers(line)?;
+    // No release writes a shorter wait, so the cluster would not stop within it.
+    if wait < RecoveryWait::MIN {
+        return None;
+    }
+    let ids = numbers.into_iter().map(NodeId::new).collect::<Option<_>>()?;
+    Some(ListedVoters { wait, ids })
+}
+
+fn parse_invitation(line: &str) -> Option<Invitation> {
+    let (pause, nonces) = parse_seconds_and_numbers(line)?;
+    // A damaged line must not stop the renewals for long.
+    if pause > PAUSE_MAX { None } else { Some(Invitation { pause, nonces }) }
+}
+
+fn parse_seconds_and_numbers(line: &str) -> Option<(Duration, Vec<u64>)> {
+    let mut words = line.split_whitespace();
+    let seconds: u32 = words.next()?.parse().ok()?;
+    let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+    if numbers.len() > MEMBERS_MAX {
+        return None;
+    }
+    Some((Duration::from_secs(seconds.into()), numbers))
+}
+
 /// Returns whether `address` is valid, and can be written as one word of a record.
 fn is_listable(address: &str) -> bool {
     is_address(address) && address.bytes().all(|byte| byte.is_ascii_graphic())
@@ -331,6 +388,8 @@ fn escape(cluster: &str) -> String {
 /// The wait of an automatic mark, in which the survivors compare their data and a living leader can
 /// cancel the recovery. It is the last part of the wait of the record that was marked.
 pub(super) const MARK_WAIT: Duration = Duration::from_secs(5);
+/// The longest pause of an invitation.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 const HEADER: &str = "quorate-anchor 1";
 const ENDLESS: &str = "endless";
 const OPEN: &str = "open";
@@ -407,6 +466,28 @@ mod tests {
         }
         for words in ["", "3", "3 ", "0 open", "3 opened", "3 12 open", "x open"] {
             assert_eq!(Record::parse(&with(words), "orders").unwrap().offer, None, "{words:?}");
+        }
+    }
+
+    #[test]
+    fn the_voters_and_the_invitation_are_optional_and_damaged_ones_count_as_missing() {
+        let with = |line: &str| TEXT.replace("nonce 5", &format!("nonce 5\n{line}"));
+        let text = with("voters 20 1 2\ninvited 60 7");
+        let record = Record::parse(&text, "orders").unwrap();
+        let ids = [1, 2].map(|id| NodeId::new(id).unwrap()).into();
+        assert_eq!(record.listed, Some(ListedVoters { wait: RecoveryWait::MIN, ids }));
+        assert_eq!(record.invitation, Some(Invitation { pause: PAUSE_MAX, nonces: vec![7] }));
+        assert_eq!(record.to_text("orders"), text);
+
+        let rewritten = |line| Record::parse(&with(line), "orders").unwrap().to_text("orders");
+        let longest = format!("invited 0{}", " 7".repeat(MEMBERS_MAX));
+        for line in ["invited 0", &longest] {
+            assert_eq!(rewritten(line), with(line));
+        }
+        let too_long = format!("{longest} 7");
+        for line in ["voters", "voters 19 1", "voters 20 0", "voters 20 x", "invited 61", &too_long]
+        {
+            assert_eq!(rewritten(line), TEXT, "{line}");
         }
     }
 

@@ -4,7 +4,7 @@
 //! One call is in flight at a time. Each read allows one write, so the interval of the reads also
 //! limits the writes.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use sha2::{Digest as _, Sha256};
 
@@ -82,10 +82,12 @@ pub(super) struct Register {
     may_write: bool,
     /// Whether `may_write` outlasts this turn.
     is_write_postponed: bool,
-    /// Whether the last write has lost a race at a slow anchor.
-    has_lost_slow_race: bool,
-    /// The time that the last successful read has taken.
-    read_time: Duration,
+    /// The unit of the random delay after the last write, should it lose a race.
+    retry_slot: Duration,
+    /// The times that the latest answered calls have taken, oldest first.
+    call_times: VecDeque<Duration>,
+    /// The last time at which the anchor has answered a call.
+    answered_at: Duration,
     /// The time at which the last write has failed, unless one has succeeded since.
     write_failed_at: Option<Duration>,
     /// The highest zxid in any record so far. It outlasts a deletion of the record.
@@ -117,8 +119,9 @@ impl Register {
             write_error: None,
             may_write: false,
             is_write_postponed: false,
-            has_lost_slow_race: false,
-            read_time: Duration::ZERO,
+            retry_slot: RETRY_SLOT,
+            call_times: VecDeque::new(),
+            answered_at: Duration::ZERO,
             write_failed_at: None,
             highest_zxid: 0,
             latest_commit: None,
@@ -136,15 +139,16 @@ impl Register {
     pub(super) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
         // After a pause of this process, the reply may no longer describe the record.
         self.expire(now);
-        let Some((call, _)) = self.in_flight.take_if(|(call, _)| call.number == number) else {
+        let Some((call, deadline)) = self.in_flight.take_if(|(call, _)| call.number == number)
+        else {
             return;
         };
         match (call.request, reply) {
-            (request, Reply::Failed(why)) => self.fail(&request, why, now),
-            (_, Reply::Read(text)) => {
-                self.read_time = now.saturating_sub(self.last_read_at);
-                self.observe(text, false, now);
+            (request, Reply::Failed(why)) => {
+                self.fail(&request, why, now);
+                return;
             }
+            (_, Reply::Read(text)) => self.observe(text, false, now),
             (Request::Replace { new, .. }, Reply::Replaced(true)) => {
                 self.write_error = None;
                 self.write_failed_at = None;
@@ -153,12 +157,17 @@ impl Register {
             // Another instance has written first, or the outcome is unknown.
             (_, Reply::Replaced(_)) => {
                 self.write_error = None;
-                self.has_lost_slow_race = self.read_time >= RETRY_SLOT * RETRY_SLOTS as u32;
                 // A random delay keeps the same writers from colliding again.
                 let slots = 1 + (self.random_number() % RETRY_SLOTS) as u32;
-                self.extra_read_at = now + RETRY_SLOT * slots;
+                self.extra_read_at = now + self.retry_slot * slots;
             }
         }
+
+        self.answered_at = now;
+        if self.call_times.len() == MEASURED_CALLS {
+            self.call_times.pop_front();
+        }
+        self.call_times.push_back(CALL_TIMEOUT.saturating_sub(deadline - now));
     }
 
     /// Gives up the call in flight if it has taken too long.
@@ -178,22 +187,26 @@ impl Register {
     /// read has just finished, in which case the caller decides again after the next one.
     pub(super) fn replace(&mut self, mut record: Record) -> bool {
         record.renewal = self.random_number();
-        // A renewal has a deadline, so it is repeated after the very next read.
-        self.has_lost_slow_race = false;
-        self.amend(record)
+        self.write(record, RETRY_SLOT)
     }
 
     /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
     /// not restart the wait, and is no sign that the cluster is alive.
-    pub(super) fn amend(&mut self, mut record: Record) -> bool {
+    pub(super) fn amend(&mut self, record: Record) -> bool {
+        // A cluster of 0.7 invites nobody. The delay must then span its read and its write, or this
+        // instance would keep their rhythm and lose every time.
+        let mut retry_slot = RETRY_SLOT;
+        if record.invitation.is_none() {
+            retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
+        }
+        self.write(record, retry_slot)
+    }
+
+    fn write(&mut self, mut record: Record, retry_slot: Duration) -> bool {
         if !std::mem::take(&mut self.may_write) {
             return false;
         }
-        // At a slow anchor, the cluster reads and writes without a pause. This instance would fall
-        // into the same rhythm and lose every time, so it shifts its attempt by one call.
-        if std::mem::take(&mut self.has_lost_slow_race) {
-            return false;
-        }
+        self.retry_slot = retry_slot;
         record.nonce = self.random_number();
         record.zxid = record.zxid.max(self.highest_zxid());
         if let Some(lineage) = record.lineage() {
@@ -286,9 +299,9 @@ impl Register {
             && self.write_failed_at.is_none_or(|at| now >= at + WRITE_FAILURE_MEMORY)
     }
 
-    /// Returns the time that the last successful read has taken.
-    pub(super) fn read_time(&self) -> Duration {
-        self.read_time
+    /// Returns the longest time that one of the latest answered calls has taken.
+    pub(super) fn call_time(&self) -> Duration {
+        self.call_times.iter().copied().max().unwrap_or_default()
     }
 
     /// Returns the number that the next call gets.
@@ -349,7 +362,10 @@ impl Register {
             if last.record.as_ref().map(|record| record.renewal) == renewal {
                 reading.since = last.since;
                 // While the anchor may have been down, a living cluster could not renew the record.
-                let gap = now.saturating_sub(last.received_at);
+                // A write that has lost a race shows that it was not.
+                let answered_at =
+                    if self.read_error.is_none() { self.answered_at } else { last.received_at };
+                let gap = now.saturating_sub(answered_at);
                 let is_steady = self.read_error.is_none() && gap <= CALL_TIMEOUT;
                 if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
@@ -394,7 +410,10 @@ impl Register {
 
 /// The time after which a call is given up. The libraries for Kubernetes and PostgreSQL set no
 /// limit of their own.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of calls from which the speed of the anchor is judged. With fewer, an anchor whose
+/// calls vary would often seem fast.
+const MEASURED_CALLS: usize = 16;
 /// The time for which a voter whose write has failed does not offer to lead. A follower writes
 /// nothing, so it would not find out that its permission has returned.
 const WRITE_FAILURE_MEMORY: Duration = Duration::from_secs(30);

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Builder;
 use crate::{
-    config::{ANCHORED_TTL_MAX, RecoveryWait},
+    config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
     member::{Anchor, MemberError, anchor::UnspawnedTask, settings::AnchorSettings},
     platform::system::boot_id,
 };
@@ -77,7 +77,8 @@ impl Builder {
     ///
     /// **The cluster then depends on the anchor.** It pauses when an outage of the anchor has
     /// lasted for `wait` less the limit on TTLs, and resumes by itself afterwards. That limit is
-    /// half of `wait`, and at most 30 s.
+    /// half of `wait`, and at most 30 s. With two or more replicas,
+    /// [`outlast_anchor_outage`](Self::outlast_anchor_outage) postpones that pause.
     ///
     /// - With 20 s, jobs run again within 30 s, whichever instances are killed. No lock is held
     ///   twice and tokens keep growing, even if the old cluster is only cut off or paused.
@@ -104,6 +105,38 @@ impl Builder {
         self.recover_after = Some(wait);
         self
     }
+
+    /// Keeps a cluster with [`recover_after`](Self::recover_after) serving through an outage of its
+    /// [anchor](Self::anchor) that lasts up to `outage`. Default: zero, which adds nothing.
+    ///
+    /// The cluster must have two or more voters, and keep them and its leader during the outage.
+    ///
+    /// **If all voters are lost at once, the recovery takes up to `outage` and 30 s longer**, unless
+    /// an operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a process
+    /// wait for that. The loss of the only replica, a loss that a voter survives, and an orderly
+    /// stop take no longer than without this option.
+    ///
+    /// The cluster follows the option of its leader, so a rolling update can add, change or remove
+    /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.
+    ///
+    /// `outage` is rounded up to whole seconds. The start fails if it exceeds one hour.
+    /// [The manual](crate::manual::recovery) has the guarantees.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate::member::{Anchor, Builder};
+    /// # fn example(builder: Builder, lease: impl Anchor) -> Builder {
+    /// builder
+    ///     .anchor(lease, tokio::spawn)
+    ///     .recover_after(Duration::from_secs(20))
+    ///     .outlast_anchor_outage(Duration::from_secs(300))
+    /// # }
+    /// ```
+    #[doc(alias = "failsafe", alias = "grace_period")]
+    pub fn outlast_anchor_outage(mut self, outage: Duration) -> Self {
+        self.anchor_outage = outage;
+        self
+    }
 }
 
 impl Builder {
@@ -111,6 +144,9 @@ impl Builder {
     pub(super) fn check_anchor(&self) -> Result<(), MemberError> {
         if !self.founders.is_empty() {
             return Err(MemberError::AnchorAndFounders);
+        }
+        if self.anchor_outage > RecoveryWait::MAX {
+            return Err(MemberError::OutageTooLong { outage: self.anchor_outage });
         }
         let ttl = self.fast_takeover.unwrap_or(self.session_ttl);
         let max = self.recovery_wait()?.map_or(ANCHORED_TTL_MAX, RecoveryWait::ttl_max);
@@ -144,7 +180,8 @@ impl Builder {
         let machine = boot_id().ok().map(|id| {
             u64::from_le_bytes(Sha256::digest(id)[..8].try_into().expect("the hash has 32 bytes"))
         });
-        Ok(Some(AnchorSettings { ip, machine, recover_after: self.recovery_wait()? }))
+        let outage = Some(round_up_to_seconds(self.anchor_outage)).filter(|time| !time.is_zero());
+        Ok(Some(AnchorSettings { ip, machine, recover_after: self.recovery_wait()?, outage }))
     }
 }
 

@@ -54,11 +54,12 @@ impl Controller {
         }
         self.anchor = Some(anchor);
 
-        if let Some(step) = decision.step {
-            self.take_anchor_step(step, actions);
-        }
+        // The grant goes first, because a new request for a permit voids the previous one.
         if let Some(request) = decision.granted {
             actions.push(Action::GrantPermit(request));
+        }
+        if let Some(step) = decision.step {
+            self.take_anchor_step(step, actions);
         }
         if let Some(call) = decision.call {
             actions.push(Action::Transport(TransportAction::CallAnchor(call)));
@@ -67,6 +68,10 @@ impl Controller {
             self.report.waiting = decision.waiting;
         }
         self.report.warnings.extend(decision.warning);
+        if let Some(outage) = decision.outage {
+            self.report.outage_remaining = Some(outage.remaining);
+            self.report.warnings.push(outage.warning);
+        }
         self.report_recovery(now);
 
         let has_role = self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
@@ -83,7 +88,7 @@ impl Controller {
             Step::Retire if self.is_verifying() => actions.push(Action::RetireStore),
             Step::Retire => self.transition(Event::Superseded),
             Step::Stop => self.stopped(super::HAS_LEFT.to_owned(), true),
-            Step::RequestPermit => actions.push(Action::RequestPermit),
+            Step::RequestPermit(needs) => actions.push(Action::RequestPermit(needs)),
             Step::BreakTie { offer, boot_nonce } => {
                 actions.push(Action::BreakTie { offer, boot_nonce });
             }
@@ -157,6 +162,8 @@ impl Controller {
             has_applied: anchor.lists_applicant(self.settings.nonce),
             lists_caller: false,
             reaches_anchor: self.report.reaches_anchor,
+            asks_with_call_time: anchor.asks_for_invitation(),
+            outage: self.settings.outage(),
         })
     }
 

@@ -49,7 +49,7 @@ use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
     node::{
-        Conflict, PermitRequest, Recorded, Status, Waiting,
+        Conflict, PermitNeeds, PermitRequest, Recorded, Status, Waiting,
         bootstrap_check::{BootstrapCheck, Permit},
     },
 };
@@ -88,7 +88,7 @@ pub(super) enum Action {
     /// Start the first node of the cluster that this record of the anchor describes.
     Found(Record),
     /// Ask the node for a [`PermitRequest`], and pass that to the protocol. Repeated until then.
-    RequestPermit,
+    RequestPermit(PermitNeeds),
     /// Tell the node that the record has been renewed for this request.
     GrantPermit(PermitRequest),
     /// Tell the node with this boot that it has won the offer in the record.
@@ -180,8 +180,8 @@ pub(super) struct Report {
     /// Problems that need an operator, but do not stop this instance.
     pub(super) warnings: Vec<String>,
     /// A warning that is also in `warnings`, and is logged only if it lasts, because an ordinary
-    /// update causes it too: the voters differ from the founders, or the setting for recovery from
-    /// the option.
+    /// update causes it too: the voters differ from the founders, or an option for recovery from
+    /// that of the leader.
     pub(super) transient_warning: Option<String>,
     /// A configured peer whose history is unrelated to this cluster's.
     pub(super) conflict: Option<Conflict>,
@@ -193,6 +193,8 @@ pub(super) struct Report {
     pub(super) recorded: Recorded,
     /// Whether the instance cannot serve because of its anchor.
     pub(super) waits_for_anchor: bool,
+    /// While this leader serves without its anchor, the time for which it can go on.
+    pub(super) outage_remaining: Option<Duration>,
     /// Whether the instance could probably renew the record if it led.
     reaches_anchor: bool,
     /// Whether a decision about the anchor is near that needs recent answers from all peers.

@@ -36,7 +36,7 @@ impl Controller {
         let is_paused = is_gated && !is_stalled;
         let cannot_recover =
             status.recovery.is_some() && status.leader.is_none() && anchor.has_error();
-        let difference = self.setting_warning(status);
+        let difference = self.setting_warning(status).or_else(|| self.outage_warning(status));
 
         self.report.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
@@ -86,21 +86,50 @@ impl Controller {
         if option == status.recover_after {
             return None;
         }
-        let describe = |wait: Option<Duration>| match wait {
-            Some(wait) => format!("{wait:?}"),
-            None => "off".to_owned(),
-        };
-        let remedy = if status.release < Release::V0_7 {
-            "it takes effect once the upgrade of the cluster is finished"
-        } else {
-            "the cluster follows its leader, so give all instances the same option"
-        };
-        Some(format!(
-            "`recover_after` is {} on this instance, but {} in the cluster: {remedy}",
-            describe(option),
-            describe(status.recover_after)
-        ))
+        let has_rules = status.release >= Release::V0_7;
+        Some(describe_difference("recover_after", option, status.recover_after, has_rules))
     }
+
+    /// Returns a warning if the cluster would not outlast the outage in this instance's option.
+    fn outage_warning(&self, status: &Status) -> Option<String> {
+        // Without a setting, a cluster outlasts any outage.
+        status.recover_after?;
+        let option = self.settings.outage();
+        let has_rules = status.release >= Release::V0_8;
+        let in_force = match status.leader? {
+            _ if !has_rules => None,
+            leader if leader == status.id => option,
+            leader => self.contact(leader)?.anchored.as_ref()?.outage,
+        };
+        if option == in_force {
+            return None;
+        }
+        Some(describe_difference("outlast_anchor_outage", option, in_force, has_rules))
+    }
+}
+
+/// Describes an option that differs from the value in force. `has_rules` is whether the cluster has
+/// the rules of the release that added the option.
+fn describe_difference(
+    name: &str,
+    option: Option<Duration>,
+    in_force: Option<Duration>,
+    has_rules: bool,
+) -> String {
+    let describe = |value: Option<Duration>| match value {
+        Some(time) => format!("{time:?}"),
+        None => "off".to_owned(),
+    };
+    let remedy = if has_rules {
+        "the cluster follows its leader, so give all instances the same option"
+    } else {
+        "it takes effect once the upgrade of the cluster is finished"
+    };
+    format!(
+        "`{name}` is {} on this instance, but {} in the cluster: {remedy}",
+        describe(option),
+        describe(in_force)
+    )
 }
 
 const STALLED: &str = "the leader cannot commit, because too few voters can write: check their \

@@ -2,27 +2,33 @@
 //!
 //! They carry the name of the cluster instead of a member id, which changes in each recovery.
 
+use std::time::Duration;
+
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
-/// A publisher of these metrics. Dropping it clears the gauge, so that no alert keeps firing.
+/// A publisher of these metrics. Dropping it clears the gauges, so that no alert keeps firing.
 #[derive(Debug)]
 pub(super) struct AnchorMeter {
     cluster: String,
     waiting: Gauge,
+    outage: Gauge,
 }
 
 impl AnchorMeter {
     pub(super) fn new(cluster: &str) -> Self {
-        Self { cluster: cluster.to_owned(), waiting: Gauge::noop() }
+        Self { cluster: cluster.to_owned(), waiting: Gauge::noop(), outage: Gauge::noop() }
     }
 
     /// Registers all series anew, because the exporter may have been installed since the last call.
-    pub(super) fn publish(&mut self, waits_for_anchor: bool) {
+    pub(super) fn publish(&mut self, waits_for_anchor: bool, outage_remaining: Option<Duration>) {
+        describe_gauge!(OUTAGE, Unit::Seconds, "time left to serve without the anchor, or else 0");
         describe_gauge!(WAITING, Unit::Count, "1 while the anchor keeps the instance from serving");
         describe_counter!(RECOVERIES, Unit::Count, "automatic recoveries that this instance led");
         describe_counter!(TIE_BREAKS, Unit::Count, "ties of two voters that this instance won");
         self.waiting = gauge!(WAITING, "cluster" => self.cluster.clone());
         self.waiting.set(u8::from(waits_for_anchor));
+        self.outage = gauge!(OUTAGE, "cluster" => self.cluster.clone());
+        self.outage.set(outage_remaining.unwrap_or_default());
         // A rate would miss the event that creates its series.
         self.tie_breaks().increment(0);
         for keeps_tree in [false, true] {
@@ -51,9 +57,11 @@ impl AnchorMeter {
 impl Drop for AnchorMeter {
     fn drop(&mut self) {
         self.waiting.set(0);
+        self.outage.set(0);
     }
 }
 
 const WAITING: &str = "quorate_waiting_for_anchor";
+const OUTAGE: &str = "quorate_anchor_outage_remaining_seconds";
 const RECOVERIES: &str = "quorate_recoveries_total";
 const TIE_BREAKS: &str = "quorate_tie_breaks_total";

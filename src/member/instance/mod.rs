@@ -262,9 +262,9 @@ impl Instance {
                 let read = self.client.exists(&Path::root(), Consistency::Linearizable);
                 self.calls.read = Some(read);
             }
-            Action::RequestPermit => {
+            Action::RequestPermit(needs) => {
                 if self.calls.permit.is_none() {
-                    self.calls.permit = Some(self.client.request_permit());
+                    self.calls.permit = Some(self.client.request_permit(needs));
                 }
             }
             Action::GrantPermit(request) => {
@@ -364,9 +364,14 @@ impl Instance {
         if self.published.waits_for_anchor && !report.waits_for_anchor {
             info!(self.logger, "no longer waiting for the anchor");
         }
+        let has_outage_ended =
+            self.published.outage_remaining.is_some() && report.outage_remaining.is_none();
+        if has_outage_ended {
+            info!(self.logger, "no longer serving without the anchor");
+        }
         #[cfg(feature = "metrics")]
         if self.has_anchor {
-            self.meter.publish(report.waits_for_anchor);
+            self.meter.publish(report.waits_for_anchor, report.outage_remaining);
         }
         self.published = report;
     }

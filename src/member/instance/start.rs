@@ -6,15 +6,21 @@ use std::time::Duration;
 use super::Instance;
 use crate::{
     config::{ANCHORED_TTL_MAX, RecoveryWait},
-    member::controller::STARTING,
+    member::{anchor::OUTAGE_MARGIN, controller::STARTING},
     request::RequestError,
 };
 
 impl Instance {
     /// Defers the calls of the handles, and their timeouts.
     pub(super) fn begin_start(&mut self, now: Duration) {
-        let option = self.controller.lock().settings().recover_after();
-        let recovery = option.and_then(RecoveryWait::finite).unwrap_or_default();
+        let controller = self.controller.lock();
+        let option = controller.settings().recover_after();
+        let mut recovery = option.and_then(RecoveryWait::finite).unwrap_or_default();
+        // An application that gives up before the end of the longer wait would begin it anew.
+        if let (Some(_), Some(outage)) = (option, controller.settings().outage()) {
+            recovery += outage + outage / 50 + OUTAGE_MARGIN;
+        }
+        drop(controller);
         let ends_at = now + START_TIME + recovery;
         self.start_ends_at = Some(ends_at);
         let shared = self.client.shared();

@@ -63,7 +63,12 @@ impl Process {
             listen: (ip, 1).into(),
             session_ttl: Duration::from_secs(10),
             nonce,
-            anchor: has_anchor.then_some(AnchorSettings { ip, machine: None, recover_after: None }),
+            anchor: has_anchor.then_some(AnchorSettings {
+                ip,
+                machine: None,
+                recover_after: None,
+                outage: None,
+            }),
         };
         let dir = DataDir {
             fs: Arc::new(fs.clone()),

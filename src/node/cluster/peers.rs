@@ -246,16 +246,21 @@ impl Node {
                     let _ = self.transfer_leader(to);
                 }
             }
-            Body::ReadIndex { context, is_deferrable } => {
+            Body::ReadIndex { context, is_deferrable, promise } => {
                 if self.leadership.is_some() {
                     self.consensus.note_alive(from);
+                    if let Some(promise) = promise {
+                        self.handle_promise(from, promise);
+                    }
                     self.reads.rounds.push_remote(from, RoundRequest { context, is_deferrable });
                 }
             }
-            Body::ReadIndexReply { context, index, term, stalled_bytes } => {
+            Body::ReadIndexReply { context, index, term, stalled_bytes, permit } => {
                 if term == self.consensus.term() {
                     self.freshness.leader_reported(index, stalled_bytes);
-                    self.confirm_round(context, index);
+                    if let Some(began) = self.confirm_round(context, index) {
+                        self.handle_permit_notice(permit, began);
+                    }
                 }
             }
             Body::SnapshotOffer { index, term } => {

@@ -2,12 +2,14 @@
 //! (docs/design/recovery.md, "The gate").
 //!
 //! Under a setting for automatic recovery, a leader proposes commands and confirms reads only while
-//! it has a *permit*, which it gets by renewing the anchor's record (`permits.rs`).
+//! it has a *permit*, which it gets by renewing the anchor's record (`permits.rs`). It can also
+//! inherit one, or extend it (`promises.rs`).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::promises::Extension;
 use crate::{
     command::{Command, Entry},
     config::RecoverySetting,
@@ -20,10 +22,23 @@ use crate::{
 pub(super) struct Gate {
     /// No entry after this index changes the setting.
     pub(super) setting_index: u64,
-    /// The setting under which the record was last renewed, and the end of that permit.
-    pub(super) permit: Option<(RecoverySetting, Duration)>,
+    /// The latest permit, which may have ended.
+    pub(super) permit: Option<Permit>,
+    /// The number of requests for a permit so far.
+    #[cfg(feature = "tcp")]
+    pub(super) requests: u64,
     /// The time since which the gate has been closed.
     closed_since: Option<Duration>,
+}
+
+/// The knowledge that no other cluster is founded before the leases that begin `until` have ended.
+#[derive(Debug)]
+pub(super) struct Permit {
+    /// The setting under which the record was renewed.
+    pub(super) setting: RecoverySetting,
+    pub(super) until: Duration,
+    /// `None` unless the promises of the voters can move `until`.
+    pub(super) extension: Option<Extension>,
 }
 
 impl Node {
@@ -43,6 +58,7 @@ impl Node {
 
     /// Opens or closes the gate of this leader, and returns whether it is open.
     pub(super) fn update_gate(&mut self) -> bool {
+        self.extend_permit();
         let is_open = self.may_serve();
         let Some(leadership) = &mut self.leadership else { return false };
         if is_open {
@@ -54,21 +70,24 @@ impl Node {
         is_open
     }
 
-    fn may_serve(&self) -> bool {
+    pub(super) fn may_serve(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let gate = &leadership.gate;
         if self.log.applied < gate.setting_index {
             return false;
         }
         let Some(setting) = self.namespace.recovery() else { return true };
-        let Some((renewed, until)) = gate.permit else { return false };
-        if renewed != setting && !Mutant::PermitOutlivesSetting.active() {
+        let Some(permit) = &gate.permit else { return false };
+        if permit.setting != setting && !Mutant::PermitOutlivesSetting.active() {
             return false;
         }
-        // The time of the last tick may precede a pause of the process. All input has arrived by
-        // one tick after `counted_until`.
-        let now = self.clock.counted_until.saturating_add(self.config.tick_interval);
-        now < until || Mutant::PermitNeverEnds.active()
+        self.latest_input_time() < permit.until || Mutant::PermitNeverEnds.active()
+    }
+
+    /// Returns the time by which all input of this leader's present drain has arrived. The time of
+    /// the last tick may precede a pause of the process.
+    pub(super) fn latest_input_time(&self) -> Duration {
+        self.clock.counted_until.saturating_add(self.config.tick_interval)
     }
 
     /// Returns whether the gate has just closed, as it does for each new leader and each new

@@ -5,71 +5,122 @@
 //! request as granted. A node that hangs or waits for its disk issues no request, so its cluster
 //! can be replaced.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use super::{gate::Permit, promises::Extension};
 use crate::{
     command::{Command, Entry},
     config::{RecoverySetting, RecoveryWait, recovery::round_up_to_seconds},
-    id::{Lineage, Zxid},
+    consensus::Commit,
+    id::{Lineage, NodeId, Zxid},
     mutant::Mutant,
     node::Node,
     release::Release,
 };
 
+/// The times that the owner of a leading node asks of a renewal, beyond those of the setting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct PermitNeeds {
+    /// The least length of the permit, which a slow anchor raises.
+    pub(crate) permit_time: Duration,
+    /// The time up to which the voters should be able to extend the permit.
+    pub(crate) extended_time: Duration,
+}
+
 /// The state of a leader at one moment before a renewal of the record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PermitRequest {
     pub(crate) lineage: Lineage,
-    pub(crate) term: u64,
+    /// The leader's last commit, which is of its own term.
+    pub(crate) commit: Commit,
+    /// The position of this request among those of its term.
+    pub(crate) number: u64,
     pub(crate) setting: Option<RecoverySetting>,
     pub(crate) zxid: Zxid,
     /// Whether the cluster was founded under a setting, and with an empty tree.
     pub(crate) started_empty: bool,
     /// The wait that the record must have. `None` is endless.
     pub(crate) record_wait: Option<Duration>,
-    /// The time from which the permit counts, on the node's clock.
+    /// The voters that the record may give a shorter wait.
+    pub(crate) listed: Option<ListedVoters>,
+    /// The time from which the permit counts.
     pub(crate) issued_at: Duration,
+    /// The end of the permit.
+    pub(crate) until: Duration,
+    /// The end of all extensions of the permit.
+    pub(crate) extendable_until: Duration,
+}
+
+/// The voters whose promises stand in for renewals, and which need not obey the record's wait.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ListedVoters {
+    /// The wait that each of them counts from the renewal, and from its own last promise.
+    pub(crate) wait: Duration,
+    pub(crate) ids: Vec<NodeId>,
+}
+
+impl PermitRequest {
+    pub(crate) fn term(&self) -> u64 {
+        self.commit.term
+    }
+
+    fn listed_ids(&self) -> &[NodeId] {
+        self.listed.as_ref().map_or(&[], |listed| &listed.ids)
+    }
 }
 
 impl Node {
-    /// Returns `None` unless this node leads.
-    pub(crate) fn request_permit(&self) -> Option<PermitRequest> {
-        if !self.leads_now() {
+    /// Returns `None` unless this node leads. From now on, it assumes that the renewal may take
+    /// effect at any time.
+    pub(crate) fn request_permit(&mut self, needs: PermitNeeds) -> Option<PermitRequest> {
+        // The commit in the record tells a deposed leader of its successor.
+        if !self.leads_now() || !self.consensus.committed_in_term() {
             return None;
         }
-        Some(PermitRequest {
-            lineage: self.namespace.lineage(),
-            term: self.consensus.term(),
-            setting: self.namespace.recovery(),
-            zxid: self.namespace.zxid(),
-            started_empty: self.inherited_lineages() == Some(0),
-            record_wait: self.record_wait(),
-            issued_at: self.clock.counted_until,
-        })
+        let request = self.plan_renewal(needs)?;
+
+        let gate = &mut self.leadership.as_mut()?.gate;
+        gate.requests = request.number;
+        if let Some(Permit { extension: Some(extension), .. }) = &mut gate.permit {
+            if !Mutant::SentRenewalIgnored.active() {
+                extension.end = extension.end.min(request.extendable_until);
+                for &id in request.listed_ids() {
+                    extension.voters.entry(id).or_default();
+                }
+            }
+        }
+        Some(request)
     }
 
     /// Handles a successful renewal for `request`. If the setting differs from `option`, which is
     /// that of this instance, proposes the next step towards it.
-    pub(crate) fn grant_permit(&mut self, request: PermitRequest, option: Option<RecoveryWait>) {
+    pub(crate) fn grant_permit(&mut self, request: &PermitRequest, option: Option<RecoveryWait>) {
         let is_current = self.leads_now()
             && request.lineage == self.namespace.lineage()
-            && request.term == self.consensus.term()
+            && request.term() == self.consensus.term()
             && request.setting == self.namespace.recovery();
         let Some(leadership) = &mut self.leadership else { return };
-        if !is_current || self.log.applied < leadership.gate.setting_index {
+        let gate = &mut leadership.gate;
+        // The renewal for a later request would not cover this permit.
+        if !is_current || request.number != gate.requests || self.log.applied < gate.setting_index {
             return;
         }
 
         self.drain.is_due = true;
         if let Some(setting) = request.setting {
-            let mut until = request.issued_at.saturating_add(setting.wait.permit_time());
+            let mut until = request.until;
             if Mutant::PermitCountsFromReply.active() {
                 until += self.clock.counted_until - request.issued_at;
             }
             if Mutant::PermitIsWholeWait.active() {
                 until += setting.wait.ttl_max();
             }
-            leadership.gate.permit = Some((setting, until));
+            let previous = gate.permit.take().filter(|permit| permit.setting == setting);
+            if let Some(previous) = &previous {
+                until = until.max(previous.until);
+            }
+            let extension = extension_after(request, previous.and_then(|permit| permit.extension));
+            gate.permit = Some(Permit { setting, until, extension });
         }
 
         let current = request.setting.map(|setting| setting.wait);
@@ -77,6 +128,54 @@ impl Node {
         if next != current {
             self.propose_setting(next);
         }
+    }
+
+    /// Chooses the length of the next permit, and the waits that the record needs for it.
+    fn plan_renewal(&self, mut needs: PermitNeeds) -> Option<PermitRequest> {
+        let gate = &self.leadership.as_ref()?.gate;
+        let now = self.clock.counted_until;
+        let setting = self.namespace.recovery();
+        // A deposed leader of 0.7 could replace a longer wait with that of the setting.
+        if self.namespace.release() < Release::V0_8 {
+            needs = PermitNeeds::default();
+        }
+
+        let least = setting.map_or(Duration::ZERO, |setting| setting.wait.permit_time());
+        let until = now.saturating_add(needs.permit_time.max(least));
+        // The present permit stays in force, here and on a successor that inherits it.
+        let mut covered_until = until;
+        if let Some(permit) = gate.permit.as_ref().filter(|permit| Some(permit.setting) == setting)
+        {
+            if !Mutant::RenewalUndercutsPermit.active() {
+                covered_until = until.max(permit.until);
+            }
+        }
+        let short_wait = self.wait_for_permit(covered_until - now);
+
+        let voters = self.membership.voters();
+        let extended_until = now.saturating_add(needs.extended_time);
+        // The only voter could not tell new instances that it is alive, so they would always wait.
+        let is_extendable = voters.len() > 1 && extended_until > covered_until;
+        let (record_wait, listed, extendable_until) = match short_wait {
+            Some(wait) if is_extendable => {
+                let listed = ListedVoters { wait, ids: voters.into_iter().collect() };
+                (self.wait_for_permit(needs.extended_time), Some(listed), extended_until)
+            }
+            _ => (short_wait, None, covered_until),
+        };
+        Some(PermitRequest {
+            lineage: self.namespace.lineage(),
+            commit: Commit { term: self.consensus.term(), index: self.consensus.commit() },
+            number: gate.requests + 1,
+            setting,
+            zxid: self.namespace.zxid(),
+            started_empty: self.inherited_lineages() == Some(0),
+            record_wait,
+            listed,
+            issued_at: now,
+            until,
+            extendable_until,
+        })
     }
 
     /// Proposes a setting if that is possible now. Otherwise the next renewal tries again.
@@ -96,15 +195,17 @@ impl Node {
         }
     }
 
-    /// Returns the time after a renewal within which the permit and all leases end.
-    fn record_wait(&self) -> Option<Duration> {
+    /// Returns the time after a renewal within which a permit of this length and all leases end.
+    /// `None` is endless.
+    fn wait_for_permit(&self, permit_time: Duration) -> Option<Duration> {
         let wait = self.namespace.recovery()?.wait;
-        if Mutant::WaitIgnoresOlderSessions.active() {
-            return wait.finite();
+        wait.finite()?;
+        let mut ttl = wait.ttl_max();
+        if !Mutant::WaitIgnoresOlderSessions.active() {
+            // A session that is older than the setting can have a longer TTL than new ones get.
+            ttl = ttl.max(self.longest_ttl());
         }
-        // A session that is older than the setting can have a longer TTL than new ones get.
-        let excess = self.longest_ttl().saturating_sub(wait.ttl_max());
-        Some(wait.finite()? + round_up_to_seconds(excess))
+        Some(round_up_to_seconds(permit_time + ttl))
     }
 
     /// Returns whether this node leads, also after the frames that have arrived since its last
@@ -115,6 +216,18 @@ impl Node {
             && self.consensus.leader() == Some(self.config.id)
             && self.consensus.term() == self.following.term
     }
+}
+
+/// Returns the conditions for extensions after the renewal for `request` has succeeded. No earlier
+/// renewal can take effect any longer, but the promises to the `previous` conditions still count.
+fn extension_after(request: &PermitRequest, previous: Option<Extension>) -> Option<Extension> {
+    let listed = request.listed.as_ref()?;
+    let promised = previous.map(|extension| extension.voters).unwrap_or_default();
+    let mut voters = BTreeMap::new();
+    for id in &listed.ids {
+        voters.insert(*id, promised.get(id).copied().unwrap_or_default());
+    }
+    Some(Extension { voters, end: request.extendable_until })
 }
 
 /// Returns the setting that follows `current` on a leader with this `option`.

@@ -15,7 +15,7 @@ use crate::{
     consensus::OfferId,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
-        Mistake, Node,
+        Mistake, Node, PermitStatus,
         cluster::releases::Upgrade,
         reporting::{elections::Election, readiness::Lag, waiting::Waiting},
     },
@@ -113,6 +113,8 @@ pub struct Status {
     pub recover_after: Option<Duration>,
     /// The setting behind `recover_after`, which also exists while recovery is being turned off.
     pub(crate) recovery: Option<RecoverySetting>,
+    /// `None` without that setting.
+    pub(crate) permit: Option<PermitStatus>,
     /// Whether the member has seen no commit for some time, although there should have been one.
     pub(crate) is_stalled: bool,
     /// The term of the entry at `commit`.
@@ -532,6 +534,7 @@ impl Node {
             upgrade: self.upgrade(),
             recover_after: self.namespace.recovery().and_then(|setting| setting.wait.finite()),
             recovery: self.namespace.recovery(),
+            permit: self.permit_status(),
             is_stalled: self.is_stalled(),
             commit_term: self.consensus.last_commit().term,
             tie: self.tie(),

@@ -59,6 +59,7 @@ impl Node {
             let has_deadlines = self.namespace.has_deadlines();
             self.leadership = Some(Leadership::begin(self.clock.tick, has_deadlines));
             self.find_unapplied_setting();
+            self.inherit_permit();
             self.tick_releases();
             // Store ids must be proposed before any other command.
             self.pin_members();
@@ -110,7 +111,8 @@ impl Node {
             self.forward_outbox(leader);
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
-            self.send(leader, Body::ReadIndex { context, is_deferrable });
+            let promise = self.promises.latest();
+            self.send(leader, Body::ReadIndex { context, is_deferrable, promise });
         }
     }
 

@@ -197,6 +197,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         stopping: None,
         is_late_founder: false,
         recovery: None,
+        permit: None,
         recover_after: match record.recover_after_seconds {
             0 => None,
             seconds => Some(Duration::from_secs(seconds)),

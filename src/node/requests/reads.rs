@@ -13,6 +13,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
+    time::Duration,
 };
 
 use crate::{
@@ -172,15 +173,19 @@ impl Node {
 
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
-        let needs_confirmation = self.freshness.needs_confirmation(self.clock.now.mono);
+        let needs_confirmation =
+            self.freshness.needs_confirmation(self.clock.now.mono) || self.is_promise_overdue();
         self.reads.rounds.begin(&self.clock, needs_confirmation)
     }
 
     /// Handles the read index of a round. Its reads then wait for `index` to be applied.
-    pub(in crate::node) fn confirm_round(&mut self, context: Context, index: u64) {
-        let Some(confirmed) = self.reads.rounds.confirm(context, self.clock.tick) else {
-            return;
-        };
+    /// Returns the time at which the round began, unless it is not in flight.
+    pub(in crate::node) fn confirm_round(
+        &mut self,
+        context: Context,
+        index: u64,
+    ) -> Option<Duration> {
+        let confirmed = self.reads.rounds.confirm(context, self.clock.tick)?;
         self.freshness.confirmed(index, confirmed.began);
         if !confirmed.reads.is_empty() {
             self.reads.at_index.entry(index).or_default().extend(confirmed.reads);
@@ -190,8 +195,13 @@ impl Node {
         let term = self.consensus.term();
         let stalled_bytes = self.stalled_bytes();
         for (follower, context) in confirmed.remote {
-            self.send(follower, Body::ReadIndexReply { context, index, term, stalled_bytes });
+            let permit = self.permit_notice(follower);
+            self.send(
+                follower,
+                Body::ReadIndexReply { context, index, term, stalled_bytes, permit },
+            );
         }
+        Some(confirmed.began)
     }
 }
 

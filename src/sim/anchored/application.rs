@@ -37,7 +37,22 @@ pub(super) struct Observed {
     newest_founding: Option<Zxid>,
     /// The time since which the record has allowed a recovery, if it does.
     pub(super) replaceable_since: Option<Duration>,
+    pub(super) pauses: Pauses,
     pub(super) failure: Option<String>,
+}
+
+/// The times in which no write of [`keep_writing`] has succeeded.
+#[derive(Default)]
+pub(super) struct Pauses {
+    present: Duration,
+    pub(super) longest: Duration,
+}
+
+impl Pauses {
+    pub(super) fn advance(&mut self, time: Duration) {
+        self.present += time;
+        self.longest = self.longest.max(self.present);
+    }
 }
 
 /// The state that a scenario shares with the application of one pod.
@@ -153,6 +168,17 @@ pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>
             }
         }
         observed.newest_founding = observed.newest_founding.max(founding);
+    }
+}
+
+/// Writes several times a second, and notes each success.
+pub(super) async fn keep_writing(client: Client, observed: Rc<RefCell<Observed>>) {
+    let scratch = Path::new("/scratch").expect("a valid path");
+    loop {
+        if client.txn(Op::Put { path: scratch.clone(), data: "".into() }.into()).await.is_ok() {
+            observed.borrow_mut().pauses.present = Duration::ZERO;
+        }
+        sleep(&client, PAUSE * 2 / 5).await;
     }
 }
 

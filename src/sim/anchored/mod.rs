@@ -5,6 +5,7 @@ mod application;
 #[cfg(test)]
 mod endings;
 mod events;
+mod outages;
 mod recovery;
 mod register;
 mod scenarios;
@@ -22,11 +23,15 @@ use std::{
     time::Duration,
 };
 
+use futures_lite::future::or;
+
 use self::{
     application::{Application, Observed},
     register::Register,
 };
-pub use self::{recovery::run_recovery, scenarios::run_anchored, ties::run_tie_breaks};
+pub use self::{
+    outages::run_outages, recovery::run_recovery, scenarios::run_anchored, ties::run_tie_breaks,
+};
 use crate::{
     config::RecoveryWait,
     id::{Lineage, NodeId},
@@ -51,6 +56,10 @@ struct Deployment {
     machines: u64,
     /// The option of the pods that start from now on.
     recover_after: Option<RecoveryWait>,
+    /// Their option for outages of the anchor.
+    anchor_outage: Option<Duration>,
+    /// Whether their applications keep writing, so that a pause of the cluster shows.
+    keeps_writing: bool,
     /// Whether the run must do without a rescue.
     is_unattended: bool,
     /// The addresses of former pods.
@@ -109,6 +118,8 @@ impl Deployment {
             environments,
             applications,
             recover_after: None,
+            anchor_outage: None,
+            keeps_writing: false,
             is_unattended: false,
             free_ips: Vec::new(),
             former_members: BTreeSet::new(),
@@ -138,6 +149,7 @@ impl Deployment {
         settings.founders.clear();
         settings.never_found = false;
         settings.recover_after = self.recover_after;
+        settings.anchor_outage = self.anchor_outage;
         settings.anchored_on = Some(self.rng.below(self.machines));
         let application = Rc::new(RefCell::new(Application {
             pod: at,
@@ -147,8 +159,13 @@ impl Deployment {
         }));
         if self.is_unattended {
             let observed = Rc::clone(&self.environments[environment].observed);
+            let keeps_writing = self.keeps_writing;
             application.borrow_mut().side_work = Some(Rc::new(move |client| {
-                Box::pin(application::check_answers(client, Rc::clone(&observed)))
+                let checks = application::check_answers(client.clone(), Rc::clone(&observed));
+                if !keeps_writing {
+                    return Box::pin(checks);
+                }
+                Box::pin(or(checks, application::keep_writing(client, Rc::clone(&observed))))
             }));
         }
         self.applications.borrow_mut().insert(machine.id, Rc::clone(&application));
@@ -190,6 +207,8 @@ impl Deployment {
     fn heal(&mut self) {
         self.cluster.network.heal(self.cluster.now);
         self.anchor().is_down = false;
+        self.anchor().hangs = false;
+        self.anchor().stale_since = None;
         self.anchor().refuses_writes = false;
         self.anchor().write_delay = Duration::ZERO;
         self.anchor().unreachable_from.clear();
@@ -388,6 +407,7 @@ impl Runner for Deployment {
         self.cluster.run_script_for(STEP)?;
         self.exchange_calls();
         self.advance_stops();
+        self.environments[PRODUCTION].observed.borrow_mut().pauses.advance(STEP);
         self.check()
     }
 

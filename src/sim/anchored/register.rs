@@ -18,13 +18,19 @@ pub(super) struct Register {
     rng: Rng,
     /// Each value that the record has had, with the time at which it was written.
     values: Vec<(Duration, Option<String>)>,
-    /// The calls on their way to the anchor, with their times of arrival.
-    requests: Vec<(Duration, Caller, Call)>,
+    /// The calls on their way to the anchor, with their times of arrival, and the part of their
+    /// `latency` that follows.
+    requests: Vec<(Duration, Caller, Call, Duration)>,
     /// The replies on their way back, with the numbers of their calls.
     replies: Vec<(Duration, Caller, u64, Reply)>,
     /// The probability of each fault of a single call.
     pub(super) fault_ppm: u32,
     pub(super) is_down: bool,
+    /// Whether calls neither take effect nor get a reply.
+    pub(super) hangs: bool,
+    /// If set, every read returns the record of this time, as from a replica that has stopped.
+    pub(super) stale_since: Option<Duration>,
+    pub(super) latency: Latency,
     pub(super) refuses_reads: bool,
     pub(super) refuses_writes: bool,
     /// The time by which the reply to each write is late.
@@ -38,6 +44,17 @@ pub(super) struct Register {
     pub(super) calls: u64,
 }
 
+/// The time that the anchor takes for the calls of all pods.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Latency {
+    pub(super) read: Duration,
+    pub(super) write: Duration,
+    /// Whether each call takes a random time up to these.
+    pub(super) has_jitter: bool,
+    /// The part of that time that passes before the call takes effect.
+    pub(super) percent_before: u32,
+}
+
 impl Register {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
@@ -47,6 +64,9 @@ impl Register {
             replies: Vec::new(),
             fault_ppm: 0,
             is_down: false,
+            hangs: false,
+            stale_since: None,
+            latency: Latency::default(),
             refuses_reads: false,
             refuses_writes: false,
             write_delay: Duration::ZERO,
@@ -59,18 +79,24 @@ impl Register {
 
     pub(super) fn submit(&mut self, caller: Caller, call: Call, now: Duration) {
         self.calls += 1;
-        let arrives_at = now + self.delay(caller);
-        self.requests.push((arrives_at, caller, call));
+        let Latency { read, write, has_jitter, percent_before } = self.latency;
+        let mut latency = if call.request == Request::Read { read } else { write };
+        if has_jitter {
+            latency = self.rng.between(Duration::ZERO, latency);
+        }
+        let before = latency * percent_before / 100;
+        let arrives_at = now + self.delay(caller) + before;
+        self.requests.push((arrives_at, caller, call, latency - before));
     }
 
     /// Executes the calls that have arrived, even those of dead processes. Returns the replies that
     /// have arrived.
     pub(super) fn advance(&mut self, now: Duration) -> Vec<(Caller, u64, Reply)> {
-        for (arrives_at, caller, call) in mem::take(&mut self.requests) {
+        for (arrives_at, caller, call, after) in mem::take(&mut self.requests) {
             if arrives_at > now {
-                self.requests.push((arrives_at, caller, call));
+                self.requests.push((arrives_at, caller, call, after));
             } else if let Some(reply) = self.execute(caller, call.request, now) {
-                let mut arrives_at = now + self.delay(caller);
+                let mut arrives_at = now + self.delay(caller) + after;
                 if matches!(reply, Reply::Replaced(_)) {
                     arrives_at += self.write_delay;
                 }
@@ -129,6 +155,9 @@ impl Register {
     /// Returns `None` if the caller gets no reply.
     fn execute(&mut self, (pod, _): Caller, request: Request, now: Duration) -> Option<Reply> {
         let failure = Reply::Failed("the connection was reset".to_owned());
+        if self.hangs {
+            return None;
+        }
         if self.is_down || self.unreachable_from.contains(&pod) {
             return if self.rng.chance(500_000) { Some(failure) } else { None };
         }
@@ -138,7 +167,7 @@ impl Register {
                 let age = self.rng.between(Duration::ZERO, LATENESS_MAX);
                 Reply::Read(self.text_at(now.saturating_sub(age)))
             }
-            Request::Read => Reply::Read(self.text()),
+            Request::Read => Reply::Read(self.text_at(self.stale_since.unwrap_or(Duration::MAX))),
             Request::Replace { .. } if self.refuses_writes => return Some(failure),
             Request::Replace { old, new } if old == self.text() => {
                 self.set(Some(new), now);

@@ -44,6 +44,7 @@ pub(in crate::sim) struct InstanceSettings {
     /// If the instance has an anchor, the physical machine that it shares with other instances.
     pub(in crate::sim) anchored_on: Option<u64>,
     pub(in crate::sim) recover_after: Option<RecoveryWait>,
+    pub(in crate::sim) anchor_outage: Option<Duration>,
 }
 
 pub(in crate::sim) struct InstanceLoop {
@@ -92,6 +93,7 @@ impl InstanceSettings {
             advertises: false,
             anchored_on: None,
             recover_after: None,
+            anchor_outage: None,
         }
     }
 
@@ -170,6 +172,7 @@ impl Machine {
                 ip: own.ip.into(),
                 machine: Some(machine),
                 recover_after: own.recover_after,
+                outage: own.anchor_outage,
             }),
         };
         let mut random = Rng::new(rng.next());

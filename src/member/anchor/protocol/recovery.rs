@@ -66,16 +66,8 @@ impl Protocol {
 
     /// Marks the record if its cluster has not renewed it for all but the last part of its wait.
     pub(super) fn mark_if_abandoned(&mut self, facts: &Facts<'_>) {
-        let Some(reading) = self.register.reading() else { return };
-        let Some(record) = &reading.record else { return };
-        let Some(mut wait) = record.recovery_wait() else { return };
-        if Mutant::MarksByOwnOption.active() {
-            wait = self.recover_after.and_then(RecoveryWait::finite).unwrap_or(wait);
-        }
-        let silence = wait - MARK_WAIT;
-        if reading.abandoned_for() < silence + silence / 50 {
-            return;
-        }
+        let Some((_, Duration::ZERO)) = self.time_until_mark(facts) else { return };
+        let Some(record) = self.register.record() else { return };
         // This instance could not found beside that leader. If the record is a copy from another
         // environment, it must also stay as it is, so that the instance can name that cause.
         if self.own_rank(record, facts).is_none() && facts.leader_of(record.lineage()).is_some() {
@@ -84,6 +76,28 @@ impl Protocol {
 
         let state = State::Rescuing { allows_empty: !self.never_found };
         self.register.replace(Record { state, wait: Some(MARK_WAIT), ..record.clone() });
+    }
+
+    /// Returns the wait that applies to this instance, and the time until it may mark the record.
+    /// Returns `None` if the record allows no recovery.
+    pub(super) fn time_until_mark(&self, facts: &Facts<'_>) -> Option<(Duration, Duration)> {
+        let reading = self.register.reading()?;
+        let mut wait = reading.record.as_ref()?.recovery_wait()?;
+        if Mutant::MarksByOwnOption.active() {
+            wait = self.recover_after.and_then(RecoveryWait::finite).unwrap_or(wait);
+        }
+        let remaining = |wait: Duration, passed: Duration| {
+            let silence = wait - MARK_WAIT;
+            (silence + silence / 50).saturating_sub(passed)
+        };
+        let for_anybody = remaining(wait, reading.abandoned_for());
+        if let Some((short_wait, passed)) = self.wait_as_voter(reading, facts) {
+            let for_voter = remaining(short_wait, passed);
+            if for_voter < for_anybody {
+                return Some((short_wait, for_voter));
+            }
+        }
+        Some((wait, for_anybody))
     }
 
     /// Notes whether an instance answers from which a recovery should continue instead.

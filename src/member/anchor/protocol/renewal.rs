@@ -16,7 +16,7 @@ use crate::{
         register::Reply,
     },
     mutant::Mutant,
-    node::{PermitRequest, Status},
+    node::{PermitNeeds, PermitRequest, Status},
     release::Release,
 };
 
@@ -39,22 +39,32 @@ struct Tenure {
     id: (Lineage, u64, Option<RecoverySetting>),
     began_at: Duration,
     first_renewed_at: Option<Duration>,
-    renewed_at: Option<Duration>,
+    /// The end of the permit for the last renewal.
+    renewed_until: Option<Duration>,
+    /// The end of the permit in the node's last status, where it may be inherited or extended.
+    reported_until: Option<Duration>,
+}
+
+impl Tenure {
+    /// Returns the end of the node's permit. A status may predate the last renewal.
+    fn permit_until(&self) -> Option<Duration> {
+        self.renewed_until.max(self.reported_until)
+    }
 }
 
 impl Renewals {
     /// Notes whether a reply confirms the write for a request.
     pub(super) fn receive(&mut self, number: u64, reply: &Reply, now: Duration) {
-        let Some((written, request)) = self.written else { return };
-        if written != number || *reply != Reply::Replaced(true) {
+        let Some((written, request)) = &self.written else { return };
+        if *written != number || *reply != Reply::Replaced(true) {
             return;
         }
         // A late reply is safe too, because the permit counts from before the write.
-        self.granted = Some(request);
+        self.granted = Some(request.clone());
         if let Some(tenure) = &mut self.tenure {
-            if tenure.id == (request.lineage, request.term, request.setting) {
+            if tenure.id == (request.lineage, request.term(), request.setting) {
                 tenure.first_renewed_at.get_or_insert(now);
-                tenure.renewed_at = Some(now);
+                tenure.renewed_until = tenure.renewed_until.max(Some(request.until));
             }
         }
     }
@@ -65,14 +75,19 @@ impl Renewals {
         self.granted.take()
     }
 
-    /// Returns whether the node leads, and has had no permit yet.
-    pub(super) fn lacks_permit(&self) -> bool {
-        self.tenure.is_some_and(|tenure| tenure.renewed_at.is_none())
+    /// Returns whether the node leads, and has not renewed the record yet.
+    pub(super) fn lacks_renewal(&self) -> bool {
+        self.tenure.is_some_and(|tenure| tenure.renewed_until.is_none())
+    }
+
+    /// Returns the time until which this leader's last renewal lets it serve.
+    pub(super) fn renewed_until(&self) -> Option<Duration> {
+        self.tenure?.renewed_until
     }
 
     /// Returns whether this turn renews the record of a cluster that began with an empty tree.
     pub(super) fn is_for_empty_start(&self) -> bool {
-        self.request.is_some_and(|request| request.started_empty)
+        self.request.as_ref().is_some_and(|request| request.started_empty)
     }
 
     /// Returns whether this instance renews the record for permits.
@@ -90,18 +105,16 @@ impl Protocol {
     /// Returns the time since which this leader should hand over to a voter that can use the
     /// anchor, if that time has come.
     pub(in crate::member) fn hands_over_since(&self, now: Duration) -> Option<Duration> {
-        let Tenure { id: (_, _, setting), began_at, renewed_at, .. } = self.renewals.tenure?;
+        let tenure = self.renewals.tenure?;
+        let (_, _, setting) = tenure.id;
         let has_trouble = self.register.error().is_some() || self.is_anchor_too_slow();
-        if !has_trouble || Mutant::NeverHandsOver.active() {
+        if setting.is_none() || !has_trouble || Mutant::NeverHandsOver.active() {
             return None;
         }
-        let permit_time = setting?.wait.permit_time();
-        // The successor starts without a permit. If the anchor turns out to fail for it too, an
+        // The successor cannot extend the permit. If the anchor turns out to fail for it too, an
         // earlier handover would have stopped the cluster early.
-        let since = match renewed_at {
-            Some(renewed_at) => renewed_at + permit_time - HANDOVER_TIME,
-            None => began_at + HANDOVER_TIME,
-        };
+        let permit_until = tenure.permit_until().unwrap_or_default();
+        let since = permit_until.saturating_sub(HANDOVER_TIME).max(tenure.began_at + HANDOVER_TIME);
         if now >= since { Some(since) } else { None }
     }
 
@@ -147,9 +160,17 @@ impl Protocol {
         };
         let id = (status.lineage, status.term, status.recovery);
         if self.renewals.tenure.is_none_or(|tenure| tenure.id != id) {
-            self.renewals.tenure =
-                Some(Tenure { id, began_at: facts.now, first_renewed_at: None, renewed_at: None });
+            self.renewals.tenure = Some(Tenure {
+                id,
+                began_at: facts.now,
+                first_renewed_at: None,
+                renewed_until: None,
+                reported_until: None,
+            });
             self.register.read_now();
+        }
+        if let Some(tenure) = &mut self.renewals.tenure {
+            tenure.reported_until = status.permit.and_then(|permit| permit.until);
         }
     }
 
@@ -160,17 +181,27 @@ impl Protocol {
         status: &Status,
         facts: &Facts<'_>,
     ) -> Decision {
-        let request = match self.renewals.request {
-            Some(request) if Some(request.lineage) == own.lineage() => request,
-            _ if self.register.postpone_write() => return Decision::step(Step::RequestPermit),
-            _ => return Decision::default(),
+        let request = match &self.renewals.request {
+            Some(request) if Some(request.lineage) == own.lineage() => request.clone(),
+            _ => return self.ask_for_request(status, facts),
         };
+        // The permit of a later leader rests on the waits and the voters that it has written.
+        let is_deposed = request.term() < self.register.latest_commit(request.lineage).term;
+        if is_deposed && !Mutant::DeposedLeaderRenews.active() {
+            // A store that was rolled back may lead for good, and the cluster must then recover.
+            self.mark_if_abandoned(facts);
+            return Decision::default();
+        }
 
         let record = self.register.record().expect("a missing record is outdated");
         own.zxid = request.zxid.as_u64();
+        own.commit = request.commit;
         own.wait = request.record_wait;
-        // This leader may have been deposed. Its successor may then hold a longer permit.
+        own.listed.clone_from(&request.listed);
+        // This leader may have been deposed all the same, because release 0.7 drops the commit from
+        // the record. Its successor may then hold a longer permit.
         if own.zxid < record.zxid && !Mutant::StaleLeaderLowersWait.active() {
+            own.listed = None;
             own.wait = match (own.wait, record.wait) {
                 (Some(own), Some(recorded)) => Some(own.max(recorded)),
                 (None, _) | (_, None) => None,
@@ -182,11 +213,40 @@ impl Protocol {
         Decision::default()
     }
 
-    /// Returns whether a permit would end before the next one arrives. It counts from before its
-    /// own write, and must also last for the next read and the next write.
+    /// Begins a renewal if a read has just finished, unless there is time to wait for an applicant.
+    fn ask_for_request(&mut self, status: &Status, facts: &Facts<'_>) -> Decision {
+        // The invitation may be that of the previous leader, whose permit was longer.
+        let reserve = self.register.call_time() * (SUCCESSION_CALLS + 1) + HANDOVER_TIME;
+        let permit_until = self.renewals.tenure.and_then(|tenure| tenure.permit_until());
+        let has_time = permit_until.is_some_and(|until| facts.now + reserve < until);
+        if (has_time && self.leaves_room(facts)) || !self.register.postpone_write() {
+            return Decision::default();
+        }
+        Decision::step(Step::RequestPermit(self.permit_needs(status, facts)))
+    }
+
+    /// Returns the times for which the next permit should last, so that the cluster does not pause.
+    fn permit_needs(&self, status: &Status, facts: &Facts<'_>) -> PermitNeeds {
+        let call_time = self.register.call_time();
+        let mut permit_time = call_time * RENEWAL_CALLS + TURNS_TIME;
+        // A longer permit delays a recovery, so an instance that is alone does without this.
+        if status.members.len() > 1 || !facts.peers.is_empty() {
+            permit_time += call_time * SUCCESSION_CALLS + HANDOVER_TIME;
+        }
+        if let Some(invitation) = self.invitation_for_renewal(status, facts) {
+            permit_time += invitation.pause;
+        }
+        let extended_time = match self.outages.option {
+            Some(outage) => outage + permit_time.max(OUTAGE_MARGIN),
+            None => Duration::ZERO,
+        };
+        PermitNeeds { permit_time, extended_time }
+    }
+
+    /// Returns whether a permit of the usual length would end before the next one arrives.
     fn is_anchor_too_slow(&self) -> bool {
         let Some(wait) = self.recover_after else { return false };
-        self.register.read_time() * 3 > wait.permit_time()
+        self.register.call_time() * RENEWAL_CALLS > wait.permit_time()
     }
 
     fn needs_permits(&self, status: &Status) -> bool {
@@ -202,3 +262,13 @@ pub(super) const PERMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time before the end of its permit at which a leader hands over. If the handover takes
 /// longer, requests wait, and there are 5 s more until a recovery begins.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
+/// The calls for which a permit must last: its own write, the next read and the next write.
+const RENEWAL_CALLS: u32 = 3;
+/// The time between those calls.
+const TURNS_TIME: Duration = Duration::from_secs(1);
+/// The calls for which the rest of a permit must last if another voter inherits it: a read, a write
+/// that loses against the last one of the previous leader, and both again.
+const SUCCESSION_CALLS: u32 = 4;
+/// The time by which the extensions outlast an outage. They count from up to one renewal before it,
+/// and must last for a call that still hangs after it, and for another renewal.
+pub(in crate::member) const OUTAGE_MARGIN: Duration = Duration::from_secs(20);

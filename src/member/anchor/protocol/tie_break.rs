@@ -81,7 +81,9 @@ impl Protocol {
         // broken.
         let is_leaving = self.departure.is_some() || self.register.activity.is_shutting_down();
         let is_unfit = is_leaving || status.disk.is_full;
-        if !is_unfit || facts.now >= since + HEAD_START || Mutant::UnfitVoterRaces.active() {
+        // This voter may write at once, while its partner still has to finish a call and to read.
+        let head_start = HEAD_START + 2 * self.register.call_time();
+        if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
             // The claim is a renewal, so that a mark or a rescue begins its wait anew.
             let offer = Some(Offer { id: offer.id, winner: Some(boot_nonce) });
             self.register.replace(Record { offer, ..record });
@@ -179,7 +181,7 @@ impl Protocol {
 }
 
 /// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to
-/// its partner. That partner may notice the tie a heartbeat later, and needs two calls. A longer
-/// time would keep a leaving survivor from going on within 3 s.
+/// its partner, in addition to two calls. That partner may notice the tie a heartbeat later. A
+/// longer time would keep a leaving survivor from going on within 3 s.
 const HEAD_START: Duration = Duration::from_millis(500);
 const CLAIMING: &str = "asking the anchor for permission to go on without the other voter";

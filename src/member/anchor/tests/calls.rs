@@ -1,6 +1,9 @@
 //! Calls to the anchor that are slow, fail or lose a race.
 
-use super::{super::register::Register, *};
+use super::{
+    super::{record::Invitation, register::Register},
+    *,
+};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -131,17 +134,51 @@ fn a_foreign_text_is_reported_and_voids_the_earlier_record() {
 }
 
 #[test]
-fn after_a_lost_race_at_a_slow_anchor_only_a_renewal_follows_the_next_read() {
-    for (read_time, is_renewal, writes) in [(3, false, false), (3, true, true), (0, false, true)] {
-        let mut register = Register::new("a".to_owned(), NONCE);
-        let read = register.next_call(INTERVAL, at(0)).unwrap();
-        register.receive(read.number, found(), at(read_time));
-        register.amend(record());
-        answer(&mut register, Reply::Replaced(false), at(3));
-        answer(&mut register, found(), at(4));
-        let write = if is_renewal { Register::replace } else { Register::amend };
-        assert_eq!(write(&mut register, record()), writes);
+fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
+    let invitation = Invitation { pause: at(9), nonces: Vec::new() };
+    let invited = Record { invitation: Some(invitation), ..record() };
+    let [amend, replace] = [Register::amend, Register::replace];
+    for (write, record, longest_ms) in
+        [(amend, record(), 6_000), (amend, invited, 800), (replace, record(), 800)]
+    {
+        let mut longest = Duration::ZERO;
+        for seed in 0..50 {
+            let mut register = Register::new("a".to_owned(), seed);
+            let read = register.next_call(INTERVAL, at(0)).unwrap();
+            register.receive(read.number, found(), at(3));
+            assert!(write(&mut register, record.clone()));
+            answer(&mut register, Reply::Replaced(false), at(3));
+            assert_eq!(register.next_call(INTERVAL, at(3)), None);
+            longest = longest.max(register.next_turn_at() - at(3));
+        }
+        assert_eq!(longest.as_millis(), longest_ms);
     }
+}
+
+#[test]
+fn the_time_of_a_call_is_the_longest_of_the_last_sixteen_that_were_answered() {
+    let mut register = Register::new("a".to_owned(), NONCE);
+    for (reply, end) in [(found(), 2), (Reply::Failed("it is down".to_owned()), 6)] {
+        let read = register.next_call(Duration::ZERO, register.call_time()).unwrap();
+        register.receive(read.number, reply, at(end));
+    }
+    for _ in 0..16 {
+        assert_eq!(register.call_time(), at(2));
+        answer(&mut register, found(), at(6));
+    }
+    assert_eq!(register.call_time(), at(0));
+}
+
+#[test]
+fn a_lost_race_at_a_slow_anchor_does_not_count_as_an_outage() {
+    let mut register = Register::new("a".to_owned(), NONCE);
+    answer(&mut register, found(), at(0));
+    register.amend(record());
+    for (reply, start) in [(Reply::Replaced(false), 0), (found(), 3)] {
+        let call = register.next_call(Duration::ZERO, at(start)).unwrap();
+        register.receive(call.number, reply, at(start + 3));
+    }
+    assert_eq!(register.reading().unwrap().abandoned_for(), at(6));
 }
 
 #[test]

@@ -3,17 +3,37 @@
 use super::*;
 use crate::{
     config::{RecoverySetting, RecoveryWait},
+    consensus::Commit,
     node::PermitRequest,
 };
 
 impl Instance {
     /// Returns a voter of a cluster with the shortest setting.
-    fn under_setting(leader: u64) -> Self {
+    pub(super) fn under_setting(leader: u64) -> Self {
         let mut voter = Self::voter_with_leader(Some(leader));
         let wait = RecoveryWait::new(RecoveryWait::MIN).unwrap();
         voter.member().status.recovery = Some(RecoverySetting { wait, zxid: Zxid::new(1) });
         voter.record().wait = Some(RecoveryWait::MIN);
         voter
+    }
+
+    /// Returns the request that the node of this leader would issue now.
+    pub(super) fn permit_request(&mut self) -> PermitRequest {
+        let Status { term, commit, recovery, zxid, .. } = self.member().status;
+        let until = self.now + RecoveryWait::MIN / 2;
+        PermitRequest {
+            lineage: OLD,
+            commit: Commit { term, index: commit },
+            number: 1,
+            setting: recovery,
+            zxid,
+            started_empty: false,
+            record_wait: Some(RecoveryWait::MIN),
+            listed: None,
+            issued_at: self.now,
+            until,
+            extendable_until: until,
+        }
     }
 }
 
@@ -25,17 +45,9 @@ fn only_a_write_that_has_succeeded_grants_a_permit() {
         if loses {
             leader.stale_record = Some(Record { nonce: 9, ..leader.record().clone() });
         }
-        assert_eq!(leader.run(1), Some(Step::RequestPermit));
-        let Status { term, recovery, zxid, .. } = leader.member().status;
-        leader.protocol.set_permit_request(PermitRequest {
-            lineage: OLD,
-            term,
-            setting: recovery,
-            zxid,
-            started_empty: false,
-            record_wait: Some(RecoveryWait::MIN),
-            issued_at: leader.now,
-        });
+        assert!(matches!(leader.run(1), Some(Step::RequestPermit(_))));
+        let request = leader.permit_request();
+        leader.protocol.set_permit_request(request);
         leader.run(1);
         assert_eq!(leader.permits, usize::from(!fails && !loses));
     }

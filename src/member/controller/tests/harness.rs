@@ -136,6 +136,7 @@ pub(super) fn anchored_settings() -> Settings {
         ip: IpAddr::from([10, 0, 0, 1]),
         machine: None,
         recover_after: None,
+        outage: None,
     });
     Settings { founders: BTreeSet::new(), anchor, ..settings() }
 }

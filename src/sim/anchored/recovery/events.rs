@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Deployment {
-    pub(super) fn kill_one_voter(&mut self) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn kill_one_voter(&mut self) -> Result<(), String> {
         self.scale_to_at_least(2)?;
         let voters = self.voters(PRODUCTION);
         let voter = self.any_of(&voters);
@@ -21,7 +21,7 @@ impl Deployment {
         self.without_recovery(|world| world.expect_grant(seconds(15)))
     }
 
-    pub(super) fn kill_most_voters(&mut self) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn kill_most_voters(&mut self) -> Result<(), String> {
         self.scale_to_at_least(VOTERS)?;
         let lost = self.majority();
         self.replace(&lost);
@@ -30,7 +30,7 @@ impl Deployment {
         self.check_origin("survivor")
     }
 
-    pub(super) fn kill_every_pod(&mut self) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn kill_every_pod(&mut self) -> Result<(), String> {
         self.replace(&self.pods_of(PRODUCTION));
         self.forget_writes(PRODUCTION);
         self.expect_recovery(BOUND)?;
@@ -44,7 +44,7 @@ impl Deployment {
     }
 
     /// A quorum keeps running, but reaches neither the anchor nor the other pods.
-    pub(super) fn cut_off_most_voters(&mut self) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn cut_off_most_voters(&mut self) -> Result<(), String> {
         let lost = self.majority();
         self.start(PRODUCTION);
         for other in self.pods_of(PRODUCTION) {
@@ -198,7 +198,7 @@ impl Deployment {
     }
 
     /// Checks that each pod names the outage, and that the work resumes after it.
-    fn pause_and_resume(&mut self) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn pause_and_resume(&mut self) -> Result<(), String> {
         self.run_for(BOUND)?;
         self.run_for_up_to(seconds(20))?;
         let named = self.run_until(seconds(5), |world| {

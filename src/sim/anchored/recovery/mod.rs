@@ -61,7 +61,7 @@ fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
 }
 
 impl Deployment {
-    fn unattended(conditions: Conditions, faults: Faults, seed: u64) -> Self {
+    pub(super) fn unattended(conditions: Conditions, faults: Faults, seed: u64) -> Self {
         Self {
             recover_after: short_wait(),
             is_unattended: true,
@@ -114,7 +114,7 @@ impl Deployment {
     }
 
     /// Scales to three, and returns the leader, which has every write, and the other pods.
-    fn leader_of_three(&mut self) -> Result<(usize, Vec<usize>), String> {
+    pub(super) fn leader_of_three(&mut self) -> Result<(usize, Vec<usize>), String> {
         self.scale_to(3)?;
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
         let mut followers = self.pods_of(PRODUCTION);
@@ -139,7 +139,7 @@ impl Deployment {
     }
 
     /// Checks that another cluster than the present one grants the lock within `bound`.
-    fn expect_recovery(&mut self, bound: Duration) -> Result<(), String> {
+    pub(super) fn expect_recovery(&mut self, bound: Duration) -> Result<(), String> {
         let zxid = self.anchor().record().ok_or("there is no record")?.zxid;
         self.expect_token_above(zxid + crate::namespace::RESTORE_JUMP, bound)
     }
@@ -175,7 +175,7 @@ impl Deployment {
 
     /// Waits until a pod holds the lock, makes it keep the lock during `steps`, and returns whether
     /// it still has the same token then.
-    fn with_lock_kept(
+    pub(super) fn with_lock_kept(
         &mut self,
         steps: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<bool, String> {
@@ -191,11 +191,11 @@ impl Deployment {
     }
 }
 
-fn short_wait() -> Option<RecoveryWait> {
+pub(super) fn short_wait() -> Option<RecoveryWait> {
     RecoveryWait::new(seconds(20))
 }
 
-fn long_wait() -> Option<RecoveryWait> {
+pub(super) fn long_wait() -> Option<RecoveryWait> {
     RecoveryWait::new(seconds(70))
 }
 
@@ -243,4 +243,4 @@ const TRAPS: &[Script] = scripts! {
 };
 const REPLICAS: [usize; 4] = [1, 2, 3, 5];
 /// The time in which work resumes after any kill.
-const BOUND: Duration = seconds(30);
+pub(super) const BOUND: Duration = seconds(30);

@@ -107,18 +107,23 @@ fn data_that_returns_counts_until_an_empty_tree_may_have_served() {
 }
 
 #[test]
-fn a_permit_of_another_term_or_cluster_does_not_open_the_gate() {
-    use crate::node::{PermitRequest, Waiting};
+fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
+    use crate::{
+        consensus::Commit,
+        node::{PermitNeeds, PermitRequest, Waiting},
+    };
     let mut world = Deployment::ideal(true, 0);
     world.start_until_ready(1).unwrap();
     world.anchor().is_down = true;
     world.run_for(seconds(12)).unwrap();
     let client = world.cluster.client(world.cluster.machines[0].id).unwrap();
-    let mut asked = client.request_permit();
+    let mut asked = client.request_permit(PermitNeeds::default());
     let own = world.wait("the node answers", |_| asked.try_take()).unwrap().unwrap().unwrap();
+    let commit = Commit { term: own.term() - 1, ..own.commit };
     for (request, waiting) in [
-        (PermitRequest { term: own.term - 1, ..own }, Some(Waiting::Anchor)),
-        (PermitRequest { lineage: Lineage::NONE, ..own }, Some(Waiting::Anchor)),
+        (PermitRequest { commit, ..own.clone() }, Some(Waiting::Anchor)),
+        (PermitRequest { lineage: Lineage::NONE, ..own.clone() }, Some(Waiting::Anchor)),
+        (PermitRequest { number: own.number - 1, ..own.clone() }, Some(Waiting::Anchor)),
         (own, None),
     ] {
         client.grant_permit(request, short_wait());

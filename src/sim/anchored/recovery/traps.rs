@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::{BOUND, long_wait, seconds, short_wait};
 use crate::{
     config::RecoveryWait,
-    member::anchor::State,
+    consensus::Commit,
+    member::anchor::{Record, State},
     sim::{
         Faults,
         anchored::{Conditions, Deployment, PRODUCTION, ensure},
@@ -45,7 +46,7 @@ impl Deployment {
     }
 
     /// The old leader renews the record under its old setting, which is shorter than the permit of
-    /// its successor.
+    /// its successor. That successor has release 0.7, and so does not record its commits.
     pub(super) fn wake_a_deposed_leader(&mut self) -> Result<(), String> {
         self.scale_to(1)?;
         self.recover_after = long_wait();
@@ -55,6 +56,7 @@ impl Deployment {
         self.pause(0, seconds(8));
         self.run_for(seconds(7))?;
         self.anchor().unreachable_from.extend([1, 2]);
+        self.edit_record(|record| record.commit = Commit::default())?;
         let before = self.anchor().text();
         self.run_for(seconds(3))?;
         ensure(self.anchor().text() != before, "the deposed leader has not written")?;
@@ -116,11 +118,7 @@ impl Deployment {
         self.replace(&[successor]);
         self.forget_writes(PRODUCTION);
         self.wait_for_mark()?;
-        let mut record = self.anchor().record().ok_or("there is no record")?;
-        record.lineages.truncate(1);
-        let now = self.cluster.now;
-        self.anchor().set(Some(record.to_text(CLUSTER)), now);
-        Ok(())
+        self.edit_record(|record| record.lineages.truncate(1))
     }
 
     pub(super) fn start_a_newcomer_with_a_shorter_option(&mut self) -> Result<(), String> {
@@ -277,19 +275,34 @@ impl Deployment {
         Ok(leader)
     }
 
-    fn start_with_long_ttl(&mut self) -> usize {
+    /// Changes the record without renewing it.
+    pub(in crate::sim::anchored) fn edit_record(
+        &mut self,
+        edit: impl FnOnce(&mut Record),
+    ) -> Result<(), String> {
+        let mut record = self.anchor().record().ok_or("there is no record")?;
+        edit(&mut record);
+        let now = self.cluster.now;
+        self.anchor().set(Some(record.to_text(CLUSTER)), now);
+        Ok(())
+    }
+
+    pub(in crate::sim::anchored) fn start_with_long_ttl(&mut self) -> usize {
         let pod = self.start(PRODUCTION);
         self.pods[&pod].application.borrow_mut().ttl = seconds(30);
         pod
     }
 
     /// Takes the anchor down for `time`, while a pod keeps the lock for as long as it may.
-    fn hold_through_outage(&mut self, time: Duration) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn hold_through_outage(
+        &mut self,
+        time: Duration,
+    ) -> Result<(), String> {
         self.anchor().is_down = true;
         self.with_lock_kept(|world| world.run_for(time)).map(drop)
     }
 
-    fn wait_for_mark(&mut self) -> Result<(), String> {
+    pub(in crate::sim::anchored) fn wait_for_mark(&mut self) -> Result<(), String> {
         self.wait_for_state(State::Rescuing { allows_empty: true })
     }
 

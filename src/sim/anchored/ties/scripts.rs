@@ -10,7 +10,9 @@ use crate::{
         readiness,
     },
     sim::{
-        anchored::{Deployment, PRODUCTION, ensure, recovery::seconds, scenarios::Script},
+        anchored::{
+            Deployment, PRODUCTION, ensure, recovery::seconds, register::Latency, scenarios::Script,
+        },
         runner::Runner as _,
     },
 };
@@ -144,7 +146,11 @@ impl Deployment {
 
     /// The voter that stays wins each time, although its anchor is slower.
     fn cut_off_a_voter_that_leaves(&mut self) -> Result<(), String> {
-        for _ in 0..4 {
+        for milliseconds in [0, 0, 0, 0, 300, 300, 300, 1_000, 1_000] {
+            let time = Duration::from_millis(milliseconds);
+            self.anchor().latency = Latency { read: time, write: time, ..Latency::default() };
+            self.run_for(seconds(5))?;
+            self.run_for_up_to(seconds(2))?;
             let leaving = self.rng.below(2) as usize;
             let staying = 1 - leaving;
             self.anchor().slowness.insert(staying, Duration::from_millis(100));
@@ -152,7 +158,7 @@ impl Deployment {
             let machine = &self.cluster.machines[leaving];
             let controller = machine.controller().ok_or("the pod does not run")?;
             controller.lock().leave_within(LEAVE_TIMEOUT, machine.clock.at(self.cluster.now));
-            self.expect_survival(staying, 0, seconds(4))?;
+            self.expect_survival(staying, 0, seconds(4) + 4 * time)?;
 
             self.replace(&[leaving]);
             self.heal();

@@ -1,0 +1,116 @@
+//! The room that a cluster leaves between two renewals for the write of a new instance
+//! (docs/design/anchor.md, "Invitations").
+//!
+//! At a slow anchor, that write would either lose against every renewal, or win and cost the leader
+//! its permit. The cluster therefore names the processes that may write, and waits for them.
+
+use std::time::Duration;
+
+use super::{Protocol, overdue_after};
+use crate::{
+    config::recovery::round_up_to_seconds,
+    member::anchor::{
+        facts::Facts,
+        record::{Invitation, PAUSE_MAX, Record, State},
+        register::{CALL_TIMEOUT, Reading},
+    },
+    mutant::Mutant,
+    node::Status,
+    release::Release,
+};
+
+/// The side of a new instance.
+impl Protocol {
+    /// Returns the time that the calls of this process take, if it asks for an invitation.
+    pub(in crate::member) fn asks_for_invitation(&self) -> Option<Duration> {
+        // The renewals would pause in vain for a process that cannot write.
+        if self.wants_to_apply && !self.has_error() {
+            Some(self.register.call_time())
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether this process may add itself to the applicants in the record of `reading`.
+    pub(super) fn may_apply(&self, reading: &Reading) -> bool {
+        let Some(record) = &reading.record else { return false };
+        let Some(invitation) = &record.invitation else { return true };
+        // A leader that has lost the anchor invites nobody, but its followers can admit a process.
+        invitation.nonces.contains(&self.nonce) || reading.abandoned_for() >= overdue_after(record)
+    }
+
+    /// Adds this process to the applicants in `record`, which uses up its invitation.
+    pub(super) fn add_application(&self, record: &mut Record) {
+        record.applicants.push(self.nonce);
+        if let Some(invitation) = &mut record.invitation {
+            invitation.nonces.retain(|nonce| *nonce != self.nonce);
+        }
+    }
+}
+
+/// The side of a member that renews the record.
+impl Protocol {
+    /// Returns the invitation for the next renewal, or `None` if any process may apply.
+    pub(super) fn invitation_for_renewal(
+        &self,
+        status: &Status,
+        facts: &Facts<'_>,
+    ) -> Option<Invitation> {
+        // Under earlier rules, a permit is too short for a pause.
+        if status.recovery.is_some() && status.release < Release::V0_8 {
+            return None;
+        }
+        let record = self.register.record()?;
+        let mut call_time = self.register.call_time();
+        let mut nonces = Vec::new();
+        for peer in &facts.peers {
+            let Some(time) = peer.anchored.as_ref().and_then(|known| known.asks_with_call_time)
+            else {
+                continue;
+            };
+            if !record.applicants.contains(&peer.nonce) && nonces.len() < INVITED_MAX {
+                nonces.push(peer.nonce);
+                call_time = call_time.max(time.min(CALL_TIMEOUT));
+            }
+        }
+
+        if nonces.is_empty() {
+            // At a fast anchor, a lost race costs the leader nothing, so a process need not ask.
+            let is_slow = call_time > FAST_CALL_MAX;
+            return if is_slow { Some(Invitation { pause: Duration::ZERO, nonces }) } else { None };
+        }
+        // All of them first finish a call or a wait. Then one wins each round of a read and a write.
+        let round = 2 * call_time + ROUND_DELAY;
+        let pause = call_time + super::POLL_INTERVAL + round * nonces.len() as u32;
+        Some(Invitation { pause: round_up_to_seconds(pause).min(PAUSE_MAX), nonces })
+    }
+
+    /// Returns whether a process waits for an invitation that the record does not have.
+    pub(super) fn must_invite(&self, status: &Status, facts: &Facts<'_>) -> bool {
+        let Some(due) = self.invitation_for_renewal(status, facts) else { return false };
+        let recorded = self.register.record().and_then(|record| record.invitation.as_ref());
+        let invited = recorded.map_or(&[][..], |invitation| &invitation.nonces);
+        due.nonces.iter().any(|nonce| !invited.contains(nonce))
+    }
+
+    /// Returns whether the next renewal should wait for an invited process.
+    pub(super) fn leaves_room(&self, facts: &Facts<'_>) -> bool {
+        let Some(reading) = self.register.reading() else { return false };
+        // A mark copies the invitation, and must be cancelled at once.
+        let Some(Record { state: State::Running, invitation: Some(invitation), .. }) =
+            &reading.record
+        else {
+            return false;
+        };
+        !invitation.nonces.is_empty()
+            && facts.now < reading.since + invitation.pause
+            && !Mutant::NeverMakesRoom.active()
+    }
+}
+
+/// The number of processes in one invitation. Further ones get the next.
+const INVITED_MAX: usize = 8;
+/// The longest call at which any process may apply. The renewals then leave gaps of two calls.
+const FAST_CALL_MAX: Duration = Duration::from_millis(500);
+/// The mean delay after a write that has lost a race.
+const ROUND_DELAY: Duration = Duration::from_millis(500);

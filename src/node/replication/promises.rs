@@ -1,0 +1,196 @@
+//! The permit in the read rounds: the leader tells its followers how long the permit lasts, and the
+//! voters extend it with their promises (docs/design/outage.md, "The rules").
+//!
+//! Every member begins a read round at least once a second, so this needs no frame of its own.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::gate::Permit;
+use crate::{
+    id::{NodeId, Zxid},
+    mutant::Mutant,
+    node::Node,
+    wire::{PermitNotice, PermitPromise},
+};
+
+/// The conditions under which a leader may extend its permit. They hold for the last renewal that
+/// has succeeded, and for each later one, which may have taken effect too.
+#[derive(Debug)]
+pub(super) struct Extension {
+    /// The voters that any of these renewals lists, each with the time of the latest request for a
+    /// promise that it has answered.
+    pub(super) voters: BTreeMap<NodeId, Duration>,
+    /// The time beyond which no promise extends the permit, because an instance that is not listed
+    /// may then begin a recovery.
+    pub(super) end: Duration,
+}
+
+/// A member's knowledge of its leader's permit.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Promises {
+    /// The number of promises that this node has made, as a follower or to itself as the leader.
+    count: u64,
+    /// The latest promise while the leader asks for them, and the tick's time at which it was made.
+    latest: Option<(PermitPromise, Duration)>,
+    leaders_permit: Option<LeadersPermit>,
+}
+
+/// The permit of the leader of `term`, with its end on this member's clock.
+#[derive(Clone, Copy, Debug)]
+struct LeadersPermit {
+    term: u64,
+    setting_zxid: Zxid,
+    until: Duration,
+}
+
+/// The state of the permit and the promises of a member under a setting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct PermitStatus {
+    /// The time of the node's last tick.
+    pub(crate) as_of: Duration,
+    /// The number of promises that the node has made until then.
+    pub(crate) promises: u64,
+    /// The end of this leader's latest permit.
+    pub(crate) until: Option<Duration>,
+    /// The time up to which the voters can extend that permit.
+    pub(crate) extendable_until: Option<Duration>,
+}
+
+impl Promises {
+    /// Returns the promise for the next read round.
+    pub(in crate::node) fn latest(&self) -> Option<PermitPromise> {
+        self.latest.map(|(promise, _)| promise)
+    }
+}
+
+/// The leader's side.
+impl Node {
+    /// Takes over the permit of the previous leader, so that requests need not wait for the anchor.
+    pub(in crate::node) fn inherit_permit(&mut self) {
+        let (Some(known), Some(setting)) =
+            (self.promises.leaders_permit, self.namespace.recovery())
+        else {
+            return;
+        };
+        // Each leader's renewals cover its own permit. A leader in between may not have known of
+        // this one, and may have written a shorter wait.
+        let is_successor = known.term.checked_add(1) == Some(self.consensus.term());
+        if !is_successor || known.setting_zxid != setting.zxid {
+            return;
+        }
+        if let Some(leadership) = &mut self.leadership {
+            leadership.gate.permit = Some(Permit { setting, until: known.until, extension: None });
+        }
+    }
+
+    /// Returns the notice for the response to a read round of `follower`.
+    pub(in crate::node) fn permit_notice(&mut self, follower: NodeId) -> Option<PermitNotice> {
+        let permit = self.leadership.as_ref()?.gate.permit.as_ref()?;
+        if !self.may_serve() {
+            return None;
+        }
+        let is_listed =
+            permit.extension.as_ref().is_some_and(|known| known.voters.contains_key(&follower));
+        // The promises to a leader that cannot commit would hold off the recovery.
+        let asks = (is_listed || Mutant::PresentVotersExtend.active()) && !self.is_stalled();
+        let notice = PermitNotice {
+            setting_zxid: permit.setting.zxid,
+            remaining: permit.until.saturating_sub(self.latest_input_time()),
+            asked_at: if asks { Some(self.clock.counted_until) } else { None },
+        };
+        // The leader is a listed voter too, and could begin a recovery once it has stepped down.
+        self.promises.count += u64::from(asks);
+        Some(notice)
+    }
+
+    /// Notes a promise. The next drain uses it, because only then is its time of arrival known.
+    pub(in crate::node) fn handle_promise(&mut self, from: NodeId, promise: PermitPromise) {
+        if promise.term != self.consensus.term() || promise.asked_at > self.clock.counted_until {
+            return;
+        }
+        let Some(leadership) = &mut self.leadership else { return };
+        let Some(Permit { extension: Some(extension), .. }) = &mut leadership.gate.permit else {
+            return;
+        };
+        if let Some(asked_at) = extension.voters.get_mut(&from) {
+            *asked_at = promise.asked_at.max(*asked_at);
+        }
+    }
+
+    /// Moves the end of the permit as far as the promises of all listed voters allow.
+    pub(super) fn extend_permit(&mut self) {
+        let now = self.latest_input_time();
+        let Some(leadership) = &mut self.leadership else { return };
+        let Some(permit) = &mut leadership.gate.permit else { return };
+        // After a lapse, a mark may be on its way to the anchor, and only a renewal cancels it.
+        if now >= permit.until && !Mutant::LapsedPermitRevives.active() {
+            permit.extension = None;
+        }
+        let Some(extension) = &permit.extension else { return };
+
+        let mut oldest = self.clock.counted_until;
+        let mut newest = Duration::ZERO;
+        for (voter, &asked_at) in &extension.voters {
+            let is_excused =
+                Mutant::PresentVotersExtend.active() && !self.membership.voters().contains(voter);
+            if *voter != self.config.id && !is_excused {
+                oldest = oldest.min(asked_at);
+                newest = newest.max(asked_at);
+            }
+        }
+        let asked_at = if Mutant::MajorityExtends.active() { newest } else { oldest };
+        let mut until = asked_at.saturating_add(permit.setting.wait.permit_time());
+        if !Mutant::ExtensionNeverEnds.active() {
+            until = until.min(extension.end);
+        }
+        permit.until = permit.until.max(until);
+    }
+}
+
+/// The follower's side.
+impl Node {
+    /// Handles the notice in the response to a read round that `began` at this time.
+    pub(in crate::node) fn handle_permit_notice(
+        &mut self,
+        notice: Option<PermitNotice>,
+        began: Duration,
+    ) {
+        self.promises.latest = None;
+        let Some(PermitNotice { setting_zxid, remaining, asked_at }) = notice else { return };
+        let term = self.consensus.term();
+        // The leader has measured the remaining time after the round began.
+        let until = began.saturating_add(remaining);
+        self.promises.leaders_permit = Some(LeadersPermit { term, setting_zxid, until });
+
+        if let Some(asked_at) = asked_at {
+            self.promises.latest = Some((PermitPromise { term, asked_at }, self.clock.now.mono));
+            if !Mutant::AnswerIsNoPromise.active() {
+                self.promises.count += 1;
+            }
+        }
+    }
+
+    /// Returns whether a round is needed for a promise, as it is with long election timeouts.
+    pub(in crate::node) fn is_promise_overdue(&self) -> bool {
+        self.promises.latest.is_some_and(|(promise, made_at)| {
+            promise.term == self.consensus.term()
+                && self.clock.now.mono >= made_at + PROMISE_INTERVAL_MAX
+        })
+    }
+
+    /// Returns `None` without a setting for automatic recovery.
+    pub(in crate::node) fn permit_status(&self) -> Option<PermitStatus> {
+        self.namespace.recovery()?;
+        let permit = self.leadership.as_ref().and_then(|leading| leading.gate.permit.as_ref());
+        Some(PermitStatus {
+            as_of: self.clock.now.mono,
+            promises: self.promises.count,
+            until: permit.map(|permit| permit.until),
+            extendable_until: permit.and_then(|permit| Some(permit.extension.as_ref()?.end)),
+        })
+    }
+}
+
+/// The longest time between two promises. The leader asks in one round and gets the answer in the
+/// next, so the shortest permit must outlast this time twice, and three round trips.
+const PROMISE_INTERVAL_MAX: Duration = Duration::from_secs(2);

@@ -1,0 +1,32 @@
+//! The scripts as tests.
+
+use super::*;
+
+#[test]
+fn two_voters_outlast_an_anchor_that_hangs() {
+    run_event(("hang", |world| world.outlast(Outage::Hanging)), 2, 0).unwrap();
+}
+
+#[test]
+fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
+    let mut cases = latencies::cases();
+    cases.retain(|latencies::Case { latency, instances, .. }| {
+        *instances == 2 && latency.read.min(latency.write) == seconds(3) && !latency.has_jitter
+    });
+    assert_eq!(cases.len(), 2);
+    for case in cases {
+        latencies::run(case, 0).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_trap_or_event_breaks_a_guarantee() {
+    let scripted = TRAPS.len() + EVENTS.len() * REPLICAS.len();
+    assert_eq!([scripted, latencies::cases().len()], [40, 400], "see `run_outages`");
+    let mut failures = Vec::new();
+    for seed in 0..scripted as u64 {
+        failures.extend(run_outages(seed).err().map(|why| format!("seed {seed}: {why}")));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}

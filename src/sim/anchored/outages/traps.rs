@@ -1,0 +1,146 @@
+//! One sequence for each rule, which breaks a guarantee if the rule is missing. Each begins without
+//! pods, and most only have to pass the checks that run after every step.
+
+use super::{OUTAGE, Outage};
+use crate::sim::{
+    anchored::{
+        Deployment, PRODUCTION, ensure,
+        recovery::{BOUND, long_wait, seconds},
+        register::Latency,
+    },
+    runner::Runner as _,
+};
+
+impl Deployment {
+    pub(super) fn leave_the_anchor_to_a_learner(&mut self) -> Result<(), String> {
+        self.scale_to_listed(4)?;
+        let voters = self.voters(PRODUCTION);
+        let learner = (0..4).find(|at| !voters.contains(at)).expect("there are three voters");
+        self.leave_the_anchor_to(learner);
+        self.without_recovery(|world| world.without_pause(|world| world.run_for(OUTAGE)))
+    }
+
+    pub(super) fn leave_the_anchor_to_the_followers(&mut self) -> Result<(), String> {
+        self.scale_to_listed(3)?;
+        self.outlast(Outage::LeaderCutOff)?;
+        // Near the end of the extensions, the leader hands over.
+        self.begin_outage(Outage::LeaderCutOff);
+        self.without_recovery(|world| world.without_pause(|world| world.run_for(2 * OUTAGE)))
+    }
+
+    pub(super) fn leave_the_anchor_to_one_voter(&mut self) -> Result<(), String> {
+        self.scale_to_listed(3)?;
+        self.leave_the_anchor_to_a_follower()?;
+        self.expect_recovery(BOUND)?;
+        self.forget_writes(PRODUCTION);
+        Ok(())
+    }
+
+    /// The permit lasts long enough for the leader to give the vote to a learner.
+    pub(super) fn demote_the_voter_that_has_the_anchor(&mut self) -> Result<(), String> {
+        self.recover_after = long_wait();
+        self.anchor_outage = Some(3 * OUTAGE);
+        self.scale_to_listed(4)?;
+        let follower = self.leave_the_anchor_to_a_follower()?;
+        self.run_for(seconds(15))?;
+        ensure(!self.voters(PRODUCTION).contains(&follower), "it has kept its vote")?;
+        self.expect_recovery(seconds(66))?;
+        self.forget_writes(PRODUCTION);
+        Ok(())
+    }
+
+    /// A cluster that is cut off from its anchor and from a new pod stops before that pod founds.
+    pub(super) fn outlast_the_longer_wait(&mut self) -> Result<(), String> {
+        self.start_with_long_ttl();
+        self.scale_to_listed(2)?;
+        let new = self.start(PRODUCTION);
+        self.leave_the_anchor_to(new);
+        self.with_lock_kept(|world| world.expect_recovery(OUTAGE + seconds(45)))?;
+        self.forget_writes(PRODUCTION);
+        Ok(())
+    }
+
+    /// A voter returns to its leader after it has marked the record.
+    pub(super) fn promise_after_a_mark(&mut self) -> Result<(), String> {
+        self.scale_to_listed(3)?;
+        self.leave_the_anchor_to_a_follower()?;
+        self.wait_for_mark()?;
+        self.begin_outage(Outage::Down);
+        self.cluster.network.heal(self.cluster.now);
+        self.run_for(BOUND)?;
+        self.forget_writes(PRODUCTION);
+        Ok(())
+    }
+
+    /// The record lists a third voter, and the leader does not know whether it does.
+    pub(super) fn lose_the_reply_that_lists_a_new_voter(&mut self) -> Result<(), String> {
+        self.anchor_outage = Some(3 * OUTAGE);
+        self.scale_to_listed(2)?;
+        self.begin_outage(Outage::LostReplies);
+        let third = self.start(PRODUCTION);
+        self.without_pause(|world| {
+            world.wait_until("the record lists three voters", |world| {
+                let listed = world.anchor().record().and_then(|record| record.listed);
+                listed.is_some_and(|listed| listed.ids.len() == 3)
+            })?;
+            world.run_for(seconds(15))
+        })?;
+        self.heal();
+        self.leave_the_anchor_to(third);
+        // Its count begins anew after the write whose reply it has not got.
+        self.expect_recovery(2 * BOUND)?;
+        self.forget_writes(PRODUCTION);
+        Ok(())
+    }
+
+    /// The old leader would list itself, and its successor would not ask for its promises.
+    pub(super) fn wake_a_leader_with_an_old_list(&mut self) -> Result<(), String> {
+        self.scale_to_listed(4)?;
+        let old = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        let id = self.status(old).ok_or("the leader is down")?.id;
+        self.isolate(old);
+        self.pause(old, seconds(20));
+        self.run_for(seconds(19))?;
+        self.leave_the_anchor_to(old);
+        let listed = self.anchor().record().and_then(|record| record.listed);
+        ensure(listed.is_some_and(|listed| !listed.ids.contains(&id)), "it is still listed")?;
+        // In a cluster without writes, the zxid would not expose the old leader either.
+        self.edit_record(|record| record.zxid = 0)?;
+        self.without_recovery(|world| world.without_pause(|world| world.run_for(seconds(45))))
+    }
+
+    /// The leader still has a long permit when it writes a shorter wait.
+    pub(super) fn lose_an_anchor_that_has_become_fast(&mut self) -> Result<(), String> {
+        self.anchor_outage = None;
+        self.start_with_long_ttl();
+        self.scale_to(2)?;
+        let wait = |world: &mut Self| world.anchor().record().and_then(|record| record.wait);
+        self.anchor().latency =
+            Latency { read: seconds(3), write: seconds(3), ..Latency::default() };
+        self.wait_until("the wait is longer", |world| wait(world) > Some(seconds(30)))?;
+        self.anchor().latency = Latency::default();
+        self.wait_until("the wait is shorter", |world| wait(world) < Some(seconds(30)))?;
+        self.hold_through_outage(BOUND)?;
+
+        self.heal();
+        self.wait_until("the wait is as before", |world| wait(world) == Some(seconds(20)))
+    }
+
+    pub(super) fn join_at_a_slow_anchor(&mut self) -> Result<(), String> {
+        self.anchor_outage = None;
+        let time = seconds(3);
+        self.anchor().latency =
+            Latency { read: time, write: time, has_jitter: false, percent_before: 100 };
+        self.scale_to(1)?;
+        self.without_pause(|world| world.join_in_time(5))
+    }
+
+    /// Cuts a voter other than the leader off from all pods, and those from the anchor.
+    fn leave_the_anchor_to_a_follower(&mut self) -> Result<usize, String> {
+        let leader = self.leader(PRODUCTION);
+        let follower = self.voters(PRODUCTION).into_iter().find(|at| Some(*at) != leader);
+        let follower = follower.ok_or("there is only one voter")?;
+        self.leave_the_anchor_to(follower);
+        Ok(follower)
+    }
+}

@@ -1,0 +1,51 @@
+//! The parts of a read round that concern the leader's permit (docs/design/outage.md).
+
+use std::time::Duration;
+
+use crate::{id::Zxid, proto, time::as_micros};
+
+/// The state of the leader's permit when it responds to a read round.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PermitNotice {
+    /// Identifies the setting for automatic recovery under which the permit was granted.
+    pub(crate) setting_zxid: Zxid,
+    pub(crate) remaining: Duration,
+    /// The time on the leader's clock, if it asks the receiver for a [`PermitPromise`].
+    pub(crate) asked_at: Option<Duration>,
+}
+
+/// A member's statement that it has restarted its wait before a recovery after `asked_at`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PermitPromise {
+    /// The term of the leader that has asked, on whose clock `asked_at` is.
+    pub(crate) term: u64,
+    pub(crate) asked_at: Duration,
+}
+
+impl PermitNotice {
+    pub(super) fn to_record(self) -> proto::PermitNotice {
+        proto::PermitNotice {
+            setting_zxid: self.setting_zxid.as_u64(),
+            remaining_us: as_micros(self.remaining),
+            asked_at_us: self.asked_at.map(as_micros),
+        }
+    }
+
+    pub(super) fn from_record(record: proto::PermitNotice) -> Self {
+        Self {
+            setting_zxid: Zxid::new(record.setting_zxid),
+            remaining: Duration::from_micros(record.remaining_us),
+            asked_at: record.asked_at_us.map(Duration::from_micros),
+        }
+    }
+}
+
+impl PermitPromise {
+    pub(super) fn to_record(self) -> proto::PermitPromise {
+        proto::PermitPromise { term: self.term, asked_at_us: as_micros(self.asked_at) }
+    }
+
+    pub(super) fn from_record(record: proto::PermitPromise) -> Self {
+        Self { term: record.term, asked_at: Duration::from_micros(record.asked_at_us) }
+    }
+}
