@@ -1,8 +1,14 @@
 # Further alert rules for a service with an anchor. Load them beside alerts.yaml. docs/recovery.md
-# describes both incidents.
+# describes these incidents.
 groups:
   - name: quorate-anchor
     rules:
+      - alert: QuorateWithoutAnchor
+        expr: quorate_anchor_outage_remaining_seconds > 0
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }} runs without its anchor, and pauses in {{ $value | humanizeDuration }}."
       - alert: QuorateAnchorDown
         expr: quorate_waiting_for_anchor == 1
         for: 30s

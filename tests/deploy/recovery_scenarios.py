@@ -192,6 +192,7 @@ def majority_cut_off(service: Deployment) -> None:
 
 
 def leader_without_anchor(service: Deployment) -> None:
+    service.outlast_outage(None)
     service.start()
     leader = service.raft_leader()
     with uninterrupted(service):
@@ -235,12 +236,15 @@ def api_server_stopped(service: Deployment, replicas: int) -> None:
             service.throughout(OUTAGE_SECONDS, "no order fails", has_no_failure)
             service.await_work(service.pods())
             orders = len(traffic.tokens) - earlier_orders
+            remaining = max(map(outage_remaining, service.pods()))
+            assert 0 < remaining < 300, f"the cluster claims that it can go on for {remaining} s"
         await_renewal(service)
         service.throughout(RECOVER_AFTER_SECONDS, "no order fails", has_no_failure)
         service.settle()
     assert has_no_failure()
     assert orders, "no order was placed during the outage"
-    assert any("anchor" in line for line in service.warnings()), "the outage was not logged"
+    assert any("runs without its anchor" in line for line in service.warnings())
+    assert not any(map(outage_remaining, service.pods()))
     service.history().check_no_write_lost()
     service.figures.append(f"{orders} orders without the API server")
 
@@ -418,6 +422,10 @@ def has_quorum(pod: Pod) -> bool:
 
 def waits_for_anchor(pod: Pod) -> bool:
     return metric(pod, "quorate_waiting_for_anchor") == 1
+
+
+def outage_remaining(pod: Pod) -> float:
+    return metric(pod, "quorate_anchor_outage_remaining_seconds")
 
 
 def metric(pod: Pod, name: str, label: str = "") -> float:

@@ -1,6 +1,6 @@
 //! Tests of real instances with an anchor. The protocol's scenarios are in `sim::anchored`.
 
-use std::{io, sync::atomic::AtomicBool};
+use std::{collections::BTreeSet, io, sync::atomic::AtomicBool};
 
 use super::*;
 use crate::{Identities, Limits};
@@ -158,6 +158,36 @@ fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
 }
 
 #[test]
+fn two_voters_keep_their_lock_without_the_anchor_and_say_so() {
+    let (world, anchor) = (World::new(&[]), InMemory::default());
+    let start = |dir| {
+        let builder = builder(&world, dir, &anchor).recover_after(Duration::from_secs(20));
+        let member = builder.outlast_anchor_outage(Duration::from_secs(300)).start().unwrap();
+        ready(&[&member]);
+        member
+    };
+    let pair = [start("1"), start("2")];
+    let lock = pair[1].lock("/lock").acquire().wait().unwrap();
+    // The second renewal with the list shows that the leader has got the reply to the first.
+    let mut records = BTreeSet::new();
+    until("the voters are listed", || {
+        records.extend(anchor.record.lock().clone().filter(|text| text.contains("\nwait 330\n")));
+        (records.len() > 1).then_some(())
+    });
+
+    let warns = || {
+        let mut warnings = pair.iter().flat_map(|member| member.health().warnings);
+        warnings.any(|warning| warning.contains("runs without its anchor, and pauses at about"))
+    };
+    anchor.hangs.store(true, Ordering::SeqCst);
+    until("the last renewal has run out", || warns().then_some(()));
+    lock.term().put("/written", "by promise").wait().unwrap();
+    anchor.hangs.store(false, Ordering::SeqCst);
+    until("the anchor is back", || (!warns()).then_some(()));
+    assert!(lock.term().is_held());
+}
+
+#[test]
 fn the_survivor_of_two_voters_keeps_its_cluster_and_its_lock() {
     for survivor in [0, 1] {
         let (world, anchor) = (World::new(&[]), InMemory::default());
@@ -190,7 +220,10 @@ fn recovery_needs_an_anchor_a_wait_in_range_and_a_ttl_that_fits() {
     }
     let error = with_wait(seconds(20)).session_ttl(seconds(11)).start().unwrap_err();
     assert!(matches!(error, MemberError::TtlTooLong { max, .. } if max == seconds(10)), "{error}");
+    let error = with_wait(seconds(20)).outlast_anchor_outage(Duration::MAX).start().unwrap_err();
+    assert!(error.to_string().contains("must be at most 3600s"), "{error}");
     let error = Member::standalone().recover_after(seconds(20)).start().unwrap_err();
     assert!(matches!(error, MemberError::RecoveryWithoutAnchor), "{error}");
-    with_wait(Duration::from_millis(21_001)).session_ttl(seconds(11)).start().unwrap();
+    let longest = with_wait(Duration::from_millis(21_001)).outlast_anchor_outage(seconds(3_600));
+    longest.session_ttl(seconds(11)).start().unwrap();
 }

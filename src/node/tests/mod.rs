@@ -24,6 +24,8 @@ mod limits;
 mod members;
 mod mistakes;
 mod neighbors;
+#[cfg(feature = "tcp")]
+mod permits;
 mod proposals;
 mod readiness;
 mod reads;

@@ -61,6 +61,18 @@ impl Deployment {
 }
 
 #[test]
+fn first_calls_outlast_the_longer_wait_after_the_loss_of_all_voters() {
+    let mut world = Deployment::ideal(true, 0);
+    world.anchor_outage = Some(seconds(100));
+    world.start_until_ready(2).unwrap();
+    world.run_for(seconds(3)).unwrap();
+    assert_eq!(world.anchor().record().unwrap().wait, Some(seconds(130)));
+    world.kill(1);
+    world.replace(&[0]);
+    world.assert_first_calls_succeed(0);
+}
+
+#[test]
 fn first_calls_outlast_the_first_founding_and_each_kind_of_recovery() {
     let mut world = Deployment::ideal(true, 0);
     let pod = world.start(PRODUCTION);

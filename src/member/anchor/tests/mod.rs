@@ -2,7 +2,9 @@
 
 mod activity;
 mod calls;
+mod invitations;
 mod members;
+mod outages;
 mod outsiders;
 mod recoveries;
 mod rescues;

@@ -85,6 +85,7 @@ impl Deployment {
         self.run_for(seconds(3))?;
         let new = self.replace_voters();
         self.run_for(2 * BOUND)?;
+        self.is_unattended = false;
         self.rescue(new, true)?.map_err(|error| error.to_string())
     }
 

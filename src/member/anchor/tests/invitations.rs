@@ -1,0 +1,102 @@
+//! The turns that a new instance and the renewals take.
+
+use super::{super::record::Invitation, *};
+use crate::release::Release;
+
+fn invitation(seconds: u64, nonces: &[u64]) -> Option<Invitation> {
+    Some(Invitation { pause: Duration::from_secs(seconds), nonces: nonces.to_vec() })
+}
+
+impl Instance {
+    /// Lets the process with the nonce 0 ask for an invitation.
+    fn hear_request(&mut self, call_seconds: u64) {
+        let asks_with_call_time = Some(Duration::from_secs(call_seconds));
+        self.hear(Anchored { asks_with_call_time, ..Anchored::default() });
+    }
+}
+
+#[test]
+fn a_newcomer_applies_only_if_anybody_may_or_it_is_invited_or_the_renewal_is_overdue() {
+    for (recorded, seconds, remaining) in [
+        (None, 0, None),
+        (invitation(5, &[9, NONCE]), 0, invitation(5, &[9])),
+        (invitation(0, &[]), 10, invitation(0, &[])),
+        (invitation(5, &[9]), 15, invitation(5, &[9])),
+    ] {
+        let mut newcomer = Instance::new(State::Running, 0);
+        newcomer.record().invitation = recorded;
+        newcomer.run(seconds);
+        assert_eq!(newcomer.writes, 0);
+        assert_eq!(newcomer.protocol.asks_for_invitation().is_some(), seconds > 0);
+        newcomer.run(2);
+        assert_eq!(newcomer.record().applicants, [NONCE]);
+        assert_eq!(newcomer.record().invitation, remaining);
+        assert_eq!(newcomer.protocol.asks_for_invitation(), None);
+    }
+}
+
+#[test]
+fn a_newcomer_that_is_not_invited_blames_the_connection_and_asks_only_while_its_anchor_works() {
+    let mut newcomer = Instance::new(State::Running, 0);
+    newcomer.record().invitation = invitation(0, &[]);
+    newcomer.run(2);
+    newcomer.assert_waits_for("check that this instance can connect");
+    newcomer.fails_reads = true;
+    newcomer.run(2);
+    assert_eq!(newcomer.protocol.asks_for_invitation(), None);
+}
+
+#[test]
+fn a_leader_invites_at_once_and_pauses_until_the_process_has_applied_or_its_time_is_over() {
+    // No call takes more than 5 s, whatever a peer claims.
+    for (call_seconds, pause, applies) in [(3, 11, false), (3, 11, true), (3_600, 17, false)] {
+        let mut leader = Instance::voter_with_leader(Some(1));
+        leader.run(2);
+        leader.hear_request(call_seconds);
+        leader.run(1);
+        assert_eq!(leader.record().invitation, invitation(pause, &[0]));
+
+        let writes = leader.writes;
+        if applies {
+            leader.record().applicants = vec![0];
+            leader.record().invitation = invitation(pause, &[]);
+            leader.run(5);
+            assert_eq!(leader.record().invitation, None);
+        } else {
+            leader.run(pause as u32 - 2);
+            assert_eq!(leader.writes, writes);
+            leader.run(7);
+        }
+        assert_eq!(leader.writes, writes + 1);
+    }
+}
+
+#[test]
+fn a_mark_is_cancelled_despite_an_invitation() {
+    let mut leader = Instance::voter_with_leader(Some(1));
+    leader.record().state = State::Rescuing { allows_empty: false };
+    leader.record().invitation = invitation(60, &[9]);
+    leader.run(1);
+    assert_eq!(leader.record().state, State::Running);
+}
+
+#[test]
+fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
+    for (permit_seconds, renews) in [(0, true), (3, true), (4, false)] {
+        let mut leader = Instance::under_setting(1);
+        leader.record().invitation = invitation(60, &[9]);
+        leader.report_permit().until = Some(Duration::from_secs(permit_seconds));
+        assert_eq!(leader.run(1).is_some(), renews, "{permit_seconds}");
+    }
+}
+
+#[test]
+fn a_leader_under_a_setting_reserves_the_pause_if_the_rules_allow_that() {
+    for (release, permit_seconds) in [(Release::V0_7, 4), (Release::V0_8, 15)] {
+        let mut leader = Instance::under_setting(1);
+        leader.member().status.release = release;
+        leader.hear_request(3);
+        let Some(Step::RequestPermit(needs)) = leader.run(1) else { panic!("it does not renew") };
+        assert_eq!(needs.permit_time, Duration::from_secs(permit_seconds));
+    }
+}
