@@ -237,6 +237,7 @@ fn a_permit_under_another_setting_is_not_inherited() {
 }
 
 #[test]
+#[cfg(feature = "sim")]
 fn the_rules_of_0_7_allow_only_the_permit_of_the_setting() {
     // A recovery from a survivor does not finish an upgrade.
     let mut cluster = Cluster::new(0);

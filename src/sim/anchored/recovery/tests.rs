@@ -78,6 +78,10 @@ fn a_leader_whose_anchor_is_too_slow_hands_over_even_to_a_new_learner() {
     fn script(world: &mut Deployment) -> Result<(), String> {
         let new = world.start(PRODUCTION);
         world.wait_until("it is ready", |world| world.is_ready(new))?;
+        // The first slow call is a read, so the permit was granted without a reserve for it.
+        let before = world.anchor().text();
+        world.wait_until("the record is renewed", |world| world.anchor().text() != before)?;
+        world.run_for(seconds(1))?;
         world.anchor().slowness.insert(0, Duration::from_millis(4_500));
         world.run_for(seconds(25))?;
         ensure(world.leader(PRODUCTION) == Some(new), "the slow pod still leads")?;
