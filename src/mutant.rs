@@ -249,6 +249,7 @@ mutants! {
     SentRenewalIgnored, "sent-renewal-ignored", "outage", "a list without a reply binds nobody";
     DeposedLeaderRenews, "deposed-leader-renews", "outage", "an old list of voters is recorded";
     RenewalUndercutsPermit, "renewal-undercuts-permit", "outage", "the wait shrinks too early";
+    FollowerAllowsRescue, "follower-allows-rescue", "outage", "a rescue outruns a permit";
     NeverMakesRoom, "never-makes-room", "outage", "renewals keep a new instance from applying";
     // Tie-breaks, in the order of their rules.
     RestoresOffer, "restores-offer", "tie-break", "a deleted offer is written again";

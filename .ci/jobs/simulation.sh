@@ -26,7 +26,7 @@ swarm() {
     "$program" --anchored --seeds 500
     "$program" --recovery --seeds 500
     "$program" --tie-breaks --seeds 624
-    "$program" --outages --seeds 940
+    "$program" --outages --seeds 943
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done

@@ -8,6 +8,7 @@ use std::{
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::{Api, Client, Config, ResourceExt as _, api::PostParams};
 use quorate::member::Anchor;
+use tokio::task::spawn_blocking;
 
 use crate::{link::Link, report::with_causes};
 
@@ -60,8 +61,10 @@ impl KubernetesLease {
     pub fn from_config(mut config: Config, name: impl Into<String>) -> Result<Self, kube::Error> {
         config.default_retry = false;
         let namespace = config.default_namespace.clone();
-        let link = Link::new(Some(Client::try_from(config.clone())?));
-        let transport = Transport::Owned { config: Box::new(config), link };
+        // This client only checks the configuration. It has no connection yet, and only a client of
+        // the link goes on connecting after a dropped call.
+        Client::try_from(config.clone())?;
+        let transport = Transport::Owned { config: Box::new(config), link: Link::new() };
         Ok(Self { transport, namespace, name: name.into(), creates: false, known: None })
     }
 
@@ -218,7 +221,11 @@ impl Transport {
             }
             Self::Owned { config, link } => (Config::clone(config), link),
         };
-        let connect = async move { Client::try_from(config).map_err(ClientFailure) };
+        // kube reads files and may run a credential plugin, which must not block the runtime.
+        let connect = async move {
+            let created = spawn_blocking(move || Client::try_from(config).map_err(ClientFailure));
+            created.await.map_err(io::Error::from)?
+        };
         let request = move |client: Client| async move {
             match request(Api::default_namespaced(client.clone())).await {
                 Err(error) if !is_from_working_server(&error) => Err(ClientFailure(error)),
@@ -234,9 +241,7 @@ impl Clone for Transport {
     fn clone(&self) -> Self {
         match self {
             Self::Provided(client) => Self::Provided(client.clone()),
-            Self::Owned { config, .. } => {
-                Self::Owned { config: config.clone(), link: Link::new(None) }
-            }
+            Self::Owned { config, .. } => Self::Owned { config: config.clone(), link: Link::new() },
         }
     }
 }

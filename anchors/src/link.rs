@@ -24,8 +24,8 @@ pub(crate) struct Link<C> {
 }
 
 impl<C: Send + 'static> Link<C> {
-    pub(crate) fn new(connection: Option<C>) -> Self {
-        Self { idle: Slot::new(connection), attempts: Vec::new() }
+    pub(crate) fn new() -> Self {
+        Self { idle: Slot::new(None), attempts: Vec::new() }
     }
 
     /// Runs `request` on the idle connection if that `is_open`, and otherwise after `connect`.
@@ -130,7 +130,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_connection_is_used_however_late_in_a_call_it_is_established() {
         for seconds in 0..=26 {
-            let mut link = Link::new(None);
+            let mut link = Link::new();
             let connect_time = Duration::from_secs(seconds);
             let calls = async { while !call(&mut link, sleep(connect_time)).await {} };
             // The first request, the rest of a dropped call, and the request that succeeds.
@@ -142,11 +142,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_attempt_that_hangs_delays_no_fast_one_and_gives_way_to_a_slow_one() {
-        let mut link = Link::new(None);
+        let mut link = Link::new();
         assert!(!call(&mut link, pending()).await);
         assert!(call(&mut link, async {}).await);
 
-        let mut link = Link::new(None);
+        let mut link = Link::new();
         assert!(!call(&mut link, pending()).await);
         let calls = async { while !call(&mut link, sleep(Duration::from_secs(9))).await {} };
         timeout(DEADLINE, calls).await.unwrap();
@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn at_most_two_attempts_run_and_they_end_with_the_link() {
         let sockets = Arc::new(());
-        let mut link = Link::new(None);
+        let mut link = Link::new();
         for _ in 0..20 {
             let socket = Arc::clone(&sockets);
             let hang = async move {

@@ -139,7 +139,7 @@ impl PostgresRow {
                 result
             })
         };
-        Self { name: name.into(), connect: Box::new(connect), link: Link::new(None), unreported }
+        Self { name: name.into(), connect: Box::new(connect), link: Link::new(), unreported }
     }
 
     /// Runs `statement`, and returns the first column of its row, if it has one.

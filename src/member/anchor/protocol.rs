@@ -400,7 +400,7 @@ impl Protocol {
     /// Explains why this instance has not been able to join the cluster that `record` describes.
     fn reason_not_admitted(&self, record: &Record, reading: &Reading, facts: &Facts<'_>) -> String {
         let members = record.members.join(", ");
-        let is_renewed = facts.now < reading.since + overdue_after(record);
+        let is_renewed = facts.now < reading.since + self.overdue_after(record);
         if is_renewed && !record.applicants.contains(&self.nonce) && self.may_apply(reading) {
             "applying for admission in the anchor: if this persists, other instances keep writing \
              first, so check that this instance can connect to them"
@@ -637,11 +637,6 @@ impl Departure {
 pub(in crate::member) fn running_record(status: &Status) -> Record {
     let lineages = iter::once(status.lineage).chain(status.predecessors.iter().copied());
     Record::new(State::Running, lineages.collect(), status.zxid.as_u64())
-}
-
-/// Returns the time after which the next renewal of `record` is overdue.
-fn overdue_after(record: &Record) -> Duration {
-    OVERDUE + record.invitation.as_ref().map_or(Duration::ZERO, |invitation| invitation.pause)
 }
 
 fn blank_record() -> Record {

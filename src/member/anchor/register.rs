@@ -304,6 +304,22 @@ impl Register {
         self.call_times.iter().copied().max().unwrap_or_default()
     }
 
+    /// Like [`call_time`](Self::call_time), but ignores the slowest call, which may be the only
+    /// slow one.
+    pub(super) fn repeated_call_time(&self) -> Duration {
+        let (mut longest, mut second) = (Duration::ZERO, Duration::ZERO);
+        for &time in &self.call_times {
+            second = second.max(time.min(longest));
+            longest = longest.max(time);
+        }
+        second
+    }
+
+    /// Returns whether the last read has failed.
+    pub(super) fn cannot_read(&self) -> bool {
+        self.read_error.is_some()
+    }
+
     /// Returns the number that the next call gets.
     pub(super) fn next_number(&self) -> u64 {
         self.calls + 1

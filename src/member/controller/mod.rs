@@ -270,11 +270,15 @@ impl Controller {
             Waiting::Voters(ids)
                 if self.status().is_some_and(|own| own.recover_after.is_some()) =>
             {
-                format!(
+                let mut text = format!(
                     "no leader can be elected without {}: unless they return, the cluster \
                      recovers by itself",
                     self.directory.name(ids)
-                )
+                );
+                if let Some(prospect) = self.anchor.as_ref().and_then(Protocol::describe_recovery) {
+                    text.push_str(&format!("; {prospect}"));
+                }
+                text
             }
             _ => waiting.describe(|ids| self.directory.name(ids)),
         }

@@ -31,8 +31,9 @@ impl Controller {
         };
         let is_record_stale = anchor.is_record_stale(status, now);
         let is_gated = status.waiting == Some(Waiting::Anchor);
-        // A leader that cannot commit renews nothing, which is no fault of the anchor.
-        let is_stalled = is_gated && status.is_stalled;
+        // A leader that cannot commit renews nothing, which is no fault of the anchor. But without
+        // the anchor, one of two voters cannot go on after a restart of the other either.
+        let is_stalled = is_gated && status.is_stalled && !anchor.has_error();
         let is_paused = is_gated && !is_stalled;
         let cannot_recover =
             status.recovery.is_some() && status.leader.is_none() && anchor.has_error();

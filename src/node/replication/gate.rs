@@ -27,6 +27,8 @@ pub(super) struct Gate {
     /// The number of requests for a permit so far.
     #[cfg(feature = "tcp")]
     pub(super) requests: u64,
+    /// The time at which the last confirmed read round began.
+    pub(super) confirmed_at: Option<Duration>,
     /// The time since which the gate has been closed.
     closed_since: Option<Duration>,
 }

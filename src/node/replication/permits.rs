@@ -35,6 +35,10 @@ pub(crate) struct PermitRequest {
     pub(crate) commit: Commit,
     /// The position of this request among those of its term.
     pub(crate) number: u64,
+    /// The times that the owner has asked for.
+    pub(crate) needs: PermitNeeds,
+    /// The latest time after which a quorum has confirmed that the node leads.
+    pub(crate) confirmed_at: Option<Duration>,
     pub(crate) setting: Option<RecoverySetting>,
     pub(crate) zxid: Zxid,
     /// Whether the cluster was founded under a setting, and with an empty tree.
@@ -131,14 +135,13 @@ impl Node {
     }
 
     /// Chooses the length of the next permit, and the waits that the record needs for it.
-    fn plan_renewal(&self, mut needs: PermitNeeds) -> Option<PermitRequest> {
+    fn plan_renewal(&self, asked: PermitNeeds) -> Option<PermitRequest> {
         let gate = &self.leadership.as_ref()?.gate;
         let now = self.clock.counted_until;
         let setting = self.namespace.recovery();
         // A deposed leader of 0.7 could replace a longer wait with that of the setting.
-        if self.namespace.release() < Release::V0_8 {
-            needs = PermitNeeds::default();
-        }
+        let has_rules = self.namespace.release() >= Release::V0_8;
+        let needs = if has_rules { asked } else { PermitNeeds::default() };
 
         let least = setting.map_or(Duration::ZERO, |setting| setting.wait.permit_time());
         let until = now.saturating_add(needs.permit_time.max(least));
@@ -167,6 +170,8 @@ impl Node {
             lineage: self.namespace.lineage(),
             commit: Commit { term: self.consensus.term(), index: self.consensus.commit() },
             number: gate.requests + 1,
+            needs: asked,
+            confirmed_at: gate.confirmed_at,
             setting,
             zxid: self.namespace.zxid(),
             started_empty: self.inherited_lineages() == Some(0),

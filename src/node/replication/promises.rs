@@ -83,6 +83,13 @@ impl Node {
         }
     }
 
+    /// Notes that a quorum has confirmed a read round that `began` at this time.
+    pub(in crate::node) fn note_confirmed_round(&mut self, began: Duration) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.gate.confirmed_at = Some(began);
+        }
+    }
+
     /// Returns the notice for the response to a read round of `follower`.
     pub(in crate::node) fn permit_notice(&mut self, follower: NodeId) -> Option<PermitNotice> {
         let permit = self.leadership.as_ref()?.gate.permit.as_ref()?;
@@ -104,7 +111,10 @@ impl Node {
     }
 
     /// Notes a promise. The next drain uses it, because only then is its time of arrival known.
-    pub(in crate::node) fn handle_promise(&mut self, from: NodeId, promise: PermitPromise) {
+    pub(in crate::node) fn handle_promise(&mut self, from: NodeId, mut promise: PermitPromise) {
+        if Mutant::LapsedPermitRevives.active() && !self.may_serve() {
+            promise.asked_at = self.clock.counted_until;
+        }
         if promise.term != self.consensus.term() || promise.asked_at > self.clock.counted_until {
             return;
         }

@@ -187,6 +187,7 @@ impl Node {
     ) -> Option<Duration> {
         let confirmed = self.reads.rounds.confirm(context, self.clock.tick)?;
         self.freshness.confirmed(index, confirmed.began);
+        self.note_confirmed_round(confirmed.began);
         if !confirmed.reads.is_empty() {
             self.reads.at_index.entry(index).or_default().extend(confirmed.reads);
         }

@@ -31,7 +31,10 @@ fn anchored(builder: crate::ConfigBuilder) -> crate::ConfigBuilder {
 
 /// Returns a cluster under the shortest setting, which member 1 leads.
 fn cluster(voters: u64) -> Cluster {
-    cluster_with(voters, |member, builder| if member == id(1) { anchored(builder) } else { builder })
+    cluster_with(
+        voters,
+        |member, builder| if member == id(1) { anchored(builder) } else { builder },
+    )
 }
 
 fn cluster_with(
@@ -186,6 +189,28 @@ fn a_promise_to_another_term_or_from_the_future_does_not_count() {
         run(&mut cluster, seconds(1));
         assert_eq!(remaining(&mut cluster), seconds(if counts { 9 } else { 4 }));
     }
+}
+
+#[test]
+fn a_promise_that_arrives_after_a_lapse_does_not_count() {
+    let mut cluster = cluster(2);
+    renew(&mut cluster, OUTLASTING);
+    cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndex { .. }));
+    run(&mut cluster, seconds(11));
+    let term = cluster.node(id(1)).status().term;
+    let promise = PermitPromise { term, asked_at: cluster.now - seconds(2) };
+    cluster.node(id(1)).handle_promise(id(2), promise);
+    run(&mut cluster, seconds(1));
+    assert_eq!(remaining(&mut cluster), Duration::ZERO);
+}
+
+#[test]
+fn a_request_tells_when_a_quorum_has_last_confirmed_the_leader() {
+    let mut cluster = cluster(2);
+    renew(&mut cluster, PermitNeeds::default());
+    run(&mut cluster, seconds(5));
+    let confirmed_at = renew(&mut cluster, PermitNeeds::default()).confirmed_at.unwrap();
+    assert!(cluster.now - confirmed_at <= seconds(1));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{Protocol, overdue_after};
+use super::{OVERDUE, Protocol};
 use crate::{
     config::recovery::round_up_to_seconds,
     member::anchor::{
@@ -34,9 +34,21 @@ impl Protocol {
     /// Returns whether this process may add itself to the applicants in the record of `reading`.
     pub(super) fn may_apply(&self, reading: &Reading) -> bool {
         let Some(record) = &reading.record else { return false };
-        let Some(invitation) = &record.invitation else { return true };
+        let is_welcome = match &record.invitation {
+            Some(invitation) => invitation.nonces.contains(&self.nonce),
+            // Only a cluster with the rules of 0.8 has an offer, and is certain to invite. If its
+            // anchor has just become slow, it needs a write of its own to say so.
+            None => record.offer.is_none() || self.register.call_time() <= FAST_CALL_MAX,
+        };
         // A leader that has lost the anchor invites nobody, but its followers can admit a process.
-        invitation.nonces.contains(&self.nonce) || reading.abandoned_for() >= overdue_after(record)
+        is_welcome || reading.abandoned_for() >= self.overdue_after(record)
+    }
+
+    /// Returns the time after which the next renewal of `record` is overdue, even if it has lost a
+    /// race.
+    pub(super) fn overdue_after(&self, record: &Record) -> Duration {
+        let pause = record.invitation.as_ref().map_or(Duration::ZERO, |known| known.pause);
+        OVERDUE + pause + 4 * self.register.call_time()
     }
 
     /// Adds this process to the applicants in `record`, which uses up its invitation.

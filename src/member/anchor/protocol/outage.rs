@@ -95,7 +95,7 @@ impl Protocol {
     }
 
     /// Says when a recovery follows, or returns `None` if the cluster needs a rescue.
-    pub(super) fn describe_recovery(&self) -> Option<String> {
+    pub(in crate::member) fn describe_recovery(&self) -> Option<String> {
         let wait = self.outages.recovery_wait?;
         let mut text = format!(
             "a recovery follows once the record has not been renewed for {wait:?}{}",

@@ -54,6 +54,16 @@ impl Protocol {
                 self.mark_if_abandoned(facts);
                 Some(Decision::default())
             }
+            // A rescue waits only for leases, and a leader that cannot see it may have minutes of its
+            // permit left. This member does not know how many, so it writes an endless wait.
+            Relation::Rescuing
+                if status.working_leader().is_some()
+                    && !self.is_marked()
+                    && !Mutant::FollowerAllowsRescue.active() =>
+            {
+                self.write_renewal(own.clone(), status, facts);
+                Some(Decision::default())
+            }
             Relation::Rescuing => Some(self.try_to_found(facts)),
             Relation::Unrelated if !Mutant::OverwritesUnrelated.active() => {
                 Some(self.decide_beside_unrelated_record(own, member, facts))

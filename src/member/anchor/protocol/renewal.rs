@@ -9,6 +9,8 @@ use std::time::Duration;
 use super::Protocol;
 use crate::{
     config::RecoverySetting,
+    consensus::Commit,
+    driver::probes::stopping::voters,
     id::Lineage,
     member::anchor::{
         facts::{Decision, Facts, Standing, Step},
@@ -43,6 +45,10 @@ struct Tenure {
     renewed_until: Option<Duration>,
     /// The end of the permit in the node's last status, where it may be inherited or extended.
     reported_until: Option<Duration>,
+    /// Whether the record lists the voters, and another member has got a vote since.
+    has_unlisted_voter: bool,
+    /// The last time at which the record had no commit, so that a later leader may have written it.
+    doubted_at: Option<Duration>,
 }
 
 impl Tenure {
@@ -113,7 +119,12 @@ impl Protocol {
         }
         // The successor cannot extend the permit. If the anchor turns out to fail for it too, an
         // earlier handover would have stopped the cluster early.
-        let permit_until = tenure.permit_until().unwrap_or_default();
+        let mut permit_until = tenure.permit_until().unwrap_or_default();
+        // An unlisted voter could not recover the cluster soon. Another voter that can still read
+        // the record can probably also list it, so the handover does not wait for the extensions.
+        if tenure.has_unlisted_voter && self.register.cannot_read() {
+            permit_until = tenure.renewed_until.unwrap_or(permit_until);
+        }
         let since = permit_until.saturating_sub(HANDOVER_TIME).max(tenure.began_at + HANDOVER_TIME);
         if now >= since { Some(since) } else { None }
     }
@@ -166,11 +177,21 @@ impl Protocol {
                 first_renewed_at: None,
                 renewed_until: None,
                 reported_until: None,
+                has_unlisted_voter: false,
+                doubted_at: None,
             });
             self.register.read_now();
         }
         if let Some(tenure) = &mut self.renewals.tenure {
             tenure.reported_until = status.permit.and_then(|permit| permit.until);
+            let Some(record) = self.register.record() else { return };
+            tenure.has_unlisted_voter = record
+                .listed
+                .as_ref()
+                .is_some_and(|listed| voters(status).any(|id| !listed.ids.contains(&id)));
+            if record.commit == Commit::default() {
+                tenure.doubted_at = Some(facts.now);
+            }
         }
     }
 
@@ -185,6 +206,10 @@ impl Protocol {
             Some(request) if Some(request.lineage) == own.lineage() => request.clone(),
             _ => return self.ask_for_request(status, facts),
         };
+        // A process that has asked since would be invited without a reserve for its write.
+        if request.needs.permit_time < self.permit_needs(status, facts).permit_time {
+            return self.ask_for_request(status, facts);
+        }
         // The permit of a later leader rests on the waits and the voters that it has written.
         let is_deposed = request.term() < self.register.latest_commit(request.lineage).term;
         if is_deposed && !Mutant::DeposedLeaderRenews.active() {
@@ -200,7 +225,9 @@ impl Protocol {
         own.listed.clone_from(&request.listed);
         // This leader may have been deposed all the same, because release 0.7 drops the commit from
         // the record. Its successor may then hold a longer permit.
-        if own.zxid < record.zxid && !Mutant::StaleLeaderLowersWait.active() {
+        let doubted_at = self.renewals.tenure.and_then(|tenure| tenure.doubted_at);
+        let is_in_doubt = doubted_at.is_some() && request.confirmed_at <= doubted_at;
+        if (is_in_doubt || own.zxid < record.zxid) && !Mutant::StaleLeaderLowersWait.active() {
             own.listed = None;
             own.wait = match (own.wait, record.wait) {
                 (Some(own), Some(recorded)) => Some(own.max(recorded)),
@@ -227,7 +254,8 @@ impl Protocol {
 
     /// Returns the times for which the next permit should last, so that the cluster does not pause.
     fn permit_needs(&self, status: &Status, facts: &Facts<'_>) -> PermitNeeds {
-        let call_time = self.register.call_time();
+        // One slow call must not delay a recovery, and the usual permit outlasts it.
+        let call_time = self.register.repeated_call_time();
         let mut permit_time = call_time * RENEWAL_CALLS + TURNS_TIME;
         // A longer permit delays a recovery, so an instance that is alone does without this.
         if status.members.len() > 1 || !facts.peers.is_empty() {

@@ -1,7 +1,10 @@
 //! The turns that a new instance and the renewals take.
 
-use super::{super::record::Invitation, *};
-use crate::release::Release;
+use super::{
+    super::record::{Invitation, Offer},
+    *,
+};
+use crate::{consensus::OfferId, release::Release};
 
 fn invitation(seconds: u64, nonces: &[u64]) -> Option<Invitation> {
     Some(Invitation { pause: Duration::from_secs(seconds), nonces: nonces.to_vec() })
@@ -98,5 +101,31 @@ fn a_leader_under_a_setting_reserves_the_pause_if_the_rules_allow_that() {
         leader.hear_request(3);
         let Some(Step::RequestPermit(needs)) = leader.run(1) else { panic!("it does not renew") };
         assert_eq!(needs.permit_time, Duration::from_secs(permit_seconds));
+    }
+}
+
+#[test]
+fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
+    let mut leader = Instance::under_setting(1);
+    leader.member().status.release = Release::V0_8;
+    leader.run(1);
+    let request = leader.permit_request();
+    leader.protocol.set_permit_request(request);
+    leader.hear_request(3);
+    let Some(Step::RequestPermit(needs)) = leader.turn() else { panic!("it does not ask again") };
+    assert_eq!((needs.permit_time, leader.writes), (Duration::from_secs(15), 0));
+}
+
+#[test]
+fn a_newcomer_with_a_slow_call_waits_for_its_name_if_the_cluster_is_known_to_invite() {
+    for (has_offer, milliseconds, applies) in
+        [(true, 500, true), (true, 501, false), (false, 501, true)]
+    {
+        let mut newcomer = Instance::new(State::Running, 0);
+        let offer = Offer { id: OfferId::MAX, winner: None };
+        newcomer.record().offer = has_offer.then_some(offer);
+        newcomer.call_time = Duration::from_millis(milliseconds);
+        newcomer.run(5);
+        assert_eq!(newcomer.writes, usize::from(applies));
     }
 }

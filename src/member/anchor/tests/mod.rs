@@ -41,6 +41,8 @@ struct Instance {
     restarting: Vec<Lineage>,
     fails_reads: bool,
     fails_writes: bool,
+    /// The time that passes during each call.
+    call_time: Duration,
     now: Duration,
     reads: usize,
     /// The number of writes that have taken effect.
@@ -82,6 +84,7 @@ impl Instance {
             permits: 0,
             fails_reads: false,
             fails_writes: false,
+            call_time: Duration::ZERO,
             now: Duration::ZERO,
             reads: 0,
             writes: 0,
@@ -146,7 +149,7 @@ impl Instance {
         last
     }
 
-    /// Takes one turn after 100 ms, and answers its call at once.
+    /// Takes one turn after 100 ms, and answers its call.
     fn turn(&mut self) -> Option<Step> {
         self.now += Duration::from_millis(100);
         let standing = match &self.position {
@@ -174,6 +177,7 @@ impl Instance {
         self.warning = decision.warning;
         if let Some(call) = decision.call {
             let reply = self.answer(call.request);
+            self.now += self.call_time;
             self.protocol.receive(call.number, reply, self.now);
         }
         decision.step

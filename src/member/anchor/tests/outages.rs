@@ -109,3 +109,73 @@ fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_rep
         assert_eq!(leader.protocol.hands_over_since(seconds(since)), Some(seconds(since)));
     }
 }
+
+#[test]
+fn a_leader_lists_nobody_after_a_record_without_a_commit_until_a_quorum_has_confirmed_it() {
+    let mut leader = Instance::under_setting(1);
+    leader.member().status.term = 2;
+    leader.record().wait = Some(seconds(90));
+    for (is_confirmed, wait) in [(false, 90), (false, 90), (true, 20)] {
+        while leader.turn().is_none() {}
+        let mut request = leader.permit_request();
+        request.listed = Some(ListedVoters { wait: RecoveryWait::MIN, ids: Vec::new() });
+        if !is_confirmed {
+            request.confirmed_at = Some(Duration::ZERO);
+        }
+        leader.protocol.set_permit_request(request);
+        leader.turn();
+        assert_eq!(leader.record().wait, Some(seconds(wait)));
+        assert_eq!(leader.record().listed.is_some(), is_confirmed);
+    }
+}
+
+#[test]
+fn a_follower_of_a_working_leader_cancels_a_rescue_but_no_recovery() {
+    for (leader, wait, cancels) in [(2, 30, true), (0, 30, false), (2, 5, false)] {
+        let mut follower = Instance::under_setting(leader);
+        follower.record().state = State::Rescuing { allows_empty: true };
+        follower.record().wait = Some(seconds(wait));
+        follower.run(3);
+        let record = follower.record();
+        assert_eq!(record.state == State::Running && record.wait.is_none(), cancels);
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_listed() {
+    for (listed, fails_reads, since) in [(1, true, 27), (2, true, 7), (2, false, 27)] {
+        let mut leader = Instance::under_setting(1);
+        leader.record().commit = Commit { term: 0, index: 1 };
+        let mut request = leader.permit_request();
+        let ids = vec![NodeId::new(listed).unwrap()];
+        request.listed = Some(ListedVoters { wait: RecoveryWait::MIN, ids });
+        leader.run(1);
+        leader.protocol.set_permit_request(request.clone());
+        leader.run(1);
+
+        (leader.fails_reads, leader.fails_writes) = (fails_reads, true);
+        leader.report_permit().until = Some(seconds(30));
+        leader.run(1);
+        leader.protocol.set_permit_request(request);
+        leader.turn();
+        assert_eq!(leader.protocol.hands_over_since(seconds(60)), Some(seconds(since)));
+    }
+}
+
+#[test]
+fn a_permit_covers_the_calls_that_have_been_slow_twice_and_a_successor_if_there_is_one() {
+    for (slow_calls, has_peer, permit) in [(1, true, 4), (2, true, 25), (2, false, 10)] {
+        let mut leader = Instance::under_setting(2);
+        leader.call_time = seconds(3);
+        while leader.reads < slow_calls {
+            leader.turn();
+        }
+        leader.call_time = Duration::ZERO;
+        leader.member().status.leader = NodeId::new(1);
+        if has_peer {
+            leader.hear_leader(OLD);
+        }
+        let Some(Step::RequestPermit(needs)) = leader.run(1) else { panic!("it does not renew") };
+        assert_eq!(needs.permit_time, seconds(permit));
+    }
+}

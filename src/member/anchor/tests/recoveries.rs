@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     config::{RecoverySetting, RecoveryWait},
     consensus::Commit,
-    node::PermitRequest,
+    node::{PermitNeeds, PermitRequest},
 };
 
 impl Instance {
@@ -25,6 +25,8 @@ impl Instance {
             lineage: OLD,
             commit: Commit { term, index: commit },
             number: 1,
+            confirmed_at: Some(self.now),
+            needs: PermitNeeds { permit_time: RecoveryWait::MIN / 2, ..PermitNeeds::default() },
             setting: recovery,
             zxid,
             started_empty: false,

@@ -28,7 +28,7 @@ macro_rules! scripts {
 /// Simulates instances that outlast an outage of their anchor.
 ///
 /// The first seeds each play one trap, and the next ones one event with two, three or five
-/// replicas. From seed 40 on, they try each latency of the anchor. From seed 440 on, they mix
+/// replicas. From seed 43 on, they try each latency of the anchor. From seed 443 on, they mix
 /// outages with all other faults, on any network.
 ///
 /// # Errors
@@ -219,6 +219,9 @@ const TRAPS: &[Script] = scripts! {
     promise_after_a_mark
     lose_the_reply_that_lists_a_new_voter
     wake_a_leader_with_an_old_list
+    wake_a_leader_beside_an_earlier_release
+    rescue_beside_a_leader_without_the_anchor
+    survive_as_the_newest_voter
     lose_an_anchor_that_has_become_fast
     join_at_a_slow_anchor
 };

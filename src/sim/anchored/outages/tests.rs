@@ -23,7 +23,7 @@ fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
 #[ignore = "slow"]
 fn no_trap_or_event_breaks_a_guarantee() {
     let scripted = TRAPS.len() + EVENTS.len() * REPLICAS.len();
-    assert_eq!([scripted, latencies::cases().len()], [40, 400], "see `run_outages`");
+    assert_eq!([scripted, latencies::cases().len()], [43, 400], "see `run_outages`");
     let mut failures = Vec::new();
     for seed in 0..scripted as u64 {
         failures.extend(run_outages(seed).err().map(|why| format!("seed {seed}: {why}")));

@@ -2,13 +2,17 @@
 //! pods, and most only have to pass the checks that run after every step.
 
 use super::{OUTAGE, Outage};
-use crate::sim::{
-    anchored::{
-        Deployment, PRODUCTION, ensure,
-        recovery::{BOUND, long_wait, seconds},
-        register::Latency,
+use crate::{
+    consensus::Commit,
+    member::{RescueError, anchor::Record},
+    sim::{
+        anchored::{
+            Deployment, PRODUCTION, ensure,
+            recovery::{BOUND, long_wait, seconds},
+            register::Latency,
+        },
+        runner::Runner as _,
     },
-    runner::Runner as _,
 };
 
 impl Deployment {
@@ -95,6 +99,48 @@ impl Deployment {
 
     /// The old leader would list itself, and its successor would not ask for its promises.
     pub(super) fn wake_a_leader_with_an_old_list(&mut self) -> Result<(), String> {
+        // In a cluster without writes, the zxid would not expose the old leader either.
+        self.wake_an_old_leader(|record| record.zxid = 0)
+    }
+
+    /// The same, after an instance of 0.7 has applied.
+    pub(super) fn wake_a_leader_beside_an_earlier_release(&mut self) -> Result<(), String> {
+        self.wake_an_old_leader(|record| {
+            (record.zxid, record.commit, record.listed) = (0, Commit::default(), None);
+        })
+    }
+
+    /// An operator takes the cluster for dead, and only the followers can tell the anchor otherwise.
+    pub(super) fn rescue_beside_a_leader_without_the_anchor(&mut self) -> Result<(), String> {
+        self.is_unattended = false;
+        self.anchor_outage = Some(3 * OUTAGE);
+        self.scale_to_listed(3)?;
+        self.begin_outage(Outage::LeaderCutOff);
+        let new = self.start(PRODUCTION);
+        self.isolate(new);
+        self.run_for(seconds(5))?;
+        let outcome = self.rescue(new, true)?;
+        ensure(outcome == Err(RescueError::Renewed), &format!("the rescue ends with {outcome:?}"))
+    }
+
+    /// A voter that is promoted while only the leader lacks the anchor gets listed all the same.
+    pub(super) fn survive_as_the_newest_voter(&mut self) -> Result<(), String> {
+        self.anchor_outage = Some(3 * OUTAGE);
+        self.scale_to_listed(2)?;
+        self.begin_outage(Outage::LeaderCutOff);
+        self.without_pause(|world| {
+            let third = world.start(PRODUCTION);
+            world.wait_until("it votes", |world| world.voters(PRODUCTION).contains(&third))?;
+            world.run_for(seconds(15))
+        })?;
+        self.heal();
+        self.kill(0);
+        self.kill(1);
+        self.forget_writes(PRODUCTION);
+        self.expect_recovery(BOUND)
+    }
+
+    fn wake_an_old_leader(&mut self, edit: fn(&mut Record)) -> Result<(), String> {
         self.scale_to_listed(4)?;
         let old = self.leader(PRODUCTION).ok_or("there is no leader")?;
         let id = self.status(old).ok_or("the leader is down")?.id;
@@ -104,8 +150,7 @@ impl Deployment {
         self.leave_the_anchor_to(old);
         let listed = self.anchor().record().and_then(|record| record.listed);
         ensure(listed.is_some_and(|listed| !listed.ids.contains(&id)), "it is still listed")?;
-        // In a cluster without writes, the zxid would not expose the old leader either.
-        self.edit_record(|record| record.zxid = 0)?;
+        self.edit_record(edit)?;
         self.without_recovery(|world| world.without_pause(|world| world.run_for(seconds(45))))
     }
 
@@ -126,13 +171,28 @@ impl Deployment {
         self.wait_until("the wait is as before", |world| wait(world) == Some(seconds(20)))
     }
 
+    /// The anchor is slow only for a new pod, and then becomes slow for all just as five more start.
     pub(super) fn join_at_a_slow_anchor(&mut self) -> Result<(), String> {
         self.anchor_outage = None;
         let time = seconds(3);
-        self.anchor().latency =
-            Latency { read: time, write: time, has_jitter: false, percent_before: 100 };
         self.scale_to(1)?;
-        self.without_pause(|world| world.join_in_time(5))
+        self.without_pause(|world| {
+            let new = world.start(PRODUCTION);
+            world.anchor().slowness.insert(new, time);
+            let joined = world.run_until(BOUND, |world| world.is_ready(new).then_some(()))?;
+            joined.ok_or_else(|| "the slow pod has not joined".to_owned())
+        })?;
+        self.heal();
+
+        for (replicas, percent_before) in [(1, 0), (1, 100), (3, 0), (3, 100)] {
+            self.anchor().latency = Latency::default();
+            self.scale_to(replicas)?;
+            self.run_for(2 * BOUND)?;
+            self.anchor().latency =
+                Latency { read: time, write: time, has_jitter: false, percent_before };
+            self.without_pause(|world| world.join_in_time(5))?;
+        }
+        Ok(())
     }
 
     /// Cuts a voter other than the leader off from all pods, and those from the anchor.
