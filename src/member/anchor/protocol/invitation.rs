@@ -72,20 +72,7 @@ impl Protocol {
         if status.recovery.is_some() && status.release < Release::V0_8 {
             return None;
         }
-        let record = self.register.record()?;
-        let mut call_time = self.register.call_time();
-        let mut nonces = Vec::new();
-        for peer in &facts.peers {
-            let Some(time) = peer.anchored.as_ref().and_then(|known| known.asks_with_call_time)
-            else {
-                continue;
-            };
-            if !record.applicants.contains(&peer.nonce) && nonces.len() < INVITED_MAX {
-                nonces.push(peer.nonce);
-                call_time = call_time.max(time.min(CALL_TIMEOUT));
-            }
-        }
-
+        let (nonces, call_time) = self.processes_to_invite(facts);
         if nonces.is_empty() {
             // At a fast anchor, a lost race costs the leader nothing, so a process need not ask.
             let is_slow = call_time > FAST_CALL_MAX;
@@ -95,6 +82,24 @@ impl Protocol {
         let round = 2 * call_time + ROUND_DELAY;
         let pause = call_time + super::POLL_INTERVAL + round * nonces.len() as u32;
         Some(Invitation { pause: round_up_to_seconds(pause).min(PAUSE_MAX), nonces })
+    }
+
+    /// Returns the nonces of the processes that ask for an invitation, and the longest time that a
+    /// call of theirs or of this instance takes.
+    pub(super) fn processes_to_invite(&self, facts: &Facts<'_>) -> (Vec<u64>, Duration) {
+        let mut nonces = Vec::new();
+        let mut call_time = self.register.call_time();
+        for peer in &facts.peers {
+            let Some(time) = peer.anchored.as_ref().and_then(|known| known.asks_with_call_time)
+            else {
+                continue;
+            };
+            if !self.lists_applicant(peer.nonce) && nonces.len() < INVITED_MAX {
+                nonces.push(peer.nonce);
+                call_time = call_time.max(time.min(CALL_TIMEOUT));
+            }
+        }
+        (nonces, call_time)
     }
 
     /// Returns whether a process waits for an invitation that the record does not have.

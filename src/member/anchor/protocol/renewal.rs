@@ -254,8 +254,11 @@ impl Protocol {
 
     /// Returns the times for which the next permit should last, so that the cluster does not pause.
     fn permit_needs(&self, status: &Status, facts: &Facts<'_>) -> PermitNeeds {
-        // One slow call must not delay a recovery, and the usual permit outlasts it.
-        let call_time = self.register.repeated_call_time();
+        // One slow call must not delay a recovery. The usual permit outlasts it, but not if the
+        // write of a new instance follows.
+        let (invited, slowest) = self.processes_to_invite(facts);
+        let call_time =
+            if invited.is_empty() { self.register.repeated_call_time() } else { slowest };
         let mut permit_time = call_time * RENEWAL_CALLS + TURNS_TIME;
         // A longer permit delays a recovery, so an instance that is alone does without this.
         if status.members.len() > 1 || !facts.peers.is_empty() {

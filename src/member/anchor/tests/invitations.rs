@@ -95,7 +95,7 @@ fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
 
 #[test]
 fn a_leader_under_a_setting_reserves_the_pause_if_the_rules_allow_that() {
-    for (release, permit_seconds) in [(Release::V0_7, 4), (Release::V0_8, 15)] {
+    for (release, permit_seconds) in [(Release::V0_7, 25), (Release::V0_8, 36)] {
         let mut leader = Instance::under_setting(1);
         leader.member().status.release = release;
         leader.hear_request(3);
@@ -113,7 +113,7 @@ fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
     leader.protocol.set_permit_request(request);
     leader.hear_request(3);
     let Some(Step::RequestPermit(needs)) = leader.turn() else { panic!("it does not ask again") };
-    assert_eq!((needs.permit_time, leader.writes), (Duration::from_secs(15), 0));
+    assert_eq!((needs.permit_time, leader.writes), (Duration::from_secs(36), 0));
 }
 
 #[test]

@@ -126,11 +126,13 @@ impl Deployment {
 
     /// Kills all voters, and starts as many pods. Returns one of those.
     fn replace_voters(&mut self) -> usize {
-        let voters = self.voters(PRODUCTION);
-        self.replace(&voters);
+        let mut new = 0;
+        for voter in self.voters(PRODUCTION) {
+            self.kill(voter);
+            new = self.start(PRODUCTION);
+        }
         self.forget_writes(PRODUCTION);
-        // A new pod gets the first free position.
-        voters[0]
+        new
     }
 }
 

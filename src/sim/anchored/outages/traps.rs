@@ -171,7 +171,7 @@ impl Deployment {
         self.wait_until("the wait is as before", |world| wait(world) == Some(seconds(20)))
     }
 
-    /// The anchor is slow only for a new pod, and then becomes slow for all just as five more start.
+    /// The anchor is slow only for a new pod, and then becomes slow for all just as more start.
     pub(super) fn join_at_a_slow_anchor(&mut self) -> Result<(), String> {
         self.anchor_outage = None;
         let time = seconds(3);
@@ -184,13 +184,18 @@ impl Deployment {
         })?;
         self.heal();
 
-        for (replicas, percent_before) in [(1, 0), (1, 100), (3, 0), (3, 100)] {
+        for (replicas, count, percent_before) in [(1, 1, 0), (1, 1, 50), (1, 5, 100), (3, 5, 0)] {
             self.anchor().latency = Latency::default();
             self.scale_to(replicas)?;
             self.run_for(2 * BOUND)?;
             self.anchor().latency =
                 Latency { read: time, write: time, has_jitter: false, percent_before };
-            self.without_pause(|world| world.join_in_time(5))?;
+            self.without_pause(|world| {
+                let leader = world.leader(PRODUCTION).ok_or("there is no leader")?;
+                world.join_in_time(count)?;
+                world.stop(leader);
+                world.run_for(BOUND)
+            })?;
         }
         Ok(())
     }
