@@ -158,7 +158,9 @@ impl Deployment {
             let machine = &self.cluster.machines[leaving];
             let controller = machine.controller().ok_or("the pod does not run")?;
             controller.lock().leave_within(LEAVE_TIMEOUT, machine.clock.at(self.cluster.now));
-            self.expect_survival(staying, 0, seconds(4) + 4 * time)?;
+            // Up to three calls precede a win, so the usual bound needs calls of at most 300 ms.
+            self.run_for(3 * time.saturating_sub(Duration::from_millis(300)))?;
+            self.expect_survival(staying, 0, seconds(4))?;
 
             self.replace(&[leaving]);
             self.heal();
