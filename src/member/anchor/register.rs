@@ -307,7 +307,8 @@ impl Register {
     /// Like [`call_time`](Self::call_time), but ignores the slowest call, which may be the only
     /// slow one.
     pub(super) fn repeated_call_time(&self) -> Duration {
-        let (mut longest, mut second) = (Duration::ZERO, Duration::ZERO);
+        let mut longest = Duration::ZERO;
+        let mut second = Duration::ZERO;
         for &time in &self.call_times {
             second = second.max(time.min(longest));
             longest = longest.max(time);

@@ -111,10 +111,10 @@ impl Builder {
     ///
     /// The cluster must have two or more voters, and keep them and its leader during the outage.
     ///
-    /// **If all voters are lost at once, the recovery takes up to `outage` and 30 s longer**, unless
-    /// an operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a process
-    /// wait for that. The loss of the only replica, a loss that a voter survives, and an orderly
-    /// stop take no longer than without this option.
+    /// **If all voters are lost at once, the recovery takes a little more than `outage` longer**,
+    /// unless an operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a
+    /// process wait for that. While the anchor works, the loss of the only replica, a loss that a
+    /// voter survives, and an orderly stop take no longer than without this option.
     ///
     /// The cluster follows the option of its leader, so a rolling update can add, change or remove
     /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.

@@ -78,7 +78,7 @@ impl Protocol {
             let is_slow = call_time > FAST_CALL_MAX;
             return if is_slow { Some(Invitation { pause: Duration::ZERO, nonces }) } else { None };
         }
-        // All of them first finish a call or a wait. Then one wins each round of a read and a write.
+        // All of them first finish a call or a wait. Then one wins each round of two calls.
         let round = 2 * call_time + ROUND_DELAY;
         let pause = call_time + super::POLL_INTERVAL + round * nonces.len() as u32;
         Some(Invitation { pause: round_up_to_seconds(pause).min(PAUSE_MAX), nonces })

@@ -66,7 +66,7 @@ impl Protocol {
         }
     }
 
-    /// Returns the shorter wait of a voter that the record lists, and the part of it that has passed.
+    /// Returns the shorter wait of a listed voter, and the part of it that has passed.
     pub(super) fn wait_as_voter(
         &self,
         reading: &Reading,
@@ -147,7 +147,9 @@ impl AnnouncedTime {
     fn describe(&self, prefix: &str) -> String {
         let Some(time) = self.0 else { return String::new() };
         let seconds = time.as_secs();
-        let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+        let hour = seconds / 3_600 % 24;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         format!("{prefix}{hour:02}:{minute:02}:{second:02} UTC")
     }
 }

@@ -54,8 +54,8 @@ impl Protocol {
                 self.mark_if_abandoned(facts);
                 Some(Decision::default())
             }
-            // A rescue waits only for leases, and a leader that cannot see it may have minutes of its
-            // permit left. This member does not know how many, so it writes an endless wait.
+            // A rescue waits only for leases, and a leader that cannot see it may have minutes of
+            // its permit left. This member does not know how many, so it writes an endless wait.
             Relation::Rescuing
                 if status.working_leader().is_some()
                     && !self.is_marked()

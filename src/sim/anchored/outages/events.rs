@@ -1,4 +1,4 @@
-//! The ordinary events. Each begins with a healthy cluster of two or more pods that have the option.
+//! The ordinary events. Each begins with a healthy cluster of two or more pods with the option.
 
 use std::time::Duration;
 

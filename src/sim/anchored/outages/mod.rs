@@ -190,8 +190,8 @@ impl Deployment {
             7 => self.cluster.network.heal(self.cluster.now),
             8 | 9 => self.heal(),
             10 => {
-                let mut draw = || self.rng.between(Duration::ZERO, seconds(3));
-                let (read, write) = (draw(), draw());
+                let read = self.rng.between(Duration::ZERO, seconds(3));
+                let write = self.rng.between(Duration::ZERO, seconds(3));
                 let percent_before = self.rng.below(101) as u32;
                 let is_slow = self.rng.chance(600_000);
                 let slow = Latency { read, write, has_jitter: true, percent_before };

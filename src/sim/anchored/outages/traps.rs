@@ -106,11 +106,13 @@ impl Deployment {
     /// The same, after an instance of 0.7 has applied.
     pub(super) fn wake_a_leader_beside_an_earlier_release(&mut self) -> Result<(), String> {
         self.wake_an_old_leader(|record| {
-            (record.zxid, record.commit, record.listed) = (0, Commit::default(), None);
+            record.zxid = 0;
+            record.commit = Commit::default();
+            record.listed = None;
         })
     }
 
-    /// An operator takes the cluster for dead, and only the followers can tell the anchor otherwise.
+    /// An operator takes the cluster for dead, and only the followers can object.
     pub(super) fn rescue_beside_a_leader_without_the_anchor(&mut self) -> Result<(), String> {
         self.is_unattended = false;
         self.anchor_outage = Some(3 * OUTAGE);

@@ -161,14 +161,27 @@ fn no_kind_of_client_trusts_a_lease_beyond_the_wait() {
     for clients in [ClientKind::Local, ClientKind::Remote] {
         // With the pauses at 14 and 17 s, the port cannot close the connection after its last ping.
         for fault in [Fault::None, Pause(3), Pause(14), Pause(17), HungDisk(3), HungDisk(9)] {
-            lose_the_anchor_with(clients, fault)
+            lose_the_anchor_with(clients, fault, None)
                 .unwrap_or_else(|why| panic!("{clients:?}, {fault:?}: {why}"));
         }
     }
 }
 
-fn lose_the_anchor_with(clients: ClientKind, fault: Fault) -> Result<(), String> {
+#[test]
+fn each_kind_of_client_keeps_its_lease_through_an_outage_but_not_beyond_the_longer_wait() {
+    for clients in [ClientKind::Local, ClientKind::Remote] {
+        lose_the_anchor_with(clients, Fault::None, Some(seconds(15)))
+            .unwrap_or_else(|why| panic!("{clients:?}: {why}"));
+    }
+}
+
+fn lose_the_anchor_with(
+    clients: ClientKind,
+    fault: Fault,
+    outage: Option<Duration>,
+) -> Result<(), String> {
     let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 1);
+    world.anchor_outage = outage;
     world.cluster.clients = clients;
     let pod = world.start(PRODUCTION);
     let trust = Trust::default();
@@ -188,13 +201,20 @@ fn lose_the_anchor_with(clients: ClientKind, fault: Fault) -> Result<(), String>
 
     let kinds = if clients == ClientKind::Local { 3 } else { 2 };
     world.wait_until("all have a lease", |_| trust.borrow().len() == kinds)?;
+    if outage.is_some() {
+        world.start(PRODUCTION);
+    }
     world.run_for(seconds(11))?;
     assert!(trust.borrow().values().all(|until| *until > now(&world)), "{trust:?}");
 
     let before = world.anchor().text();
     world.wait_until("the record is renewed", |world| world.anchor().text() != before)?;
     world.anchor().is_down = true;
-    let end_of_wait = now(&world) + seconds(20);
+    let end_of_wait = now(&world) + outage.map_or(seconds(20), |outage| outage + seconds(30));
+    if outage.is_some() {
+        world.run_for(BOUND)?;
+        assert!(trust.borrow().values().all(|until| *until > now(&world)), "{trust:?}");
+    }
     match fault {
         Fault::None => {}
         Fault::Pause(after) => {
