@@ -175,6 +175,9 @@ fn two_voters_keep_their_lock_without_the_anchor_and_say_so() {
         (records.len() > 1).then_some(())
     });
 
+    until("equal options cause no warning", || {
+        pair.iter().all(|member| member.health().warnings.is_empty()).then_some(())
+    });
     let warns = || {
         let mut warnings = pair.iter().flat_map(|member| member.health().warnings);
         warnings.any(|warning| warning.contains("runs without its anchor, and pauses at about"))

@@ -61,6 +61,7 @@ impl Node {
     /// Opens or closes the gate of this leader, and returns whether it is open.
     pub(super) fn update_gate(&mut self) -> bool {
         self.extend_permit();
+        self.bequeath_permit();
         let is_open = self.may_serve();
         let Some(leadership) = &mut self.leadership else { return false };
         if is_open {

@@ -83,6 +83,16 @@ impl Node {
         }
     }
 
+    /// Keeps the end of the permit beyond this term. The leader may also lead the next one, as it
+    /// does if it wins a tie-break.
+    pub(super) fn bequeath_permit(&mut self) {
+        let Some(leadership) = &self.leadership else { return };
+        let Some(Permit { setting, until, .. }) = leadership.gate.permit else { return };
+        let term = self.following.term;
+        self.promises.leaders_permit =
+            Some(LeadersPermit { term, setting_zxid: setting.zxid, until });
+    }
+
     /// Notes that a quorum has confirmed a read round that `began` at this time.
     pub(in crate::node) fn note_confirmed_round(&mut self, began: Duration) {
         if let Some(leadership) = &mut self.leadership {

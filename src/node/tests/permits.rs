@@ -234,6 +234,37 @@ fn a_renewal_without_a_reply_ends_the_extensions_within_its_own_wait() {
 }
 
 #[test]
+fn a_renewal_without_a_reply_makes_the_extensions_need_its_voters() {
+    for is_heard in [true, false] {
+        let mut cluster = cluster(2);
+        renew(&mut cluster, OUTLASTING);
+        cluster.join(3);
+        cluster.change(id(1), Request::AddLearner(id(3))).unwrap();
+        cluster.run(40);
+        cluster.change(id(1), Request::Promote(id(3))).unwrap();
+        cluster.node(id(1)).request_permit(OUTLASTING).unwrap();
+        cluster.lose = Box::new(move |frame| frame.from == id(3) && !is_heard);
+        run(&mut cluster, seconds(15));
+        assert_eq!(!remaining(&mut cluster).is_zero(), is_heard);
+    }
+}
+
+#[test]
+fn only_a_leader_that_has_committed_in_its_term_asks_for_a_permit() {
+    let mut cluster = cluster(2);
+    assert_eq!(cluster.node(id(2)).request_permit(SLOW), None);
+    cluster.lose =
+        Box::new(|frame| matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty()));
+    cluster.node(id(1)).transfer_leader(id(2)).unwrap();
+    cluster.run(2);
+    assert!(cluster.node(id(2)).is_leader());
+    assert_eq!(cluster.node(id(2)).request_permit(SLOW), None);
+    cluster.lose = Box::new(|_| false);
+    cluster.run(10);
+    assert!(cluster.node(id(2)).request_permit(SLOW).is_some());
+}
+
+#[test]
 fn only_the_leader_of_the_next_term_inherits_a_permit_and_it_cannot_extend_it() {
     let mut cluster = cluster(3);
     renew(&mut cluster, PermitNeeds { extended_time: seconds(60), ..SLOW });
@@ -248,6 +279,20 @@ fn only_the_leader_of_the_next_term_inherits_a_permit_and_it_cannot_extend_it() 
 
     hand_over(&mut cluster, 3);
     assert_eq!(remaining(&mut cluster), Duration::ZERO);
+}
+
+#[test]
+fn a_leader_that_is_elected_again_keeps_its_permit() {
+    let mut cluster = cluster(2);
+    let request = renew(&mut cluster, SLOW);
+    cluster.kill(id(2));
+    run(&mut cluster, seconds(2));
+    assert_eq!(cluster.leader(), None);
+    cluster.start(id(2));
+    assert_eq!(cluster.elect(), id(1));
+    let status = cluster.node(id(1)).status();
+    assert_eq!(status.term, request.term() + 1);
+    assert_eq!(status.permit.unwrap().until, Some(request.until));
 }
 
 #[test]

@@ -179,3 +179,31 @@ fn a_permit_covers_the_calls_that_have_been_slow_twice_and_a_successor_if_there_
         assert_eq!(needs.permit_time, seconds(permit));
     }
 }
+
+#[test]
+fn the_success_of_another_write_grants_no_permit() {
+    let mut leader = Instance::under_setting(1);
+    leader.fails_writes = true;
+    leader.run(1);
+    let request = leader.permit_request();
+    leader.protocol.set_permit_request(request);
+    leader.turn();
+    leader.fails_writes = false;
+    leader.record = None;
+    leader.run(3);
+    assert_eq!((leader.writes, leader.permits), (1, 0));
+}
+
+#[test]
+fn a_leader_whose_term_stays_behind_the_record_begins_a_recovery() {
+    let mut leader = Instance::under_setting(1);
+    leader.record().commit = Commit { term: 9, index: 9 };
+    for _ in 0..180 {
+        if let Some(Step::RequestPermit(_)) = leader.turn() {
+            let request = leader.permit_request();
+            leader.protocol.set_permit_request(request);
+        }
+    }
+    assert!(leader.record().is_automatic_mark());
+    assert_eq!(leader.permits, 0);
+}
