@@ -82,7 +82,7 @@ pub(in crate::member) enum Step {
     /// the anchor follows, and may take effect even if the instance crashes before the response.
     SaveIntent(Lineage),
     /// Start the first node of the cluster that this record describes.
-    Found(Record),
+    Found(Box<Record>),
     /// Start a node that joins the cluster with this lineage.
     Join(Lineage),
     /// Ask the node for a [`PermitRequest`], and pass that to the protocol.

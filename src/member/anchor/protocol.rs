@@ -385,7 +385,7 @@ impl Protocol {
 
         if record.state == State::Founding && record.lineage() == self.intent {
             if reading.is_latest(facts.now) {
-                return Decision::step(Step::Found(record));
+                return Decision::step(Step::Found(Box::new(record)));
             }
             // A stale read could show this record after a rescue has replaced it.
             self.register.replace(record);

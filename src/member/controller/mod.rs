@@ -86,7 +86,7 @@ pub(super) enum Action {
     /// Record durably that this instance may be the founder of the cluster with this lineage.
     SaveIntent(Lineage),
     /// Start the first node of the cluster that this record of the anchor describes.
-    Found(Record),
+    Found(Box<Record>),
     /// Ask the node for a [`PermitRequest`], and pass that to the protocol. Repeated until then.
     RequestPermit(PermitNeeds),
     /// Tell the node that the record has been renewed for this request.
