@@ -8,6 +8,24 @@ fn two_voters_outlast_an_anchor_that_hangs() {
 }
 
 #[test]
+fn distant_voters_with_slow_disks_join_at_a_slow_anchor_and_outlast_its_outage() {
+    let mut world = Deployment::outlasting(Conditions::FARTHEST, Faults::none(), 0);
+    let time = seconds(3);
+    world.scale_to(1).unwrap();
+    let outcome = world.with_lock_kept(|world| {
+        world.anchor().latency = Latency { read: time, write: time, ..Latency::default() };
+        world.run_for(seconds(10))?;
+        world.join_in_time(2)?;
+        world.run_for(seconds(30))?;
+        world.begin_outage(Outage::Hanging);
+        world.run_for(OUTAGE)?;
+        world.heal();
+        world.run_for(seconds(30))
+    });
+    assert_eq!(outcome, Ok(true));
+}
+
+#[test]
 fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
     let mut cases = latencies::cases();
     cases.retain(|latencies::Case { latency, instances, .. }| {
