@@ -25,6 +25,7 @@ pub(super) struct Connecting {
     dial: usize,
     lookup: Option<Lookup>,
     untried: VecDeque<SocketAddr>,
+    failed: FailedAddresses,
     /// The attempts in the order of their starts, including those that have failed.
     attempts: Vec<Attempt>,
     /// The time from which the next address is tried beside the open attempts.
@@ -42,6 +43,13 @@ struct Attempt {
     /// The time at which the attempt times out.
     until: Duration,
 }
+
+/// The socket addresses at which earlier dials have failed, beginning with the oldest failure.
+///
+/// The kernel of a frozen process still accepts connections, and so does a member that cannot
+/// serve. At the first address of a name, either would otherwise win every dial.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FailedAddresses(VecDeque<SocketAddr>);
 
 /// The state of a dial that has not failed.
 pub(super) enum Progress {
@@ -79,12 +87,18 @@ impl Connecting {
         Ok(connecting)
     }
 
+    /// Makes the dial try these addresses of its name last, and give the others more time.
+    pub(super) fn avoiding(self, failed: FailedAddresses) -> Self {
+        Self { failed, ..self }
+    }
+
     /// Starts a dial to addresses that are already resolved.
     pub(super) fn to_sockets(addresses: Vec<SocketAddr>, dial: usize) -> Self {
         Self {
             dial,
             lookup: None,
             untried: addresses.into_iter().take(ADDRESSES_MAX).collect(),
+            failed: FailedAddresses::default(),
             attempts: Vec::new(),
             next_at: Duration::ZERO,
             fault: DialFault::NoAddress,
@@ -121,7 +135,8 @@ impl Connecting {
             let Some(found) = lookup.poll(registration.service_waker()) else {
                 return Ok(Progress::Waiting(Duration::MAX));
             };
-            *self = Self::to_sockets(found.map_err(DialFault::Resolve)?, self.dial);
+            let addresses = self.failed.move_last(&found.map_err(DialFault::Resolve)?);
+            *self = Self::to_sockets(addresses, self.dial).avoiding(mem::take(&mut self.failed));
         }
         loop {
             if let Some(connected) = self.check_attempts(now) {
@@ -144,7 +159,8 @@ impl Connecting {
         self.open().next().is_some()
     }
 
-    /// Returns the longest time by which the last attempt starts after the first.
+    /// Returns the longest time by which the last attempt starts after the first, in a dial that
+    /// avoids no address.
     pub(super) fn stagger(&self) -> Duration {
         let later = (self.attempts.len() + self.untried.len()).saturating_sub(1);
         STAGGER * u32::try_from(later).expect("a dial has few addresses")
@@ -198,8 +214,34 @@ impl Connecting {
                 None
             }
         };
-        self.next_at = if stream.is_some() { now.saturating_add(STAGGER) } else { now };
+        let is_next_failed = self.untried.front().is_some_and(|next| self.failed.0.contains(next));
+        // A frozen process that is near would otherwise overtake a sound one that is far.
+        let stagger = if is_next_failed { STAGGER_BEFORE_FAILED } else { STAGGER };
+        self.next_at = if stream.is_some() { now.saturating_add(stagger) } else { now };
         self.attempts.push(Attempt { address: Some(address), stream, until });
+    }
+}
+
+impl FailedAddresses {
+    /// Records the latest failure.
+    pub(super) fn insert(&mut self, address: SocketAddr) {
+        self.remove(address);
+        if self.0.len() == FAILED_ADDRESSES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(address);
+    }
+
+    pub(super) fn remove(&mut self, address: SocketAddr) {
+        self.0.retain(|failed| *failed != address);
+    }
+
+    /// Returns `addresses` with the failed ones at the end, in the order of their failures. If all
+    /// have failed, they therefore take turns.
+    fn move_last(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+        let others = addresses.iter().filter(|address| !self.0.contains(address));
+        let failed = self.0.iter().filter(|address| addresses.contains(address));
+        others.chain(failed).copied().collect()
     }
 }
 
@@ -235,6 +277,11 @@ pub(super) fn look_up(address: &str, registration: &Registration) -> io::Result<
 
 /// The maximum number of addresses that one dial tries.
 const ADDRESSES_MAX: usize = 8;
+/// The number of failed addresses that are remembered.
+const FAILED_ADDRESSES_MAX: usize = 128;
+/// The time for which an attempt runs alone if the next address has failed before: twice the
+/// longest supported round trip.
+const STAGGER_BEFORE_FAILED: Duration = Duration::from_millis(600);
 
 #[cfg(test)]
 mod tests;

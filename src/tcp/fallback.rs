@@ -1,14 +1,14 @@
 //! The socket addresses with which a connection attempt continues after a failure.
 //!
-//! Each attempt tries the peer's configured address first. If that leads to another member, the
-//! attempt continues with the other addresses of the name. After any failure, whether in the
-//! lookup, while connecting or in the handshake, it finally tries the address at which the peer was
-//! last reached. The handshake verifies the peer's id, so an address that another process has taken
-//! over is harmless.
+//! Each attempt tries the peer's configured address first. If the handshake fails, as with
+//! another member or a frozen process, the attempt continues with the other addresses of the name.
+//! After any failure, whether in the lookup, while connecting or in the handshake, it finally tries
+//! the address at which the peer was last reached. The handshake verifies the peer's id, so an
+//! address that another process has taken over is harmless.
 
 use std::{mem, net::SocketAddr};
 
-use super::{connecting::Connecting, dialing::DialFault, hello::TcpRefusal};
+use super::{connecting::Connecting, dialing::DialFault};
 
 /// The last working socket address of a peer, and what is left to try in the current attempt.
 #[derive(Debug, Default)]
@@ -56,9 +56,8 @@ impl Fallback {
     ///
     /// If there are none, returns the error of the configured address.
     pub(super) fn failed(&mut self, fault: DialFault) -> Result<Vec<SocketAddr>, DialFault> {
-        use TcpRefusal::{OtherCluster, OtherReceiver};
         let mut next = mem::take(&mut self.others);
-        if next.is_empty() || !matches!(fault, DialFault::Refused(OtherReceiver | OtherCluster)) {
+        if next.is_empty() {
             next = self.untried.take().into_iter().collect();
         }
         let first = self.first_fault.take().unwrap_or(fault);

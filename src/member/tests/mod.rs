@@ -4,6 +4,7 @@
 mod anchored;
 mod endings;
 mod founding;
+mod names;
 mod readiness;
 #[cfg(target_os = "linux")]
 mod reclaiming;

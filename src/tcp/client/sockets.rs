@@ -1,6 +1,6 @@
 //! The sockets of a remote client, which carry out the actions of its dialer.
 
-use std::{fmt, io, time::Duration};
+use std::{fmt, io, net::SocketAddr, time::Duration};
 
 use mio::event::Event;
 
@@ -11,7 +11,7 @@ use crate::{
     remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
     tcp::{
         TcpOptions,
-        connecting::{Connecting, Progress, SocketNumber},
+        connecting::{Connecting, FailedAddresses, Progress, SocketNumber},
         dialing::{DialFault, OutboundHandshake},
         discovery::ANY_NODE,
         frames::{FrameBatch, FrameReader},
@@ -26,21 +26,24 @@ pub(super) struct Sockets {
     dialer: Dialer,
     dials: SmallMap<SocketId, Dial>,
     connection: Option<Box<Connection>>,
+    /// The dialer knows only names, so the choice among the addresses of a name is made here.
+    failed: FailedAddresses,
     /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
     renewal: Option<crate::tls::Renewal>,
 }
 
 /// A socket on its way to becoming the connection. The dialer decides whether the link uses an
-/// established one.
+/// established one. A stream of the application has no address.
 enum Dial {
     Connecting { connecting: Box<Connecting>, timeout: Duration },
-    Handshake(Box<OutboundHandshake>),
-    Established(Box<OutboundHandshake>),
+    Handshake(Box<OutboundHandshake>, Option<SocketAddr>),
+    Established(Box<OutboundHandshake>, Option<SocketAddr>),
 }
 
 struct Connection {
     id: SocketId,
+    address: Option<SocketAddr>,
     stream: Stream,
     reader: FrameReader,
     batch: FrameBatch,
@@ -59,6 +62,7 @@ impl Sockets {
             dialer,
             dials: SmallMap::new(),
             connection: None,
+            failed: FailedAddresses::default(),
         }
     }
 
@@ -71,7 +75,7 @@ impl Sockets {
             (_, Some(Dial::Connecting { connecting, .. })) => {
                 return connecting.notice(number, event);
             }
-            (_, Some(Dial::Handshake(handshake) | Dial::Established(handshake))) => {
+            (_, Some(Dial::Handshake(handshake, _) | Dial::Established(handshake, _))) => {
                 Some(&mut handshake.stream)
             }
             (_, None) => None,
@@ -119,7 +123,7 @@ impl Sockets {
             DialAction::Open { socket, address, connect_timeout } => {
                 match Connecting::to(&address, socket.0, &self.options, &self.registration) {
                     Ok(connecting) => {
-                        let connecting = Box::new(connecting);
+                        let connecting = Box::new(connecting.avoiding(self.failed.clone()));
                         let dial = Dial::Connecting { connecting, timeout: connect_timeout };
                         self.dials.insert(socket, dial);
                     }
@@ -127,11 +131,12 @@ impl Sockets {
                 }
             }
             DialAction::Use(id) => {
-                let Some(Dial::Established(handshake)) = self.dials.remove(&id) else {
+                let Some(Dial::Established(handshake, address)) = self.dials.remove(&id) else {
                     unreachable!("the dialer uses only an established socket");
                 };
                 self.connection = Some(Box::new(Connection {
                     id,
+                    address,
                     stream: handshake.stream,
                     reader: FrameReader::new(self.options.frame_bytes_max),
                     batch: FrameBatch::default(),
@@ -139,8 +144,10 @@ impl Sockets {
             }
             DialAction::Close(id) => {
                 self.dials.remove(&id);
-                if self.connection.as_ref().is_some_and(|connection| connection.id == id) {
-                    self.connection = None;
+                // The dialer closes the connection only if the link has left its member.
+                if let Some(connection) = self.connection.take_if(|connection| connection.id == id)
+                {
+                    self.note_failure(connection.address);
                 }
             }
         }
@@ -154,8 +161,22 @@ impl Sockets {
     }
 
     fn disconnect(&mut self, error: &io::Error, link: &mut Link, now: Duration) {
-        if let Some(connection) = self.connection.take() {
-            self.dialer.failed(connection.id, error, link, now);
+        let Some(connection) = self.connection.take() else { return };
+        if let Some(address) = connection.address {
+            // A member that has served until now may only be restarting.
+            if link.is_up() {
+                self.failed.remove(address);
+            } else {
+                self.failed.insert(address);
+            }
+        }
+        self.dialer.failed(connection.id, error, link, now);
+    }
+
+    /// Makes later dials prefer the other addresses of a name.
+    fn note_failure(&mut self, address: Option<SocketAddr>) {
+        if let Some(address) = address {
+            self.failed.insert(address);
         }
     }
 
@@ -182,26 +203,41 @@ impl Sockets {
     ) -> Result<(Dial, Duration), DialFault> {
         if let Dial::Connecting { connecting, timeout } = &mut dial {
             self.options.connect_timeout = *timeout;
-            match connecting.step(*timeout, &self.registration, now)? {
-                Progress::Waiting(timeout_at) => return Ok((dial, timeout_at)),
-                Progress::Connected(stream, _) => {
+            match connecting.step(*timeout, &self.registration, now) {
+                Ok(Progress::Waiting(timeout_at)) => return Ok((dial, timeout_at)),
+                Ok(Progress::Connected(stream, address)) => {
                     let hello = client_hello(self.options.secret.is_some());
                     let handshake =
-                        OutboundHandshake::new(stream, &hello, &self.options, false, now)?;
-                    dial = Dial::Handshake(Box::new(handshake));
+                        OutboundHandshake::new(stream, &hello, &self.options, false, now)
+                            .inspect_err(|_| self.note_failure(address))?;
+                    dial = Dial::Handshake(Box::new(handshake), address);
+                }
+                Err(fault) => {
+                    // A name may have more addresses than one dial tries.
+                    for address in connecting.tried() {
+                        self.failed.insert(address);
+                    }
+                    return Err(fault);
                 }
             }
         }
-        let Dial::Handshake(mut handshake) = dial else { return Ok((dial, Duration::MAX)) };
+        let Dial::Handshake(mut handshake, address) = dial else {
+            return Ok((dial, Duration::MAX));
+        };
         let timeout_at = handshake.until;
-        match handshake.advance(&self.options, &mut None)? {
-            None if now < timeout_at => Ok((Dial::Handshake(handshake), timeout_at)),
-            None => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
-            Some(_) => {
+        let fault = match handshake.advance(&self.options, &mut None) {
+            Ok(Some(_)) => {
                 self.dialer.established(id, now);
-                Ok((Dial::Established(handshake), Duration::MAX))
+                return Ok((Dial::Established(handshake, address), Duration::MAX));
             }
-        }
+            Ok(None) if now < timeout_at => {
+                return Ok((Dial::Handshake(handshake, address), timeout_at));
+            }
+            Ok(None) => io::Error::from(io::ErrorKind::TimedOut).into(),
+            Err(fault) => fault,
+        };
+        self.note_failure(address);
+        Err(fault)
     }
 }
 

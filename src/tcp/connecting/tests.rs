@@ -32,7 +32,7 @@ impl Service for Dial {
                 self.results.send((address, self.now)).unwrap();
                 NextTurn::Over
             }
-            Progress::Waiting(at) if at <= self.now + STAGGER => {
+            Progress::Waiting(at) if at <= self.now + STAGGER_BEFORE_FAILED => {
                 self.now = at;
                 NextTurn::Again
             }
@@ -41,21 +41,49 @@ impl Service for Dial {
     }
 }
 
-#[test]
-fn each_silent_address_delays_a_dial_only_by_the_stagger() {
+/// Dials two silent addresses and an open one, and returns the time at which that has connected.
+fn time_past_two_silent_addresses(has_open_one_failed: bool) -> Duration {
     // With a full backlog, the kernel does not answer.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     rustix::net::listen(&silent, 0).unwrap();
     let _backlog = TcpStream::connect(silent.local_addr().unwrap()).unwrap();
     let open = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [&silent, &silent, &open].map(|listener| listener.local_addr().unwrap());
+    let mut failed = FailedAddresses::default();
+    if has_open_one_failed {
+        failed.insert(addresses[2]);
+    }
 
     let (results, connected) = mpsc::channel();
     let (_, thread) = EventLoop::spawn("dial".into(), |registration| {
-        let connecting = Connecting::to_sockets(addresses.to_vec(), 1);
+        let connecting = Connecting::to_sockets(addresses.to_vec(), 1).avoiding(failed);
         Ok(Box::new(Dial { connecting, registration, now: Duration::ZERO, results }))
     })
     .unwrap();
-    assert_eq!(connected.recv_timeout(DEADLINE), Ok((Some(addresses[2]), 2 * STAGGER)));
+    let (address, time) = connected.recv_timeout(DEADLINE).unwrap();
+    assert_eq!(address, Some(addresses[2]));
     thread.join().unwrap();
+    time
+}
+
+#[test]
+fn each_silent_address_delays_a_dial_only_by_the_stagger() {
+    assert_eq!(time_past_two_silent_addresses(false), 2 * STAGGER);
+}
+
+#[test]
+fn an_address_that_has_failed_does_not_overtake_a_distant_one() {
+    assert_eq!(time_past_two_silent_addresses(true), STAGGER + STAGGER_BEFORE_FAILED);
+}
+
+#[test]
+fn addresses_that_keep_failing_take_turns() {
+    let addresses = Vec::from_iter((1..=20).map(|port| SocketAddr::from(([127, 0, 0, 1], port))));
+    let mut failed = FailedAddresses::default();
+    for expected in addresses.iter().chain(&addresses) {
+        assert_eq!(failed.move_last(&addresses)[0], *expected);
+        failed.insert(*expected);
+    }
+    failed.remove(addresses[7]);
+    assert_eq!(failed.move_last(&addresses)[0], addresses[7]);
 }

@@ -58,6 +58,41 @@ fn a_stale_address_falls_back_to_the_one_that_last_worked() {
     }
 }
 
+/// Sends a frame to a peer whose name has a frozen process at its first address.
+fn deliver_past_a_frozen_process(options: &TcpOptions) {
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut a = member(1, options.clone());
+    let b = member(2, TcpOptions { handshake_timeout: NEVER, ..options.clone() });
+    let addresses = [frozen.local_addr().unwrap(), b.transport.local_addr()];
+    let name = test_names::name_of(&addresses.map(|address| address.to_string()));
+    a.transport.connect(node(2), name).unwrap();
+    // A full backlog would make the address silent, which any dial gets past.
+    frozen.set_nonblocking(true).unwrap();
+    let mut unanswered = Vec::new();
+    until("a frame arrives", || {
+        unanswered.extend(frozen.accept());
+        a.send(2, "frame");
+        b.arrived.try_recv().is_some()
+    });
+}
+
+#[test]
+fn a_peer_is_reached_past_a_frozen_process_at_the_first_address_of_its_name() {
+    deliver_past_a_frozen_process(&short_handshakes());
+}
+
+#[cfg(feature = "tls")]
+#[test]
+fn a_peer_with_tls_is_reached_past_a_frozen_process_at_the_first_address_of_its_name() {
+    use testkit::certificates::Authority;
+
+    use crate::tls::{Certificates, MemberCertificates};
+
+    let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
+    let certificates = Some(MemberCertificates::new(own, "tests").unwrap());
+    deliver_past_a_frozen_process(&TcpOptions { certificates, ..short_handshakes() });
+}
+
 #[test]
 fn connecting_to_another_address_forgets_the_old_one() {
     let (mut a, b, other) = (member(1, patient()), member(2, patient()), member(3, patient()));

@@ -82,15 +82,17 @@ impl Client {
         self.send_request(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
     }
 
-    /// Tries each server in turn, for up to one session timeout.
+    /// Tries each server in turn, and begins no further round after one session timeout.
     fn open(&self) -> io::Result<Connection> {
         let auth = self.auth.as_ref().map(|(scheme, proof)| (&**scheme, &**proof));
         let begun = Instant::now();
         loop {
-            for server in &self.servers {
-                match Connection::open(server, auth) {
+            for (position, server) in self.servers.iter().enumerate() {
+                match Connection::open(server.as_str(), auth) {
                     Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
-                        if begun.elapsed() > SESSION_TIMEOUT {
+                        // A frozen server takes the whole timeout, and must not exclude the others.
+                        let is_last = position + 1 == self.servers.len();
+                        if is_last && begun.elapsed() > SESSION_TIMEOUT {
                             return Err(error);
                         }
                     }

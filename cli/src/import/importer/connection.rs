@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Read as _, Write as _},
-    net::{Shutdown, TcpStream, ToSocketAddrs as _},
+    net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs},
     sync::mpsc::{Receiver, Sender, channel},
     thread,
     time::Duration,
@@ -22,12 +22,20 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Opens a session at `HOST:PORT`, and authenticates if `auth` is given.
-    pub(crate) fn open(server: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
-        let mut socket = Err(io::ErrorKind::NotFound.into());
+    pub(crate) fn open(server: impl ToSocketAddrs, auth: Option<(&str, &str)>) -> io::Result<Self> {
+        let mut last_error = io::ErrorKind::NotFound.into();
+        // A server that is frozen or has no quorum accepts the connection, but opens no session.
         for address in server.to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, SESSION_TIMEOUT));
+            match Self::open_at(address, auth) {
+                Err(error) if error.kind() != io::ErrorKind::PermissionDenied => last_error = error,
+                ended => return ended,
+            }
         }
-        let mut socket = socket?;
+        Err(last_error)
+    }
+
+    fn open_at(address: SocketAddr, auth: Option<(&str, &str)>) -> io::Result<Self> {
+        let mut socket = TcpStream::connect_timeout(&address, SESSION_TIMEOUT)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(SESSION_TIMEOUT))?;
         socket.set_write_timeout(Some(SESSION_TIMEOUT))?;
@@ -119,3 +127,25 @@ fn receive(socket: &mut TcpStream) -> io::Result<Vec<u8>> {
 /// The session timeout, which is also the timeout of the socket.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 const XID_OF_AUTH: i32 = -4;
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_session_is_opened_past_an_address_that_only_accepts_the_connection() {
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        thread::spawn(move || {
+            drop(listeners[0].accept());
+            let (mut socket, _) = listeners[1].accept().unwrap();
+            receive(&mut socket).unwrap();
+            // The version, a timeout of 1 ms, the session and an empty password.
+            let response = [&[0; 4][..], &1_u32.to_be_bytes(), &[1; 8], &[0; 4]].concat();
+            send(&mut socket, |out| out.extend(response)).unwrap();
+        });
+        Connection::open(&addresses[..], None).unwrap();
+    }
+}
