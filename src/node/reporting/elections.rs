@@ -144,7 +144,8 @@ impl Node {
         let threshold = self.ticks_to_duration(u64::from(self.config.election_ticks) / 2);
         let write_time =
             self.disk.blocked_for().max(self.ticks_to_duration(self.disk.waited(tick)));
-        let pause = self.ticks_to_duration(missed_ticks);
+        // The gap before the first tick is the age of the clock, and not a pause of this node.
+        let pause = if tick == 0 { Duration::ZERO } else { self.ticks_to_duration(missed_ticks) };
         // A node that its disk has blocked misses ticks too, which must not be reported as a pause.
         let was_blocked = matches!(self.elections.delay, Some((Delay::Disk(_), at)) if at == tick);
         if write_time >= threshold {

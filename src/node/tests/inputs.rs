@@ -234,6 +234,18 @@ fn the_status_explains_each_change_of_leader() {
 }
 
 #[test]
+fn the_time_before_a_node_was_opened_is_not_reported_as_its_pause() {
+    let (mut cluster, leader, other) = elected();
+    cluster.restart(other);
+    cluster.run(5);
+    cluster.node(leader).transfer_leader(other).unwrap();
+    cluster.settle();
+    let elections = cluster.node(other).status().elections;
+    assert_eq!(elections.len(), 1);
+    assert!(!elections[0].why.contains("had not run"), "{elections:?}");
+}
+
+#[test]
 fn a_write_that_hangs_is_logged_and_requests_learn_how_long_it_has_blocked_the_node() {
     let mut cluster = single(Limits::default());
     let log = LogCapture::default();
