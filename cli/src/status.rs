@@ -79,7 +79,8 @@ impl Status {
             None => "none is known".to_owned(),
         };
         let lineage = match predecessors.first() {
-            Some(parent) => format!("{}, restored from {parent}", status.lineage),
+            // A cluster with an anchor has predecessors even if it has started with an empty tree.
+            Some(parent) => format!("{}, successor of {parent}", status.lineage),
             None => status.lineage.to_string(),
         };
         let disk = status.disk;

@@ -129,8 +129,7 @@ impl Mailbox {
 
         let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
         if let Some(deferred) = &mut state.deferred {
-            // Local calls need no cluster, and the start itself depends on them.
-            if !matches!(call, Call::Local(_)) {
+            if is_deferrable(&call) {
                 deferred.push_back((now, call));
                 return;
             }
@@ -161,7 +160,7 @@ impl Mailbox {
         }
 
         let queued = match &state.deferred {
-            Some(deferred) if !matches!(call, Call::Local(_)) => deferred.len(),
+            Some(deferred) if is_deferrable(call) => deferred.len(),
             _ => state.calls.len(),
         };
         if queued >= self.calls_max && call.is_bounded() {
@@ -239,7 +238,20 @@ impl Mailbox {
         removed.fail()
     }
 
-    /// Keeps later calls from the host, except local ones, until [`admit`](Self::admit).
+    /// Takes the calls of the transports of remote clients, and leaves all others queued.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn take_remote(&self) -> Calls {
+        let calls = &mut self.state.lock().calls;
+        let is_remote = |(_, call): &(Duration, Call)| matches!(call, Call::Remote { .. });
+        if !calls.iter().any(is_remote) {
+            return Calls::new();
+        }
+        let (remote, others) = mem::take(calls).into_iter().partition(is_remote);
+        *calls = others;
+        remote
+    }
+
+    /// Keeps the application's later calls from the host until [`admit`](Self::admit).
     #[cfg(feature = "tcp")]
     pub(crate) fn defer(&self) {
         self.state.lock().deferred.get_or_insert_default();
@@ -371,6 +383,12 @@ impl RemovedCalls {
             }
         }
     }
+}
+
+/// Returns whether `call` waits for the end of a member's start. The start itself depends on local
+/// calls. Remote clients must learn why it takes long, and send no requests without a leader.
+fn is_deferrable(call: &Call) -> bool {
+    !matches!(call, Call::Local(_) | Call::Remote { .. })
 }
 
 /// Returns whether `call` is a session's write that would overtake a refused one.

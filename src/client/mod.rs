@@ -493,6 +493,12 @@ impl Client {
         drop(self.on_node(|node| node.set_warnings(warnings)));
     }
 
+    /// Sets the reason that the current node gives remote clients while it cannot serve.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_explanation(&self, explanation: Option<String>) {
+        drop(self.on_node(|node| node.set_explanation(explanation)));
+    }
+
     /// Returns the current time on the clock that measures sessions and guards. The clock advances
     /// while the machine is suspended, if the platform supports that.
     pub fn now(&self) -> Duration {

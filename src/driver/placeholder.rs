@@ -1,17 +1,24 @@
 //! The stand-in for a member that currently has no node. It reports the reason in the status, and
 //! leaves requests queued until there is a node.
+//!
+//! It keeps no state for remote clients. They leave a member without a leader once they have its
+//! status, so the next node need not learn of their connections.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Shared, mailbox::Calls},
+    client::{Shared, call::Call, mailbox::Calls},
     config::Config,
     driver::{HostContext, handle_loop::HandleLoop},
     id::{Boot, StoreId},
     node::{Node, OpenError, Restored, Waiting},
-    request::RequestError,
+    remote::{
+        ClientMessage, ClientPayload, ConnectionEvent, MemberState, PROTOCOL_VERSION,
+        ServerMessage, ServerPayload,
+    },
+    request::{AdminRequest, RequestError},
     time::Now,
 };
 
@@ -23,6 +30,8 @@ pub(crate) struct PlaceholderEndpoint {
     request_timeout: Duration,
     /// The reason for which the member is waiting.
     why: Arc<Mutex<String>>,
+    /// Whether remote clients are told that reason. Otherwise they wait for the next node.
+    answers_remote_clients: bool,
 }
 
 /// A placeholder together with the handles that it serves in one turn.
@@ -36,15 +45,63 @@ impl PlaceholderEndpoint {
         let request_timeout = joining.tick_interval() * joining.limits().request_ticks_max;
         let store = StoreId::from_bytes([0; 16]);
         let boot = Boot { counter: 1, nonce: 0 };
-        Ok(Self { node: Node::open(joining, Restored::new(store, boot))?, request_timeout, why })
+        let node = Node::open(joining, Restored::new(store, boot))?;
+        Ok(Self { node, request_timeout, why, answers_remote_clients: false })
+    }
+
+    /// Makes the placeholder turn remote clients away with its reason, and tell them its status.
+    pub(crate) fn answering_remote_clients(self) -> Self {
+        Self { answers_remote_clients: true, ..self }
     }
 
     /// Answers status requests, fails the requests that have timed out, and runs the timers and
     /// tasks of handles. Returns the time of the next turn.
     pub(crate) fn turn(&self, context: &HostContext, now: Now) -> Duration {
         context.shared.mailbox.begin_turn(now.mono);
+        if self.answers_remote_clients {
+            self.answer_remote_clients(&context.shared);
+        }
         PlaceholderLoop { endpoint: self, context }.serve_handles(now.mono);
         context.shared.timers.next_deadline(now.mono + TURN_INTERVAL)
+    }
+
+    fn answer_remote_clients(&self, shared: &Shared) {
+        for (_, call) in shared.mailbox.take_remote() {
+            let Call::Remote { remote_queue, connection_events } = call else { continue };
+            let mut responses = Vec::new();
+            for (connection, event) in connection_events {
+                if let Some(response) = self.response_to(event) {
+                    responses.push((connection, response));
+                }
+            }
+            remote_queue.outgoing.deliver(&mut responses);
+        }
+    }
+
+    /// Returns the state for a new connection, or the response to a request for the status.
+    fn response_to(&self, event: ConnectionEvent) -> Option<ServerMessage> {
+        match event {
+            ConnectionEvent::Connected(_) => {
+                let state = MemberState {
+                    version: PROTOCOL_VERSION,
+                    cluster: Some(self.node.cluster_id()),
+                    refusal: Some(self.why.lock().clone()),
+                    ..MemberState::default()
+                };
+                Some(ServerMessage { number: 0, what: ServerPayload::State(state) })
+            }
+            ConnectionEvent::Message(message) => {
+                let ClientMessage { number, what } = *message;
+                if !matches!(what, ClientPayload::Admin(AdminRequest::Status)) {
+                    return None;
+                }
+                let data = self.node.encode_status(Some(&self.why.lock()));
+                Some(ServerMessage { number, what: ServerPayload::Chunk { data, last: true } })
+            }
+            ConnectionEvent::Address(_)
+            | ConnectionEvent::Authenticated(_)
+            | ConnectionEvent::Disconnected => None,
+        }
     }
 }
 
@@ -60,7 +117,7 @@ impl HandleLoop for PlaceholderLoop<'_> {
     }
 
     fn advance(&mut self, now: Duration) -> bool {
-        let PlaceholderEndpoint { node, request_timeout, why } = self.endpoint;
+        let PlaceholderEndpoint { node, request_timeout, why, .. } = self.endpoint;
         let HostContext { inbox, shared, .. } = self.context;
 
         // There is no node to pass the frames to. Their senders retransmit them.

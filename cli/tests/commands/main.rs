@@ -13,6 +13,7 @@ mod monitoring;
 mod operating;
 mod options;
 mod processes;
+mod recovery;
 // It runs the commands of the manual in a shell.
 #[cfg(unix)]
 mod securing;

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     collections::CollectOrdered,
     config::{Config, ConfigBuilder, default_logger},
-    driver::{Driver, Host, HostContext, HostError, Inbox, PlaceholderEndpoint, SystemClock},
+    driver::{Driver, Host, HostContext, Inbox, SystemClock},
     id::{ClusterId, NodeId},
     service::Service,
     tcp::{
@@ -249,8 +249,7 @@ impl Builder {
             Some(ttl) => Service::with_fast_takeover(client.clone(), ttl),
             None => Service::with_ttl(client.clone(), self.session_ttl),
         };
-        let placeholder = PlaceholderEndpoint::new(joining, Arc::clone(&instance.waiting));
-        let placeholder = placeholder.map_err(HostError::from)?;
+        let placeholder = instance.placeholder(joining)?;
         let (driver, hosts) = Driver::spawn_without_host(&host_context, &self.cluster, placeholder)
             .map_err(MemberError::Thread)?;
         if let Some(host) = first_host {

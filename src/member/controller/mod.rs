@@ -177,6 +177,8 @@ struct LocalNode {
 pub(super) struct Report {
     /// The reason why the instance cannot serve, with the remedy.
     pub(super) waiting: Option<String>,
+    /// With an anchor, the same reason for the status that remote clients get from the node.
+    pub(super) explanation: Option<String>,
     /// Problems that need an operator, but do not stop this instance.
     pub(super) warnings: Vec<String>,
     /// A warning that is also in `warnings`, and is logged only if it lasts, because an ordinary
@@ -527,6 +529,9 @@ impl Controller {
         self.update_bootstrap_check(&mut actions, now);
         self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
         self.consult_anchor(&mut actions, now);
+        if self.anchor.is_some() {
+            self.report.explanation.clone_from(&self.report.waiting);
+        }
         if let Some(node) = &mut self.node {
             if node.challenges.start_read(now) {
                 actions.push(Action::ConfirmQuorum);

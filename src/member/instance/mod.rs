@@ -31,7 +31,7 @@ use super::{
 use crate::{
     client::{Client, Completion},
     config::{Config, ConfigBuilder},
-    driver::{Host, HostError, Log},
+    driver::{Host, HostError, Log, PlaceholderEndpoint},
     node::{Consistency, Ended, PermitRequest, Restored, Status},
     op::{Identities, Stat},
     path::Path,
@@ -47,7 +47,7 @@ pub(crate) type MakeHost = Box<dyn FnMut(Config, Log, Restored) -> Result<Host, 
 pub(crate) struct Instance {
     pub(crate) controller: Arc<Mutex<Controller>>,
     /// The reason that handles report while there is no node.
-    pub(crate) waiting: Arc<Mutex<String>>,
+    waiting: Arc<Mutex<String>>,
     pub(super) logger: Logger,
     /// A client with the rights of a superuser, for calls to the current node.
     client: Client,
@@ -131,6 +131,13 @@ impl Instance {
             saved_version: 0,
             retry_files_at: Duration::ZERO,
         }
+    }
+
+    /// Creates the endpoint that responds while there is no node.
+    pub(crate) fn placeholder(&self, joining: Config) -> Result<PlaceholderEndpoint, HostError> {
+        let placeholder = PlaceholderEndpoint::new(joining, Arc::clone(&self.waiting))?;
+        // Such an instance has no node for the whole of a recovery, and may be the only one to ask.
+        Ok(if self.has_anchor { placeholder.answering_remote_clients() } else { placeholder })
     }
 
     /// Reads the data directory. Returns the node to run, if it starts at once.
@@ -348,6 +355,9 @@ impl Instance {
 
         if report.warnings != self.published.warnings {
             self.client.set_warnings(report.warnings.clone());
+        }
+        if report.explanation != self.published.explanation {
+            self.client.set_explanation(report.explanation.clone());
         }
         if report.conflict != self.published.conflict {
             self.client.set_conflict(report.conflict.clone());

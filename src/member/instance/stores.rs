@@ -374,6 +374,7 @@ impl Instance {
         // The new node starts without these, so the next report must pass them on again.
         self.published.conflict = None;
         self.published.warnings.clear();
+        self.published.explanation = None;
         self.published.suspends_bootstrap = false;
         self.published.is_record_stale = false;
         self.published.recorded = Recorded::default();

@@ -10,6 +10,9 @@ use crate::{
 pub(in crate::node) struct OwnerInput {
     /// The owner's warnings, which the status passes on.
     pub(in crate::node) warnings: Vec<String>,
+    /// The owner's reason why the member cannot serve, which includes what its anchor will do.
+    #[cfg(feature = "driver")]
+    pub(in crate::node) explanation: Option<String>,
     /// Whether the owner has seen no renewal of the anchor's record for as long as a permit lasts.
     pub(in crate::node) is_record_stale: bool,
     /// The member whose promotion or demotion the owner is about to request.
@@ -20,6 +23,11 @@ impl Node {
     #[cfg(feature = "tcp")]
     pub(crate) fn set_warnings(&mut self, warnings: Vec<String>) {
         self.owner.warnings = warnings;
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_explanation(&mut self, explanation: Option<String>) {
+        self.owner.explanation = explanation;
     }
 
     #[cfg(feature = "tcp")]

@@ -49,7 +49,8 @@ pub struct Status {
     /// The history to which the zxids belong.
     pub lineage: Lineage,
     /// The lineages that this cluster continues through restores and rescues, newest first. At most
-    /// 64 are kept. Restores and rescues by releases before 0.3 are not recorded.
+    /// 64 are kept. Restores and rescues by releases before 0.3 are not recorded. With an anchor,
+    /// these are the earlier clusters in its record, whether or not their tree was kept.
     pub predecessors: Vec<Lineage>,
     /// The voters according to this member's configuration, which may differ from `members`. See
     /// [`configured_members`](crate::ConfigBuilder::configured_members).

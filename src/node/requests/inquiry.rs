@@ -28,9 +28,8 @@ impl Node {
     pub(crate) fn admin_request(&mut self, what: AdminRequest) -> Result<Chunks, SubmitError> {
         Ok(match what {
             AdminRequest::Status => {
-                let mut record = to_record(self.status());
-                record.limits = Some(self.namespace.parameters().to_record());
-                Chunks::new(std::iter::once(record.encode_to_vec().into()))
+                let status = self.encode_status(self.owner.explanation.as_deref());
+                Chunks::new(std::iter::once(status))
             }
             AdminRequest::Image => {
                 let image = self.image();
@@ -42,6 +41,23 @@ impl Node {
                 Chunks::new(std::iter::empty())
             }
         })
+    }
+
+    /// Encodes the status for a remote client. While the member cannot serve, its owner's
+    /// `explanation` replaces the node's own, whose remedy ignores recoveries and tie-breaks.
+    pub(crate) fn encode_status(&self, explanation: Option<&str>) -> Bytes {
+        let mut status = self.status();
+        // The explanation may be a turn of the owner old, and must not make a ready member unready.
+        let cannot_serve = status.waiting.is_some()
+            || status.leader.is_none()
+            || status.is_stalled
+            || status.tie.is_some();
+        if let (true, Some(explanation)) = (cannot_serve, explanation) {
+            status.waiting = Some(Waiting::Told(explanation.to_owned()));
+        }
+        let mut record = to_record(status);
+        record.limits = Some(self.namespace.parameters().to_record());
+        record.encode_to_vec().into()
     }
 }
 

@@ -209,8 +209,7 @@ impl Machine {
         let mut instance =
             Instance::new(controller, context.client(), dir, configure, make_host, logger);
         let host = instance.start(Duration::ZERO)?;
-        let placeholder = PlaceholderEndpoint::new(vacant, Arc::clone(&instance.waiting))
-            .map_err(HostError::from)?;
+        let placeholder = instance.placeholder(vacant)?;
         let inbox = context.inbox.clone();
         let mut process = Process::new(context.client(), inbox, line, application, rng, now);
         process.instance = Some(Box::new(InstanceLoop {

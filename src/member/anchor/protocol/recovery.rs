@@ -163,9 +163,11 @@ impl Protocol {
         }
         let head_start = if has_data { Duration::ZERO } else { HEAD_START };
         if marked_for < wait + head_start {
-            return Some(
-                "recovering: waiting for the leases of the previous cluster to expire".to_owned(),
-            );
+            return Some(format!(
+                "recovering: waiting for the leases of the previous cluster to expire; the new \
+                 cluster starts within about {:.0?}",
+                wait + head_start
+            ));
         }
         None
     }
