@@ -533,8 +533,11 @@ impl Node {
     pub fn transfer_leader(&mut self, to: NodeId) -> Result<(), SubmitError> {
         self.check_running()?;
         self.check_no_write()?;
-        if !self.membership.members.get(&to).is_some_and(|member| member.voter) {
+        let Some(member) = self.membership.members.get(&to) else {
             return Err(SubmitError::Membership(MembershipError::NotAMember(to)));
+        };
+        if !member.voter {
+            return Err(SubmitError::Membership(MembershipError::NotAVoter(to)));
         }
         if self.leadership.is_none() {
             return self.ask_for_transfer(to);

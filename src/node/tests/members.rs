@@ -286,6 +286,18 @@ fn the_leadership_is_transferred() {
 }
 
 #[test]
+fn a_transfer_to_a_learner_is_refused_because_it_does_not_vote() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    cluster.change(leader, Request::AddLearner(id(4))).expect("the id is new");
+    cluster.run(2);
+    for member in (1..=3).map(id) {
+        let refusal = SubmitError::Membership(MembershipError::NotAVoter(id(4)));
+        assert_eq!(cluster.node(member).transfer_leader(id(4)), Err(refusal));
+    }
+}
+
+#[test]
 fn the_same_inputs_give_the_same_bytes() {
     let run = || {
         let mut cluster = Cluster::new(3);
