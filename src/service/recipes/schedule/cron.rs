@@ -3,11 +3,11 @@
 use std::time::SystemTime;
 
 use croner::{
-    Cron,
+    Cron, JobType,
     errors::CronError,
     parser::{CronParser, FixedTimeRule},
 };
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 use super::Schedule;
 use crate::client::Error;
@@ -138,9 +138,32 @@ fn find_zone(name: &str) -> Result<TimeZone, Error> {
 
 /// Returns the first due time after `after`. The search fails only beyond the year 5000.
 fn next(cron: &Cron, zone: &TimeZone, after: SystemTime) -> Option<SystemTime> {
-    let after = Timestamp::try_from(after).ok()?.to_zoned_datetime(zone.clone());
-    let due = cron.find_next_occurrence(&after, false).ok()?;
-    SystemTime::try_from(due.timestamp()).ok()
+    let after = Timestamp::try_from(after).ok()?;
+    let mut due = search(cron, zone.clone(), after)?;
+    // The search skips a time in a gap if the day on which the gap ends is not due.
+    if cron.determine_job_type() == JobType::FixedTime {
+        let changes = zone.following(after).map(|transition| transition.timestamp());
+        let mut changes = changes.take_while(|change| *change < due);
+        if let Some(gap_end) = changes.find(|change| skips_due_time(cron, zone, *change)) {
+            due = gap_end;
+        }
+    }
+    SystemTime::try_from(due).ok()
+}
+
+fn search(cron: &Cron, zone: TimeZone, after: Timestamp) -> Option<Timestamp> {
+    let due = cron.find_next_occurrence(&after.to_zoned_datetime(zone), false).ok()?;
+    Some(due.timestamp())
+}
+
+/// Returns whether the clocks of `zone` jump over a due time at the moment `change`.
+fn skips_due_time(cron: &Cron, zone: &TimeZone, change: Timestamp) -> bool {
+    let Ok(before) = change.checked_sub(SignedDuration::from_secs(1)) else { return false };
+    let old_offset = zone.to_offset(before);
+    let gap_seconds = zone.to_offset(change).seconds() - old_offset.seconds();
+    // A clock that did not jump would show the skipped times right after the change.
+    search(cron, TimeZone::fixed(old_offset), before)
+        .is_some_and(|due| due.as_second() - change.as_second() < i64::from(gap_seconds))
 }
 
 fn quote(text: &str) -> String {
@@ -195,6 +218,23 @@ mod tests {
         assert_times("30 2,14 * * *", "Europe/Berlin", start, &times);
         let times = ["2026-03-29T03:00+02:00", "2026-03-30T02:00+02:00"];
         assert_times("0,30 2 * * *", "Europe/Berlin", start, &times);
+    }
+
+    #[test]
+    fn a_gap_that_ends_on_the_next_day_keeps_the_time_of_its_own_day() {
+        // The clocks jump from 23:00 on Saturday, March 27, to midnight.
+        let zone = "America/Nuuk";
+        let start = "2027-03-27T12:00-02:00";
+        let gap_end = "2027-03-28T00:00-01:00";
+        assert_times("30 23 * * SAT", zone, start, &[gap_end, "2027-04-03T23:30-01:00"]);
+        assert_times("0 23 27 * *", zone, start, &[gap_end]);
+        assert_times("0,59 23 * * *", zone, start, &[gap_end, "2027-03-28T23:00-01:00"]);
+        assert_times("30 23 * * SUN", zone, start, &["2027-03-28T23:30-01:00"]);
+        assert_times("30 0 * * SUN", zone, start, &["2027-03-28T00:30-01:00"]);
+        assert_times("*/30 23 * * SAT", zone, start, &["2027-04-03T23:00-01:00"]);
+
+        let yearly = Schedule::cron("30 23 27 MAR *", zone).unwrap();
+        assert_eq!(yearly.next_after(time("2026-04-01T00:00Z")), Some(time(gap_end)));
     }
 
     #[test]
