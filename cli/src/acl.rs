@@ -4,8 +4,9 @@ use std::path::Path as FilePath;
 
 use clap::Args;
 use quorate::{
-    Acl, Check, Client, Consistency, DigestId, Grant, Guard, Lifetime, List, Op, OpError, Outcome,
-    Path, Principal, Rights, Txn,
+    Acl, Check, Client, Consistency, DigestId, Error, Grant, Guard, Lifetime, List, Op, OpError,
+    Outcome, Path, Principal, Rights, Txn,
+    node::RequestError,
     service::operating::is_reserved,
     zookeeper::{AclEntry, Id, StoreBuilder},
 };
@@ -41,11 +42,12 @@ impl AclCommand {
             self.entries.iter().map(|entry| parse(entry)).collect();
         let acl = Acl::new(grants?).map_err(Failure::usage)?;
         let client = cluster.client()?;
-        self.set_own(&client, &acl)?;
+        let has_children = self.set_own(&client, &acl)?;
         let mut count = 1;
-        if self.recursive {
+        if self.recursive && has_children {
             let describe = || "setting the ACLs of the descendants".to_owned();
-            count += progress::report(describe, || set_below(&client, &self.path, &acl))?;
+            count += progress::report(describe, || set_below(&client, &self.path, &acl))
+                .map_err(|failure| failure.reworded(|why| self.describe_partial_change(why)))?;
         }
         let result = json!({ "path": self.path.as_str(), "znodes": count });
         let text = format!("set the ACL of {}", format::count(count, "znode"));
@@ -72,32 +74,72 @@ impl AclCommand {
         Ok(())
     }
 
-    /// Sets the ACL of the znode itself, and makes sure that the znode stays.
-    fn set_own(&self, client: &Client, acl: &Acl) -> Result<(), Failure> {
+    /// Sets the ACL of the znode itself, and makes sure that the znode stays. Returns whether it
+    /// has children.
+    fn set_own(&self, client: &Client, acl: &Acl) -> Result<bool, Failure> {
         let path = &self.path;
-        let set = Op::SetAcl { path: path.clone(), acl: acl.clone(), version: None };
         // The permission to set an ACL also allows this read, unlike any other.
-        let check = match client.get_acl(path, Consistency::Linearizable).wait() {
-            Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {
-                Check::Exists(false)
-            }
+        let stat = match client.get_acl(path, Consistency::Linearizable).wait() {
+            Ok((_, stat)) => Some(stat),
+            Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => None,
             Err(error) => return Err(error.into()),
+        };
+        let put_if = match stat {
+            None => Some(Check::Exists(false)),
             // The first job creates its ancestors as containers. The cluster would delete one
             // together with its ACL as soon as no job runs, and a put makes it persistent.
-            Ok((_, stat)) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
-                Check::Version(stat.version)
+            Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
+                Some(Check::Version(stat.version))
             }
-            Ok((_, stat)) => {
-                client.txn(set.into()).wait()?;
-                if stat.lifetime != Lifetime::Unlimited || stat.owner.is_some() {
-                    print::note("warning: the znode is not persistent, and its ACL ends with it");
-                }
-                return Ok(());
-            }
+            Some(_) => None,
         };
-        let put = Op::Put { path: path.clone(), data: "".into() };
-        client.txn(Txn::all([put, set]).guard(Guard { path: path.clone(), check })).wait()?;
-        Ok(())
+
+        let mut ops = Vec::new();
+        if put_if.is_some() {
+            ops.push(Op::Put { path: path.clone(), data: "".into() });
+        }
+        ops.push(Op::SetAcl { path: path.clone(), acl: acl.clone(), version: None });
+        // This check needs the permission to read under the new ACL. A client without it would
+        // close the znode, and then be unable to find the descendants or to undo the change.
+        if self.recursive && stat.is_some_and(|stat| stat.children > 0) {
+            ops.push(Op::Check(Guard { path: path.clone(), check: Check::Exists(true) }));
+        }
+        let mut txn = Txn::all(ops);
+        let is_put = put_if.is_some();
+        if let Some(check) = put_if {
+            txn = txn.guard(Guard { path: path.clone(), check });
+        }
+        let written = client.txn(txn).wait().map_err(|error| self.explain_refusal(error))?;
+
+        let may_end =
+            stat.is_some_and(|stat| stat.lifetime != Lifetime::Unlimited || stat.owner.is_some());
+        if may_end && !is_put {
+            print::note("warning: the znode is not persistent, and its ACL ends with it");
+        }
+        let Outcome::Txn { results, .. } = written.outcome else { return Ok(true) };
+        Ok(results.iter().any(has_children))
+    }
+
+    /// Converts the error of the transaction in [`set_own`](Self::set_own).
+    fn explain_refusal(&self, error: Error) -> Failure {
+        let Some(OpError::InTxn { cause, .. }) = error.op() else { return error.into() };
+        if matches!(**cause, OpError::NoAuth { right: Rights::READ, .. }) {
+            return Failure::failed(format!(
+                "permission denied: the new ACL would keep this client from listing the \
+                 descendants of {}, so nothing was changed; authenticate with --user as a \
+                 superuser, or as a user to whom the new ACL grants 'r'",
+                self.path
+            ));
+        }
+        Error::Request(RequestError::Op((**cause).clone())).into()
+    }
+
+    fn describe_partial_change(&self, why: &str) -> String {
+        format!(
+            "{why}; {} has the new ACL, but some of its descendants may still have their old \
+             ones: repeat the command, as a superuser if a permission was missing",
+            self.path
+        )
     }
 }
 
@@ -126,13 +168,18 @@ fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> 
                     written => written?.outcome,
                 };
                 count += 1;
-                if matches!(outcome, Outcome::AclSet { stat } if stat.children > 0) {
+                if has_children(&outcome) {
                     parents.push(path);
                 }
             }
         }
     }
     Ok(count)
+}
+
+/// Returns whether `outcome` is that of setting the ACL of a znode with children.
+fn has_children(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::AclSet { stat } if stat.children > 0)
 }
 
 /// Parses `SCHEME:ID:RIGHTS`. No error quotes the id, which may be a password by mistake.
@@ -152,6 +199,10 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
             let form = "it must have the form password:USER:FILE:RIGHTS";
             let (user, file) = id.split_once(':').ok_or_else(|| invalid(form))?;
             let password = read_password(FilePath::new(file))?;
+            // A secret that was not filled in would let anybody log in as this user.
+            if password.is_empty() {
+                return Err(invalid("the password in FILE must not be empty"));
+            }
             Principal::Digest(DigestId::of_password(user, &password).map_err(Failure::usage)?)
         }
         // A masked hash, or a password in place of its hash, would lock the user out.

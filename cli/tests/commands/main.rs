@@ -1,5 +1,6 @@
 //! The commands as an operator types them, against a server that one of them has started.
 
+mod acls;
 mod backups;
 mod diagnosis;
 mod import;

@@ -1,0 +1,46 @@
+//! The `acl` command in the hands of a user who is no superuser.
+
+use std::fs;
+
+use crate::{processes::assert_exit, server::Server};
+
+const OPEN: &str = "world:anyone:rwcda\n";
+
+#[test]
+fn a_recursive_change_that_would_lock_out_its_own_client_changes_nothing() {
+    let server = Server::start();
+    server.say(&["set", "/orders/database", "x"]);
+    let password = server.path("password");
+    let entry = format!("password:orders:{password}:rwcd");
+    assert_exit(&server.run(&["acl", "-r", "/orders", &entry]), 1, "nothing was changed");
+    assert_eq!(server.say(&["acl", "/orders"]), OPEN);
+
+    // The command need not list a znode without children.
+    server.say(&["acl", "-r", "/new", &entry]);
+    server.say(&["set", "/leaf", "x"]);
+    server.say(&["acl", "-r", "/leaf", &entry]);
+
+    server.say(&["--user", "orders", "--password-file", &password, "acl", "-r", "/orders", &entry]);
+    assert_exit(&server.run(&["set", "/orders/database", "y"]), 1, "permission");
+}
+
+#[test]
+fn a_recursive_change_that_fails_half_way_says_so() {
+    let server = Server::start();
+    server.say(&["set", "/orders/database", "x"]);
+    server.say(&["acl", "/orders/database", "world:anyone:rw"]);
+    let output = server.run(&["acl", "-r", "/orders", "world:anyone:r"]);
+    assert_exit(&output, 1, "/orders has the new ACL, but some of its descendants may still");
+}
+
+#[test]
+fn an_empty_password_is_refused() {
+    let server = Server::start();
+    let file = server.path("empty");
+    for content in ["", "\n"] {
+        fs::write(&file, content).expect("written");
+        let output = server.run(&["acl", "/", &format!("password:orders:{file}:rwcda")]);
+        assert_exit(&output, 2, "must not be empty");
+    }
+    assert_eq!(server.say(&["acl", "/"]), OPEN);
+}
