@@ -12,6 +12,8 @@
 //! | the store, members, probes and the application                             |
 //! ```
 //!
+//! The last part below each ceiling for clients is [kept for other addresses](is_kept_for_others).
+//!
 //! Windows has no such limit, so only the listeners' own limits apply there.
 
 use super::Stream;
@@ -35,9 +37,22 @@ impl DescriptorBudget {
         stream.descriptor() < self.zookeeper_ceiling()
     }
 
-    /// Returns whether `stream` may stay open for a remote client.
-    pub(crate) fn admits_remote_client(self, stream: &Stream) -> bool {
-        stream.descriptor() < self.client_ceiling()
+    /// Returns whether `stream` takes a descriptor that is kept for other ZooKeeper clients than
+    /// those of its address, which has `of_address` connections.
+    pub(crate) fn is_kept_for_other_zookeeper_clients(
+        self,
+        stream: &Stream,
+        of_address: usize,
+    ) -> bool {
+        is_kept_for_others(self.zookeeper_ceiling(), stream.descriptor(), of_address)
+    }
+
+    /// Returns whether `stream` may stay open for a remote client, whose address has `of_address`
+    /// connections.
+    pub(crate) fn admits_remote_client(self, stream: &Stream, of_address: usize) -> bool {
+        let ceiling = self.client_ceiling();
+        let descriptor = stream.descriptor();
+        descriptor < ceiling && !is_kept_for_others(ceiling, descriptor, of_address)
     }
 
     /// Returns whether `stream` takes a descriptor from the reserve for the store and the members.
@@ -73,6 +88,15 @@ impl DescriptorBudget {
     }
 }
 
+/// Returns whether the free places of a limit are kept from an address that has `of_address`
+/// connections, so that a host that leaks connections cannot lock out the others.
+///
+/// Any address may fill fifteen sixteenths of the `capacity`. Beyond that, it must have fewer
+/// connections than there are free places, so a second such host leaves room too.
+pub(crate) fn is_kept_for_others(capacity: usize, used: usize, of_address: usize) -> bool {
+    capacity.saturating_sub(used) <= of_address.min(capacity / 16)
+}
+
 /// Enough for a store and the connections of a few members.
 const RESERVE_MIN: usize = 64;
 const PROBES_MIN: usize = 4;
@@ -94,5 +118,20 @@ mod tests {
         assert_eq!(ceilings(1_024), (704, 768, 128));
         assert_eq!(ceilings(65_536), (49_024, 49_152, 8_192));
         assert!(ceilings(usize::MAX).0 > 1 << 31);
+    }
+
+    #[test]
+    fn each_host_that_leaks_connections_leaves_room_for_the_next() {
+        let mut used = 0;
+        for expected in [1_500, 50, 25, 13] {
+            let mut of_address = 0;
+            while !is_kept_for_others(1_600, used, of_address) {
+                used += 1;
+                of_address += 1;
+            }
+            assert_eq!(of_address, expected);
+        }
+        assert!(!is_kept_for_others(1_600, 1_599, 0));
+        assert!(!is_kept_for_others(15, 14, 14), "a small limit keeps nothing");
     }
 }

@@ -18,7 +18,7 @@ mod stream;
 #[cfg(feature = "tcp")]
 pub(crate) use blocking_task::BlockingTask;
 #[cfg(any(feature = "tcp", feature = "zookeeper"))]
-pub(crate) use descriptors::DescriptorBudget;
+pub(crate) use descriptors::{DescriptorBudget, is_kept_for_others};
 pub(crate) use event_loop::{EventLoop, LoopHandle, NextTurn, Registration, Service, ServiceWaker};
 pub(crate) use log_limiter::LogRateLimiter;
 pub(crate) use stream::Stream;

@@ -22,14 +22,14 @@ use super::{
     handshakes::{Authenticated, Handshakes},
     hello::TcpRefusal,
     network::LocalContext,
-    remote_connections::AcceptedClient,
+    remote_connections::{AcceptedClient, RemoteConnections},
     responder::Rejection,
     status::InboundStatus,
 };
 use crate::{
     collections::SmallMap,
     id::NodeId,
-    net::{Registration, Stream},
+    net::{Registration, Stream, is_kept_for_others},
 };
 
 /// The incoming connections and their counters.
@@ -204,8 +204,13 @@ impl Inbound {
     }
 
     /// Accepts connections, and reads from and writes to each, with a bounded amount of work.
-    /// `clients` is the number of connected remote clients.
-    pub(super) fn turn(&mut self, local: &LocalContext, clients: usize, now: Duration) -> Turn {
+    /// `clients` are the connected remote clients.
+    pub(super) fn turn(
+        &mut self,
+        local: &LocalContext,
+        clients: &RemoteConnections,
+        now: Duration,
+    ) -> Turn {
         for connection in self.handshakes.turn(local, now) {
             self.establish(connection, clients, local, now);
         }
@@ -235,7 +240,7 @@ impl Inbound {
     fn establish(
         &mut self,
         new: Authenticated,
-        clients: usize,
+        clients: &RemoteConnections,
         local: &LocalContext,
         now: Duration,
     ) {
@@ -248,8 +253,12 @@ impl Inbound {
                 || self.members.len() < options.connections_max
                 || self.members.contains_key(&from)
         } else {
-            clients + self.clients.len() < options.clients_max
-                && self.handshakes.budget().admits_remote_client(&stream)
+            let count = clients.len() + self.clients.len();
+            let accepted = self.clients.iter().filter(|new| new.address.ip() == address.ip());
+            let of_address = clients.count_from(address.ip()) + accepted.count();
+            count < options.clients_max
+                && !is_kept_for_others(options.clients_max, count, of_address)
+                && self.handshakes.budget().admits_remote_client(&stream, of_address)
         };
         if !has_room {
             let rejection = Rejection::of(&hello, TcpRefusal::Full);

@@ -284,7 +284,7 @@ impl Network {
             return NextTurn::Over;
         };
         let now = self.local.clock.now();
-        let turn = inbound.turn(&self.local, self.clients.len(), now);
+        let turn = inbound.turn(&self.local, &self.clients, now);
         for accepted_client in inbound.take_clients() {
             self.clients.admit(accepted_client, &self.local, now);
         }

@@ -52,6 +52,9 @@ pub struct TcpOptions {
     /// refused while three quarters of the process's limit of open files are in use. Default:
     /// 16,384.
     ///
+    /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
+    /// there are free places.
+    ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
     /// The local IP addresses at which remote clients may connect without a secret or certificate,

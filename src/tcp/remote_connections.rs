@@ -8,10 +8,10 @@
 //! connection holds no large buffer. A connection that stays silent is closed.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     io::{self, Read as _, Write as _},
     mem,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -42,6 +42,8 @@ use crate::{
 pub(super) struct RemoteConnections {
     /// The connections, by socket number.
     connections: HashMap<usize, RemoteConnection, FixedState>,
+    /// The number of connections from each IP address that has any.
+    by_address: HashMap<IpAddr, usize, FixedState>,
     /// The connections that may have work to do.
     touched: Vec<usize>,
     /// The queue to the current node.
@@ -88,6 +90,11 @@ pub(super) struct AcceptedClient {
 impl RemoteConnections {
     pub(super) fn len(&self) -> usize {
         self.connections.len()
+    }
+
+    /// Returns the number of connections from `address`.
+    pub(super) fn count_from(&self, address: IpAddr) -> usize {
+        self.by_address.get(&address).copied().unwrap_or(0)
     }
 
     /// Handles a readiness event. Returns `false` if the socket is not that of a remote client.
@@ -140,6 +147,7 @@ impl RemoteConnections {
         };
         connection.touch(number, &mut self.touched);
         self.connections.insert(number, connection);
+        *self.by_address.entry(address.ip()).or_default() += 1;
         self.needs_addresses = true;
         self.connection_events
             .push((number as u64, ConnectionEvent::Connected(with_superuser(who, local))));
@@ -232,6 +240,12 @@ impl RemoteConnections {
 
     fn close(&mut self, number: usize, why: &str, local: &LocalContext) {
         let Some(mut connection) = self.connections.remove(&number) else { return };
+        if let Entry::Occupied(mut count) = self.by_address.entry(connection.address.ip()) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
         connection.stream.deregister(&local.registration);
         self.connection_events.push((number as u64, ConnectionEvent::Disconnected));
         debug!(local.options.logger, "client connection closed";

@@ -145,11 +145,14 @@ struct Initiator {
 impl Initiator {
     /// Connects to `member`, and sends a hello that offers to prove a secret.
     fn start(member: &Member, to: NodeId, is_member: bool) -> Self {
+        Self::start_on(TcpStream::connect(member.transport.local_addr()).unwrap(), to, is_member)
+    }
+
+    fn start_on(mut stream: TcpStream, to: NodeId, is_member: bool) -> Self {
         let (cluster, from) = (cluster(), node(77));
         let hello =
             hello::Hello { cluster, from, to, accepts_frames: false, has_secret: true, is_member }
                 .encode();
-        let mut stream = TcpStream::connect(member.transport.local_addr()).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello).unwrap();
         Self { stream, hello }

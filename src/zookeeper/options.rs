@@ -65,10 +65,13 @@ impl Default for ConnectionOptions {
 pub struct ListenerOptions {
     /// The options for each connection.
     pub connection: ConnectionOptions,
-    /// The maximum number of open connections. Default: 10,000.
+    /// The maximum number of open connections. Default: 12,000.
     ///
     /// Beyond it, and while about three quarters of the process's limit of open files are in use, a
     /// new connection is closed unless it sends a four-letter word. The member logs a warning.
+    ///
+    /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
+    /// there are free places, so that a host that leaks connections cannot lock out the others.
     pub connections_max: usize,
     /// The maximum number of open connections from one IP address, with the same effect.
     /// ZooKeeper calls this `maxClientCnxns` and defaults to 60. Default: 10,000.
@@ -130,7 +133,7 @@ impl Default for ListenerOptions {
     fn default() -> Self {
         Self {
             connection: ConnectionOptions::default(),
-            connections_max: 10_000,
+            connections_max: 12_000,
             connections_of_address_max: 10_000,
             held_bytes_max: 1 << 30,
             drain_max: Duration::from_secs(3),

@@ -42,6 +42,21 @@ fn the_client_limit_holds_within_a_burst_and_does_not_apply_to_members() {
     assert_eq!(Initiator::start(&b, node(2), true).finish(&key()), Ok(()));
 }
 
+// macOS has only one loopback address.
+#[cfg(not(target_vendor = "apple"))]
+#[test]
+fn an_address_that_opens_all_it_can_leaves_room_for_other_clients() {
+    let b = member(2, TcpOptions { clients_max: 32, ..patient() });
+    let mut leaked: Vec<_> = (0..32).map(|_| Initiator::client(&b)).collect();
+    leaked.retain_mut(|client| client.finish(&key()).is_ok());
+    assert_eq!(leaked.len(), 30);
+    let stream = testkit::ports::connect_from([127, 0, 0, 2], b.transport.local_addr());
+    assert_eq!(Initiator::start_on(stream, discovery::ANY_NODE, false).finish(&key()), Ok(()));
+
+    drop(leaked);
+    until("the address has room again", || Initiator::client(&b).finish(&key()).is_ok());
+}
+
 #[cfg(feature = "tls")]
 #[test]
 fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {

@@ -49,7 +49,7 @@ impl Server {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let mut stream = Stream::new(socket);
         let budget = DescriptorBudget::current();
-        let limit = self.limit_reached(peer.ip(), budget.admits_zookeeper_client(&stream));
+        let limit = self.limit_reached(peer.ip(), &stream, budget);
         if limit.is_some() {
             self.make_room_in_overflow(budget.probes_max(), now);
         }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use super::Server;
+use crate::net::{DescriptorBudget, Stream, is_kept_for_others};
 
 /// The limit that keeps a connection from opening a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,6 +18,8 @@ pub(super) enum Limit {
     Connections,
     ConnectionsOfAddress,
     Descriptors,
+    /// The remaining connections or descriptors are kept for addresses that have fewer.
+    Share,
 }
 
 #[derive(Debug, Default)]
@@ -51,14 +54,24 @@ impl Overflow {
 
 impl Server {
     /// Returns the limit that a new connection from `address` exceeds, if any.
-    pub(super) fn limit_reached(&self, address: IpAddr, has_descriptor: bool) -> Option<Limit> {
+    pub(super) fn limit_reached(
+        &self,
+        address: IpAddr,
+        stream: &Stream,
+        budget: DescriptorBudget,
+    ) -> Option<Limit> {
         let of_address = self.connections_by_address.get(&address).copied().unwrap_or(0);
-        if self.client_sockets.len() - self.overflow.len() >= self.options.connections_max {
+        let connections = self.client_sockets.len() - self.overflow.len();
+        if connections >= self.options.connections_max {
             Some(Limit::Connections)
         } else if of_address >= self.options.connections_of_address_max {
             Some(Limit::ConnectionsOfAddress)
-        } else if !has_descriptor {
+        } else if !budget.admits_zookeeper_client(stream) {
             Some(Limit::Descriptors)
+        } else if is_kept_for_others(self.options.connections_max, connections, of_address)
+            || budget.is_kept_for_other_zookeeper_clients(stream, of_address)
+        {
+            Some(Limit::Share)
         } else {
             None
         }
@@ -90,6 +103,12 @@ impl Server {
             Limit::Descriptors => {
                 "few file descriptors are left: raise the limit of open files".to_owned()
             }
+            Limit::Share => format!(
+                "the address has {} connections, and the remaining ones are kept for other \
+                 addresses: check that host for a leak, or raise connections_max (maxCnxns) and \
+                 the limit of open files",
+                self.connections_by_address.get(&address).copied().unwrap_or(0)
+            ),
         };
         slog::warn!(logger, "refusing ZooKeeper clients";
             "why" => why, "address" => %address, "total" => self.rejected);

@@ -49,6 +49,22 @@ fn a_closed_connection_makes_room_for_exactly_one_other() {
     }
 }
 
+// macOS has only one loopback address.
+#[cfg(not(target_vendor = "apple"))]
+#[test]
+fn an_address_that_opens_all_it_can_leaves_room_for_others() {
+    let driver = driver();
+    let listener = listener(&driver, ListenerOptions { connections_max: 32, ..patient() });
+    settle(&driver);
+    let address = listener.local_addr();
+    let leaked: Vec<_> = std::iter::from_fn(|| try_session(address, NEVER)).collect();
+    assert_eq!(leaked.len(), 30);
+    let mut others = [2, 3].map(|host| testkit::ports::connect_from([127, 0, 0, host], address));
+    for other in &mut others {
+        assert_ne!(connect(other), 0);
+    }
+}
+
 #[test]
 fn the_oldest_silent_connection_beyond_the_limit_gives_way_to_new_ones() {
     let (_host, listener) = stalled(ListenerOptions { connections_max: 0, ..patient() });

@@ -93,7 +93,7 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_ENFORCE_QUOTA", value_name = "yes|no", help_heading = LIMITS)]
     #[arg(value_parser = Named(values::yes))]
     pub(crate) enforce_quota: Option<bool>,
-    /// Maximum number of client connections [default: 10000]
+    /// Maximum number of client connections [default: 12000]
     #[arg(long, env = "QUORATE_CONNECTIONS", value_name = "N", help_heading = LIMITS)]
     #[arg(value_parser = Named(values::number::<usize>))]
     pub(crate) connections: Option<usize>,

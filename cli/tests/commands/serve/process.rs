@@ -27,11 +27,15 @@ fn connect(port: u16) -> TcpStream {
 
 /// Asks for `count` sessions, and returns the connections that got one.
 fn open_sessions(port: u16, count: usize) -> Vec<TcpStream> {
+    open_sessions_with(count, || connect(port))
+}
+
+fn open_sessions_with(count: usize, connect: impl Fn() -> TcpStream) -> Vec<TcpStream> {
     let timeout_ms = 40_000_u32.to_be_bytes();
     let request = [&[0, 0, 0, 44][..], &[0; 12], &timeout_ms, &[0; 8], &[0, 0, 0, 16], &[0; 16]];
     let mut sockets = Vec::new();
     for _ in 0..count {
-        let mut socket = connect(port);
+        let mut socket = connect();
         let _ = socket.write_all(&request.concat());
         sockets.push(socket);
     }
@@ -110,6 +114,24 @@ fn a_server_at_a_connection_limit_answers_words_and_reports_the_refused_clients(
         drop(sessions);
         wait::until("a free place", || open_sessions(client, 1).len() == 1);
     }
+}
+
+// macOS has only one loopback address.
+#[cfg(not(target_vendor = "apple"))]
+#[test]
+fn a_host_that_leaks_connections_leaves_descriptors_for_other_hosts() {
+    let servers = Servers::new();
+    let _server = start_limited(&servers, "ulimit -n 512", ports::port());
+    let port = servers.clients[1];
+    let mut leaked = Vec::new();
+    while let Some(session) = open_sessions(port, 1).pop() {
+        leaked.push(session);
+    }
+    assert!(leaked.len() > 256, "{} sessions", leaked.len());
+
+    let other_host = || ports::connect_from([127, 0, 0, 2], ([127, 0, 0, 1], port).into());
+    assert_eq!(open_sessions_with(5, other_host).len(), 5);
+    servers.wait_for_log(1, "kept for other addresses");
 }
 
 #[test]
