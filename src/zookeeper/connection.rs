@@ -36,6 +36,7 @@ use crate::{
         outbox::Outbox,
         reconfig::Reconfig,
         record::{ReplyHeader, WatcherEvent},
+        servers::Numbering,
         slot::{Slot, Slots},
         traffic::Traffic,
         watches::Watches,
@@ -96,6 +97,7 @@ pub struct Connection {
     holds_writes: bool,
     /// Whether another cluster may replace this one once the session can have expired.
     is_replaceable: bool,
+    numbering: Numbering,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -163,7 +165,13 @@ impl Connection {
             lags: false,
             holds_writes: false,
             is_replaceable: false,
+            numbering: Numbering::default(),
         }
+    }
+
+    /// Sets the numbers under which the client sees the servers in `/zookeeper/config`.
+    pub(super) fn set_numbering(&mut self, numbering: Numbering) {
+        self.numbering = numbering;
     }
 
     /// Adds the subject of the client's certificate as an identity, before the first packet.

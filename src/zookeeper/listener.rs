@@ -42,6 +42,7 @@ use crate::{
         monitor::{Monitor, Scrapes},
         options::{ConnectionOptions, ListenerOptions, ServerAddress},
         reconfig::Reconfigs,
+        servers::Numbering,
         status_query::StatusQueries,
         system_znodes::{Servers, SystemZnodes},
         traffic::Traffic,
@@ -242,6 +243,8 @@ struct Server {
     /// The options that all connections share.
     shared: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
+    /// The numbering that the connections have been given.
+    numbering: Numbering,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// The number of open connections from each IP address, without those in `overflow`.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
@@ -310,6 +313,7 @@ impl Server {
             stopping,
             _ends: ends,
             system_znodes: SystemZnodes::new(client, &options.servers),
+            numbering: Numbering::default(),
             backlog: Backlog::new(options.held_bytes_max / 2),
             options,
             shared,
@@ -336,6 +340,17 @@ impl Server {
             accepts_later: false,
             gone: false,
             draining: None,
+        }
+    }
+
+    /// Tells the connections how servers are numbered, once the member's status has shown that.
+    fn update_numbering(&mut self) {
+        if self.numbering == self.system_znodes.numbering() {
+            return;
+        }
+        self.numbering = self.system_znodes.numbering();
+        for client_socket in self.client_sockets.values_mut() {
+            client_socket.connection.set_numbering(self.numbering);
         }
     }
 
@@ -431,6 +446,7 @@ impl Service for Server {
         }
         self.take_events(now);
         self.await_system_znodes(now);
+        self.update_numbering();
         self.answer_words(now);
         self.answer_reconfigs(now);
         if self.draining.is_none() && self.stopping.load(Ordering::Acquire) {

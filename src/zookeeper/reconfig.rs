@@ -31,7 +31,7 @@ use crate::{
         code::ErrorCode,
         options::ServerAddress,
         record::ReconfigRequest,
-        servers::{self, Server},
+        servers::{self, Numbering, Server},
         system_znodes::CONFIG,
     },
 };
@@ -83,6 +83,22 @@ impl Reconfig {
             config_id: asked.config_id,
             who,
             until,
+        }
+    }
+
+    /// Returns the request with the member id of server 0 in place of its number, which clients
+    /// read in the configuration, but which is not a valid id.
+    fn with_id_of_server_zero(&self, status: &Status) -> Self {
+        let numbering = Numbering(status.id_modulus);
+        let zeros = status.members.iter().filter(|(id, _)| numbering.number(**id) == 0);
+        let Some((id, _)) = zeros.max_by_key(|(_, member)| member.voter) else {
+            return self.clone();
+        };
+        Self {
+            joining: replace_zero(&self.joining, *id),
+            leaving: replace_zero(&self.leaving, *id),
+            members: replace_zero(&self.members, *id),
+            ..self.clone()
         }
     }
 }
@@ -149,6 +165,7 @@ impl Plan {
         status: &Status,
         written: &BTreeMap<NodeId, ServerAddress>,
     ) -> Option<Self> {
+        let asked = asked.with_id_of_server_zero(status);
         let now = &status.members;
         let mut stays = BTreeSet::new();
         let joining = if asked.members.is_empty() {
@@ -225,6 +242,20 @@ impl Plan {
 
 fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Replaces the number 0 with `id` in a list of servers, or of their numbers.
+fn replace_zero(text: &str, id: NodeId) -> String {
+    let mut replaced = Vec::new();
+    for item in items(text) {
+        let (name, _) = item.split_once('=').unwrap_or((item, ""));
+        if matches!(name.trim(), "0" | "server.0") {
+            replaced.push(item.replacen('0', &id.to_string(), 1));
+        } else {
+            replaced.push(item.to_owned());
+        }
+    }
+    replaced.join(",")
 }
 
 /// Parses the servers to add. As in ZooKeeper, the prefix `server.` is optional.
@@ -581,6 +612,15 @@ mod tests {
             assert_eq!(plan("", leaving, &status).unwrap().remove, [replaced]);
         }
         assert_eq!(plan("3=c:1:2:observer;3", "1,2", &status), None);
+    }
+
+    #[test]
+    fn server_zero_is_known_by_its_number() {
+        let zero = id(numbered::MODULUS.get());
+        let status = status(&[id(1), zero]);
+        assert_eq!(plan("", "0", &status).unwrap().remove, [zero]);
+        let unchanged = plan("server.0=a:10:20;30", "", &status).unwrap();
+        assert!(unchanged.add.is_empty() && unchanged.addresses.contains_key(&zero));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use crate::{
         machine,
         monitor::NOT_ESTABLISHED,
         options::ListenerOptions,
+        servers::Numbering,
         traffic::{Latency, Traffic},
         watches::Watches,
         words::Word,
@@ -178,7 +179,8 @@ impl Report<'_> {
         put("minSessionTimeout", connection.timeout_min.as_millis().to_string());
         put("maxSessionTimeout", connection.timeout_max.as_millis().to_string());
         put("clientPortListenBacklog", "-1".into());
-        put("serverId", status.id.to_string());
+        let numbering = Numbering(status.id_modulus);
+        put("serverId", numbering.number(status.id).to_string());
         if status.members.len() > 1 {
             let own = self.options.servers.get(&status.id).and_then(|address| address.peer_port());
             if let Some(port) = own {
@@ -187,7 +189,7 @@ impl Report<'_> {
             }
             put("peerType", u8::from(status.role == Role::Learner).to_string());
             out += "membership: \n";
-            out += self.config;
+            out += &numbering.config(self.config);
         }
         out
     }

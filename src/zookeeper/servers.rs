@@ -1,11 +1,18 @@
 //! The format of `/zookeeper/config`: one line per member, followed by a version.
+//!
+//! The znode names each member by its id, from which the servers learn whom to dial. ZooKeeper's
+//! clients get the numbers of the servers instead, because some read each into 32 bits.
 
-use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr};
+use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, num::NonZeroU64};
+
+use bytes::Bytes;
 
 use crate::{
     id::{NodeId, Zxid},
     node::MemberEntry,
-    zookeeper::options::ServerAddress,
+    op::Stat,
+    path::Path,
+    zookeeper::{options::ServerAddress, system_znodes::CONFIG},
 };
 
 /// One member's line: `server.N=HOST:PORT:ELECTION_PORT[:ROLE][;[HOST:]PORT]`.
@@ -14,6 +21,56 @@ pub(super) struct Server {
     pub(super) id: NodeId,
     pub(super) votes: bool,
     pub(super) address: ServerAddress,
+}
+
+/// The mapping from member ids to the numbers that ZooKeeper's clients see. It has the modulus of
+/// the ids, if servers can take new ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Numbering(pub(super) Option<NonZeroU64>);
+
+impl Numbering {
+    /// Returns the `myid` of the server that has this member id. It may be 0.
+    pub(super) fn number(self, id: NodeId) -> u64 {
+        self.0.map_or(id.as_u64(), |modulus| id.as_u64() % modulus)
+    }
+
+    /// Returns the configuration with the number of each server in place of its member id.
+    pub(super) fn config(self, stored: &str) -> String {
+        let mut servers = BTreeMap::new();
+        let mut other_lines = Vec::new();
+        for line in stored.split('\n') {
+            let (Some(server), Some((_, address))) = (Server::parse(line), line.split_once('='))
+            else {
+                other_lines.push(line);
+                continue;
+            };
+            // A server that is being replaced has two members, of which only one votes.
+            let number = self.number(server.id);
+            if server.votes || !servers.contains_key(&number) {
+                servers.insert(number, address);
+            }
+        }
+        let mut out = String::new();
+        for (number, address) in servers {
+            let _ = writeln!(out, "server.{number}={address}");
+        }
+        out + &other_lines.join("\n")
+    }
+
+    /// Returns the data and the stat of any znode as clients see them.
+    pub(super) fn znode(self, path: &Path, data: Bytes, stat: Stat) -> (Bytes, Stat) {
+        if path.as_str() == CONFIG { self.config_znode(data, stat) } else { (data, stat) }
+    }
+
+    /// Returns the data and the stat of `/zookeeper/config` as clients see them.
+    pub(super) fn config_znode(self, data: Bytes, mut stat: Stat) -> (Bytes, Stat) {
+        let (Some(_), Ok(stored)) = (self.0, std::str::from_utf8(&data)) else {
+            return (data, stat);
+        };
+        let shown = self.config(stored);
+        stat.data_length = shown.len() as u64;
+        (shown.into(), stat)
+    }
 }
 
 impl Server {
@@ -214,6 +271,19 @@ mod tests {
         let known = [(id(2), ServerAddress::new("b:2"))].into();
         let beside_older = rewritten(&wildcard, (id(1), Zxid::new(31), &members), &known, false);
         assert_eq!(beside_older, None, "a member of release 0.2 would write its wildcard again");
+    }
+
+    #[test]
+    fn clients_see_one_line_for_each_server_under_its_number() {
+        let stored = "server.2=b:1:0:observer\nserver.3=c:1:0:participant;c:2\n\
+            server.1000=a:1:0:participant\nserver.4002=b:1:0:participant\n\
+            server.7003=c:1:0:observer;c:2\nversion=1f";
+        let shown = "server.0=a:1:0:participant\nserver.2=b:1:0:participant\n\
+            server.3=c:1:0:participant;c:2\nversion=1f";
+        let numbering = Numbering(NonZeroU64::new(1_000));
+        assert_eq!(numbering.config(stored), shown);
+        assert_eq!(numbering.config(""), "");
+        assert_eq!(Numbering(None).config(stored), stored);
     }
 
     #[test]

@@ -13,7 +13,11 @@ use crate::{
     op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn},
     path::Path,
     release::Release,
-    zookeeper::{options::ServerAddress, report::serves, servers},
+    zookeeper::{
+        options::ServerAddress,
+        report::serves,
+        servers::{self, Numbering},
+    },
 };
 
 /// A state machine that creates the system znodes and updates the configuration when the membership
@@ -39,6 +43,8 @@ pub(super) struct SystemZnodes {
     /// The `mzxid` of the last configuration whose origin is known, and whether it was inherited
     /// from a backup.
     dated: Option<(Zxid, bool)>,
+    /// Known from the first status, which precedes the first use of a configuration.
+    numbering: Numbering,
     next_check: Duration,
     setup: Setup,
 }
@@ -101,6 +107,7 @@ impl SystemZnodes {
             config_read: None,
             undated: None,
             dated: None,
+            numbering: Numbering::default(),
             next_check: Duration::ZERO,
             setup: Setup::AwaitsLeader,
         };
@@ -111,6 +118,10 @@ impl SystemZnodes {
     /// Returns the contents of `/zookeeper/config`.
     pub(super) fn config(&self) -> &str {
         &self.config
+    }
+
+    pub(super) fn numbering(&self) -> Numbering {
+        self.numbering
     }
 
     /// Returns whether clients may be served. Until then, the configuration may be incomplete, and
@@ -211,6 +222,7 @@ impl SystemZnodes {
             match request.try_take() {
                 None => self.undated = Some((data, written, request)),
                 Some(Ok(status)) => {
+                    self.numbering = Numbering(status.id_modulus);
                     let is_inherited = is_inherited(written, &status);
                     self.dated = Some((written, is_inherited));
                     self.take_config(&data, is_inherited);

@@ -18,6 +18,7 @@ use crate::{
         },
         request::Request,
         response::{PartResponse, Response, end_parts},
+        servers::Numbering,
         watches::Kind,
     },
 };
@@ -29,6 +30,7 @@ pub(super) fn look(
     request: &Request<'_>,
     view: &View,
     session: SessionId,
+    numbering: Numbering,
     mut watch: impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
     out: &mut Vec<u8>,
 ) -> Result<(), ErrorCode> {
@@ -58,7 +60,7 @@ pub(super) fn look(
         // `skips_acls`.
         Request::Exists(request) => {
             let path = parse_path(request.path)?;
-            let found = content(view, &path);
+            let found = content(view, &path, numbering);
             if request.watch && matches!(found, Ok(_) | Err(ErrorCode::NoNode)) {
                 watch(Kind::Data, path)?;
             }
@@ -66,7 +68,7 @@ pub(super) fn look(
         }
         Request::GetData(request) => {
             let path = parse_path(request.path)?;
-            let (data, stat) = content(view, &path)?;
+            let (data, stat) = content(view, &path, numbering)?;
             GetDataResponse { data: data.as_deref(), stat: stat_of(&stat) }.write(out);
             if request.watch {
                 watch(Kind::Data, path)?;
@@ -81,7 +83,7 @@ pub(super) fn look(
         }
         Request::MultiRead(parts) => {
             for part in parts {
-                read_part(part, view, &mut watch, out)?;
+                read_part(part, view, numbering, &mut watch, out)?;
             }
             end_parts(out);
         }
@@ -151,13 +153,14 @@ pub(super) fn all_watches<'a>(request: &Request<'a>) -> Option<SetWatches2Reques
 fn read_part(
     part: &Request<'_>,
     view: &View,
+    numbering: Numbering,
     watch: &mut impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
     out: &mut Vec<u8>,
 ) -> Result<(), ErrorCode> {
     let start = out.len();
     let read = match part {
         Request::GetData(request) => parse_path(request.path).and_then(|path| {
-            let (data, stat) = content(view, &path)?;
+            let (data, stat) = content(view, &path, numbering)?;
             MultiHeader { op: OpCode::GetData.number(), done: false, err: 0 }.write(out);
             GetDataResponse { data: data.as_deref(), stat: stat_of(&stat) }.write(out);
             if request.watch {
@@ -188,7 +191,11 @@ fn check_length(out: &[u8]) -> Result<(), ErrorCode> {
 }
 
 /// Returns a znode's data, or `None` if it is null, and its stat.
-fn content(view: &View, path: &Path) -> Result<(Option<Bytes>, Stat), ErrorCode> {
+fn content(
+    view: &View,
+    path: &Path,
+    numbering: Numbering,
+) -> Result<(Option<Bytes>, Stat), ErrorCode> {
     let (data, mut stat) = view.read(path).map_err(code)?;
     let usage = quota::counted(path.as_str()).and_then(|counted| {
         // Permission to read the statistics znode is sufficient to see the usage.
@@ -196,6 +203,7 @@ fn content(view: &View, path: &Path) -> Result<(Option<Bytes>, Stat), ErrorCode>
         Some(all.quota(&counted).ok()??.1)
     });
     let Some(usage) = usage else {
+        let (data, stat) = numbering.znode(path, data, stat);
         return Ok(((!stat.null).then_some(data), stat));
     };
     let data = Bytes::from(quota::stats(usage));

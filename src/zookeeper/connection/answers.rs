@@ -224,6 +224,7 @@ impl Connection {
                 }
             }
             (Waits::Data(path, watch), ReadOutcome::Node { data, stat }) => {
+                let (data, stat) = self.numbering.znode(&path, data, stat);
                 let armed = if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
                 match armed {
                     Ok(()) => {
@@ -277,7 +278,7 @@ impl Connection {
             return self.outbox.reply(at, ErrorCode::Ok, |_| {});
         }
         let mut body = Vec::new();
-        match view::look(&request, tree, session.session, &mut watch, &mut body) {
+        match view::look(&request, tree, session.session, self.numbering, &mut watch, &mut body) {
             Ok(()) => self.outbox.reply(at, ErrorCode::Ok, |out| out.append(&mut body)),
             Err(code) => self.refuse(at, Some(code)),
         }

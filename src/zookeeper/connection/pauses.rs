@@ -98,6 +98,7 @@ impl Connection {
         let at = (header.xid, self.wire_zxid());
         match result {
             Reconfigured::Done(data, stat) => {
+                let (data, stat) = self.numbering.config_znode(data, stat);
                 self.outbox.node(at, Some(&data), &stat_of(&stat));
             }
             Reconfigured::Refused(code) => self.refuse(at, Some(code)),

@@ -80,6 +80,7 @@ impl Server {
         let who = (id, peer.ip());
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
         let mut connection = connection.with_reconfig().with_listings_in_turn();
+        connection.set_numbering(self.numbering);
         if !self.scrapes.is_established() {
             connection.hold_requests();
         }

@@ -1,6 +1,8 @@
 //! ZooKeeper's procedures for growing an ensemble. `tests/interop/growth.py` compares them.
 
-use quorate::zookeeper::proto::{ConnectRequest, ReconfigRequest, Request, Response};
+use quorate::zookeeper::proto::{
+    ConnectRequest, ReconfigRequest, Request, Response, WatchedRequest,
+};
 
 use super::*;
 
@@ -23,6 +25,11 @@ impl Servers {
     }
 
     fn reconfig_at(&self, n: usize, request: ReconfigRequest<'_>) -> String {
+        self.config_from(n, &Request::Reconfig(request))
+    }
+
+    /// Sends a request whose response is the configuration, and returns that.
+    fn config_from(&self, n: usize, request: &Request<'_>) -> String {
         let mut socket = TcpStream::connect(("127.0.0.1", self.clients[n])).unwrap();
         let mut call = |packet: &[u8]| {
             let mut length = (packet.len() as u32).to_be_bytes();
@@ -43,7 +50,6 @@ impl Servers {
         }
         .encode(&mut packet);
         call(&packet);
-        let request = Request::Reconfig(request);
         packet.clear();
         request.encode(1, &mut packet);
         wait::until_ok("the reconfig", || {
@@ -87,6 +93,37 @@ fn a_joiner_may_list_itself_in_either_role() {
     servers.reconfig(&servers.line(4, "observer"), "");
     servers.start_with(4, &[ONE, (2, "participant"), (3, "participant"), (4, "participant")]);
     servers.wait_for_mode(4, &["observer"]);
+}
+
+#[test]
+fn clients_see_the_number_of_a_server_whatever_its_member_id_is() {
+    let mut servers = Servers::new();
+    let listed = [0, 1, 2].map(|n| (n, "participant"));
+    for n in 0..3 {
+        servers.start_with(n, &listed);
+    }
+    servers.wait_for_voters(&[0, 1, 2]);
+    servers.kill(2);
+    fs::remove_dir_all(servers.path(2)).unwrap();
+    servers.start_with(2, &listed);
+    servers.wait_for_voters(&[2]);
+    // The servers, and the commands, still need the member id.
+    servers.wait_for(2, &["get", "/zookeeper/config"], "00000002=");
+
+    let lines = [0, 1, 2].map(|n| servers.line(n, "participant")).join("\n");
+    let read = Request::GetData(WatchedRequest { path: "/zookeeper/config", watch: false });
+    let config = wait::until_ok("the numbers", || {
+        let config = servers.config_from(2, &read);
+        if config.starts_with(&format!("{lines}\nversion=")) { Ok(config) } else { Err(config) }
+    });
+    wait::until_ok("the numbers in `conf`", || {
+        let conf = exchange(servers.clients[2], "conf");
+        if conf.contains("serverId=2\n") && conf.contains(&lines) { Ok(()) } else { Err(conf) }
+    });
+
+    // A client may send back what it has read.
+    let request = ReconfigRequest { joining: "", leaving: "", members: &config, config_id: -1 };
+    assert!(servers.reconfig_at(2, request).starts_with(&lines));
 }
 
 #[test]
