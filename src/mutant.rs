@@ -219,6 +219,14 @@ mutants! {
     ClosesUnderLease, "closes-under-lease", "anchor", "a closed record never has a wait";
     LeaseOutlastsWait, "lease-outlasts-wait", "anchor", "a TTL may exceed the record's wait";
     RescuesRenewedRecord, "rescues-renewed-record", "anchor", "a rescue ignores renewals";
+    // Stops, and the positions of schedules.
+    NeverIdles, "never-idles", "stopping", "a kill of the last instance needs a recovery";
+    IdlesUnderLease, "idles-under-lease", "stopping", "an idle record ignores open sessions";
+    ResumesWhileIdle, "resumes-while-idle", "stopping", "a node serves under an idle record";
+    RestartStaysIdle, "restart-stays-idle", "stopping", "a restart leaves the record idle";
+    ClosesAfterRecovery, "closes-after-recovery", "stopping", "a recovery uses up the wait";
+    ReplacesSlowFounder, "replaces-slow-founder", "stopping", "a founder at work is replaced";
+    PositionsStayExact, "positions-stay-exact", "stopping", "a running schedule counts as stopped";
     // Automatic recovery, in the order of its rules.
     TurnsOffInOneStep, "turns-off-in-one-step", "recovery", "the gate goes before the finite wait";
     TtlOutlastsRecovery, "ttl-outlasts-recovery", "recovery", "the setting limits no TTL";

@@ -1604,6 +1604,9 @@ pub struct AnchoredRecord {
     /// Since release 0.8. Its option `outlast_anchor_outage`, or 0.
     #[prost(uint32, tag = "10")]
     pub outage_seconds: u32,
+    /// Since release 0.8. The lineage of the cluster that it is starting as the founder, if any.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub founding_lineage: ::prost::bytes::Bytes,
 }
 /// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -414,12 +414,12 @@ impl Client {
     }
 
     /// Stops this member, because a successor has replaced its cluster or the cluster closes.
-    /// Returns the [longest TTL](Self::longest_ttl) at that moment.
+    /// Returns its state at that moment.
     #[cfg(feature = "tcp")]
-    pub(crate) fn succeed(&self, id: NodeId) -> Completion<Duration> {
+    pub(crate) fn succeed(&self, id: NodeId) -> Completion<crate::node::FinalState> {
         self.on_node(move |node| {
             node.end_as_replaced(id);
-            node.longest_ttl()
+            node.final_state()
         })
     }
 
@@ -590,7 +590,7 @@ impl Client {
 
     /// Calls `run` with the member's node, in the host's next turn.
     #[cfg(feature = "tcp")]
-    fn on_node<T: Send + 'static>(
+    pub(crate) fn on_node<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut crate::node::Node) -> T + Send + 'static,
     ) -> Completion<T> {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::RecoveryWait;
+use super::{RecoveryWait, StoredPosition};
 use crate::{
     id::{Lineage, Zxid},
     time::Downtime,
@@ -22,6 +22,8 @@ pub(crate) struct AnchoredStart {
     pub(crate) inherited: u32,
     /// The period before the founding in which no job could run, if the anchor knows it.
     pub(crate) downtime: Option<Downtime>,
+    /// The positions of the schedules, as the anchor has kept them.
+    pub(crate) positions: Vec<StoredPosition>,
 }
 
 #[cfg(feature = "tcp")]

@@ -5,6 +5,7 @@ mod anchored;
 mod events;
 mod limits;
 mod parameters;
+mod position;
 pub(crate) mod recovery;
 mod retention;
 
@@ -30,6 +31,7 @@ pub(crate) use self::events::tracing_logger as default_logger;
 pub(crate) use self::{
     anchored::{ANCHORED_TTL_MAX, AnchoredStart},
     limits::Parameters,
+    position::StoredPosition,
     recovery::{RecoverySetting, RecoveryWait},
     retention::{NEW_HISTORY_BYTES, Retention},
 };

@@ -90,6 +90,8 @@ pub(super) struct Anchored {
     pub(super) asks_with_call_time: Option<Duration>,
     /// The sender's option for the longest outage of the anchor to outlast.
     pub(super) outage: Option<Duration>,
+    /// The cluster that the sender is starting as its founder.
+    pub(super) founding: Option<Lineage>,
 }
 
 /// The position of a log entry, ordered as Raft compares logs.
@@ -246,6 +248,7 @@ impl Anchored {
             asks_with_call_ms: self
                 .asks_with_call_time
                 .map(|time| time.as_millis().try_into().unwrap_or(u32::MAX)),
+            founding_lineage: Lineage::encode_list(self.founding.as_slice()).into(),
             outage_seconds: self
                 .outage
                 .map_or(0, |outage| outage.as_secs().try_into().unwrap_or(u32::MAX)),
@@ -265,6 +268,7 @@ impl Anchored {
             asks_with_call_time: record
                 .asks_with_call_ms
                 .map(|ms| Duration::from_millis(ms.into())),
+            founding: decode_lineage(&record.founding_lineage),
             outage: match record.outage_seconds {
                 0 => None,
                 seconds => Some(Duration::from_secs(seconds.into())),
@@ -366,6 +370,7 @@ mod tests {
                 reaches_anchor: true,
                 asks_with_call_time: Some(Duration::from_millis(1_500)),
                 outage: Some(Duration::from_secs(300)),
+                founding: Some(lineage(5)),
             }),
         };
         let bytes = introduction.encode();

@@ -14,6 +14,9 @@ use crate::{
     tcp::ProbeError,
 };
 
+/// The error of a probe that a process has answered before it has read its data directory.
+pub(super) const STILL_STARTING: &str = "it is still starting";
+
 /// The schedule and the results of an instance's probes.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
@@ -239,6 +242,15 @@ impl Peers {
         self.probes.get(address)?.sockets.values().find_map(|responder| match responder {
             Some(Responder::None(error)) if error.is_running => Some(error),
             _ => None,
+        })
+    }
+
+    /// Returns whether a process of this cluster at `address` has answered its latest probe, but
+    /// has not read its data directory yet.
+    pub(super) fn is_starting(&self, address: &str) -> bool {
+        let Some(probe) = self.probes.get(address) else { return false };
+        probe.sockets.values().any(|responder| {
+            matches!(responder, Some(Responder::None(error)) if error.why == STILL_STARTING)
         })
     }
 

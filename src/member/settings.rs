@@ -46,6 +46,8 @@ pub(crate) struct AnchorSettings {
     pub(crate) recover_after: Option<RecoveryWait>,
     /// The longest outage of the anchor to outlast, in whole seconds and not zero.
     pub(crate) outage: Option<Duration>,
+    /// Whether the last instance waits for another to take its tree.
+    pub(crate) waits_for_successor: bool,
 }
 
 impl Settings {

@@ -1,9 +1,14 @@
 //! The initial state of a cluster with an anchor, its setting for automatic recovery, and its
 //! limits on TTLs (docs/design/anchor.md).
 
-use super::{Ancestry, Frozen, Namespace, access::Actor, history::History, sessions::Sessions};
+use super::{
+    Ancestry, Frozen, Namespace, access::Actor, history::History, sessions::Sessions,
+    tree::checked, walk::Walk,
+};
 use crate::{
-    config::{ANCHORED_TTL_MAX, AnchoredStart, Parameters, RecoverySetting, RecoveryWait},
+    config::{
+        ANCHORED_TTL_MAX, AnchoredStart, Parameters, RecoverySetting, RecoveryWait, StoredPosition,
+    },
     id::Lineage,
     mutant::Mutant,
     op::{Identities, Op, OpError, Txn, reserved},
@@ -53,7 +58,29 @@ impl Namespace {
             // Limits that leave no room for this znode must not prevent the founding.
             let _ = self.change_initial_state(put);
         }
+        // The positions in a survivor's tree may have been used since, and the record's are newer.
+        self.delete_positions()?;
+        for position in &start.positions {
+            let path = StoredPosition::path(position.key);
+            // A schedule whose position exceeds the limits reports the downtime instead.
+            let _ = self.change_initial_state(Op::Put { path, data: position.to_znode() });
+        }
         Ok(Self::thaw(self.state))
+    }
+
+    /// Deletes the positions that a predecessor has inherited, one by one because of the limits.
+    fn delete_positions(&mut self) -> Result<(), OpError> {
+        let view = self.view();
+        let Some(parent) = view.tree().get(StoredPosition::PARENT) else { return Ok(()) };
+        let mut paths = vec![checked(StoredPosition::PARENT)];
+        let mut walk = Walk::below(parent);
+        while let Some(znode) = walk.next(view.tree()) {
+            paths.push(checked(znode.path()));
+        }
+        for path in paths.into_iter().rev() {
+            self.change_initial_state(Op::DeleteIfPresent { path })?;
+        }
+        Ok(())
     }
 
     /// Applies `Command::SetRecovery`.
@@ -84,6 +111,7 @@ impl Namespace {
         if matches!(self.view().stat(&downtime()), Ok(Some(_))) {
             self.change_initial_state(Op::DeleteIfPresent { path: downtime() })?;
         }
+        self.delete_positions()?;
         self.change_initial_state(Op::DeleteIfPresent { path: founded() })
     }
 
@@ -111,6 +139,28 @@ impl Namespace {
         self.changes.clear();
         self.state.history = History::new(self.state.zxid);
         result.map(drop)
+    }
+}
+
+#[cfg(feature = "tcp")]
+impl super::View {
+    /// Returns the paths of all schedules, whatever the ACLs say.
+    pub(crate) fn schedules(&self) -> impl Iterator<Item = Path> {
+        self.tree().schedules.iter().map(|path| checked(path))
+    }
+
+    /// Returns the positions that this cluster has inherited and not used yet, by their keys.
+    pub(crate) fn inherited_positions(&self) -> std::collections::BTreeMap<u64, StoredPosition> {
+        let mut positions = std::collections::BTreeMap::new();
+        let Some(parent) = self.tree().get(StoredPosition::PARENT) else { return positions };
+        let mut walk = Walk::below(parent);
+        while let Some(znode) = walk.next(self.tree()) {
+            let Ok(key) = u64::from_str_radix(checked(znode.path()).name(), 16) else { continue };
+            if let Some(position) = StoredPosition::from_znode(key, znode.data()) {
+                positions.insert(key, position);
+            }
+        }
+        positions
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - `due` has one entry for each znode with a [`Znode::lifetime_end`], and no other.
+//! - `schedules` has the path of each znode whose data is the marker of a schedule, and no other.
 //! - The root exists. Every other znode's parent exists, is not ephemeral, and lists it.
 //! - An operation that fails has changed nothing.
 
@@ -29,7 +30,9 @@ use crate::{
         weight::Weight,
         znode::{Attributes, Listing, Stamp, Value, Write, Znode},
     },
-    op::{Acl, EventKind, Identities, Lifetime, LimitName, OpError, Outcome, Rights, Usage},
+    op::{
+        Acl, EventKind, Identities, Lifetime, LimitName, OpError, Outcome, Rights, Usage, reserved,
+    },
     path::{Path, PathPrefix},
 };
 
@@ -39,6 +42,8 @@ pub(super) struct Tree {
     nodes: Table,
     /// The znodes that the cluster will reap, ordered by the end of their lifetime.
     due: OrdSet<(u64, Arc<str>)>,
+    /// The paths of the schedules, so that an anchor gets their positions without a walk.
+    pub(super) schedules: OrdSet<Arc<str>>,
     /// The delay before an empty container is reaped.
     grace_us: u64,
     /// Quotas by the path of the subtree's root.
@@ -65,6 +70,7 @@ impl Tree {
         Self {
             nodes: Table::new(),
             due: OrdSet::new(),
+            schedules: OrdSet::new(),
             grace_us: parameters.container_grace_us,
             quotas: OrdMap::new(),
             quotas_only_warn: parameters.quotas_only_warn != 0,
@@ -92,6 +98,7 @@ impl Tree {
         Self {
             nodes: Table::new(),
             due: OrdSet::new(),
+            schedules: OrdSet::new(),
             grace_us: 0,
             quotas: OrdMap::new(),
             quotas_only_warn: false,
@@ -105,6 +112,9 @@ impl Tree {
         let path = znode.path();
         if let Some(end_us) = znode.lifetime_end(self.grace_us) {
             self.due.insert((end_us, Arc::from(path)));
+        }
+        if is_schedule(znode.data()) {
+            self.schedules.insert(Arc::from(path));
         }
         let hash = digest::of_path(path);
         self.sum.add(digest::of_znode(hash, &znode));
@@ -209,6 +219,11 @@ impl Tree {
         };
         self.count(path.as_str(), quota::data(bytes), quota::data(before.data().len()));
         self.weight.change(Some(&after), Some(&before));
+        if is_schedule(after.data()) {
+            self.schedules.insert(Arc::clone(path.shared()));
+        } else if is_schedule(before.data()) {
+            self.schedules.remove(path.shared());
+        }
         self.sum.remove(data_hash);
         self.sum.add(digest::of_data(hash, data));
         let change = Change {
@@ -378,17 +393,23 @@ impl Tree {
 
     /// Saves the indexes that `undo` does not restore, for [`put_back`](Self::put_back), in O(1).
     pub(super) fn indexes(&self) -> Indexes {
-        Indexes { due: self.due.clone(), quotas: self.quotas.clone(), sum: self.sum }
+        Indexes {
+            due: self.due.clone(),
+            schedules: self.schedules.clone(),
+            quotas: self.quotas.clone(),
+            sum: self.sum,
+        }
     }
 
     /// Restores the saved indexes after all later changes were [undone](Self::undo).
-    pub(super) fn put_back(&mut self, Indexes { due, quotas, sum }: Indexes) {
+    pub(super) fn put_back(&mut self, Indexes { due, schedules, quotas, sum }: Indexes) {
+        self.schedules = schedules;
         self.due = due;
         self.quotas = quotas;
         self.sum = sum;
     }
 
-    /// Undoes the latest change. The deadline index and the digest are not updated, so the tree is
+    /// Undoes the latest change. The [`Indexes`] are not updated, so the tree is
     /// only fit for reading until they are restored.
     pub(super) fn undo(&mut self, change: &Change) {
         cost::count(Unit::Change, 1);
@@ -459,6 +480,9 @@ impl Tree {
         if let Some(end_us) = znode.lifetime_end(self.grace_us) {
             self.due.remove(&(end_us, Arc::clone(&path)));
         }
+        if is_schedule(znode.data()) {
+            self.schedules.remove(&path);
+        }
         let hash = digest::of_path(&path);
         let data_hash = digest::of_data(hash, znode.payload());
         let hashes = [digest::of_znode(hash, &znode), data_hash];
@@ -525,6 +549,7 @@ impl Tree {
 /// The data that a tree maintains in addition to its znodes.
 pub(super) struct Indexes {
     due: OrdSet<(u64, Arc<str>)>,
+    schedules: OrdSet<Arc<str>>,
     quotas: OrdMap<Arc<str>, Metered>,
     sum: Sum,
 }
@@ -546,6 +571,10 @@ pub(super) struct New<'a> {
     pub(super) acl: Option<&'a Acl>,
     /// Whether the znode is created even above a hard quota. It still counts towards the usage.
     pub(super) ignores_quotas: bool,
+}
+
+fn is_schedule(data: &[u8]) -> bool {
+    data == reserved::SCHEDULE_MARKER.as_bytes()
 }
 
 /// Returns the parent path, or `None` for the root.

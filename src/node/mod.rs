@@ -77,6 +77,8 @@ pub(crate) use cluster::ties::{Recorded, RecordedOffer};
 #[cfg(feature = "tcp")]
 pub(crate) use replication::permits::{ListedVoters, PermitNeeds, PermitRequest};
 pub(crate) use replication::promises::PermitStatus;
+#[cfg(feature = "tcp")]
+pub(crate) use replication::suspension::FinalState;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
 pub(crate) use reporting::certificates::CertificateExpiry;

@@ -16,6 +16,9 @@ pub(crate) const DOWNTIME: &str = "/quorate/founded/downtime";
 /// Has the records in which services describe their sessions, each named by its session.
 pub(crate) const SESSIONS: &str = "/quorate/sessions";
 
+/// The data of the znode of a schedule. Any client may write it, and the tree lists such znodes.
+pub(crate) const SCHEDULE_MARKER: &str = "quorate:schedule";
+
 /// The znodes that ZooKeeper clients rely on. They can be changed, but not deleted.
 pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 

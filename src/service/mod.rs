@@ -92,6 +92,8 @@ pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
 pub use operation::Operation;
+#[cfg(feature = "tcp")]
+pub(crate) use recipes::Survey;
 #[cfg(any(test, fuzzing))]
 pub(crate) use recipes::schedule_fuzzing;
 pub use recipes::{

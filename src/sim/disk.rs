@@ -45,6 +45,7 @@ struct Control {
     io_time: Duration,
     /// The duration of a sync on a slow disk.
     sync_time: Duration,
+    time_per_byte: Duration,
     /// The time spent on operations in this turn.
     busy: Duration,
     #[cfg(all(test, feature = "tcp"))]
@@ -167,6 +168,11 @@ impl Disk {
         control.sync_time = sync_time;
     }
 
+    /// Sets the time for each byte that is written. The zeros that reserve space are free.
+    pub(super) fn limit_throughput(&self, time_per_byte: Duration) {
+        self.control.lock().time_per_byte = time_per_byte;
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.control.lock().full
     }
@@ -233,6 +239,16 @@ impl Disk {
         }
         drop(control);
         self.work(time);
+    }
+
+    /// Counts the time that a disk with a limited throughput takes for `data`.
+    fn write_bytes(&self, data: &[u8]) {
+        let mut control = self.control.lock();
+        if !control.time_per_byte.is_zero() {
+            let count = data.iter().filter(|byte| **byte != 0).count();
+            let time = control.time_per_byte * u32::try_from(count).unwrap_or(u32::MAX);
+            control.busy += time;
+        }
     }
 
     fn work(&self, time: Duration) {
@@ -386,6 +402,7 @@ impl FsFile for File {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.transfer();
+        self.disk.write_bytes(bytes);
         if offset + bytes.len() as u64 > self.file.len()? {
             self.disk.take_space()?;
         }

@@ -53,7 +53,7 @@ def recreate(service: Deployment) -> None:
 
 
 def short_grace_period(service: Deployment) -> None:
-    """The last instance records its stop within 15 s, with the setting that the manual gives."""
+    """The last instance records its stop within 15 s, with a shorter `leave_on_stop`."""
     service.edit("GracePeriodSeconds: 90", "GracePeriodSeconds: 15")
     service.add_variable("LEAVE_SECONDS", 10)
     scale_to_zero(service, 3)

@@ -156,8 +156,11 @@ def killed_in_shutdown(service: Deployment, grace: int, hook: int = 0) -> None:
     service.until("the end of the pod", lambda: not service.pods())
     assert pod.exit_codes == [-signal.SIGKILL], pod.exit_codes
     service.kubelet.allows_failures = False
-    with measured(service, "the shutdown and the start"), recovery(service, "empty"):
+    with measured(service, "the shutdown and the start"):
         service.change(replicas=1)
+        service.settle(founded="empty")
+    # The old pod has said in the record that it is idle, so the new one needs no recovery.
+    assert not any("recovering automatically" in line for line in service.warnings())
 
 
 def crash_loop_fixed(service: Deployment, replicas: int) -> None:

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use quorate::sim::{
-    run_anchored, run_numbered, run_outages, run_recovery, run_tie_breaks,
+    run_anchored, run_numbered, run_outages, run_recovery, run_stops, run_tie_breaks,
     swarm::{run_obstacles, run_offender, run_schedules},
 };
 
@@ -49,7 +49,16 @@ impl Mode {
     }
 }
 
-pub(super) const MODES: [Mode; 8] = [
+/// Plays a seed with founders, and one of the random runs in which an anchor outlives the tree.
+fn run_schedules_on_both_kinds_of_cluster(seed: u64) -> Result<(), String> {
+    run_schedules(seed).map_err(|found| found.why)?;
+    run_stops(seed.saturating_add(UNUSED_STOP_SEED))
+}
+
+/// The first seed that is far beyond those of `--stops`.
+const UNUSED_STOP_SEED: u64 = 1_000_000;
+
+pub(super) const MODES: [Mode; 9] = [
     Mode {
         flag: "--numbered",
         name: "numbered servers",
@@ -60,7 +69,7 @@ pub(super) const MODES: [Mode; 8] = [
     Mode {
         flag: "--schedules",
         name: "schedules",
-        run_seed: |seed| run_schedules(seed).map_err(|found| found.why.into()),
+        run_seed: run_schedules_on_both_kinds_of_cluster,
         is_default: true,
         keeps_going: false,
     },
@@ -89,6 +98,13 @@ pub(super) const MODES: [Mode; 8] = [
         flag: "--outages",
         name: "outages",
         run_seed: run_outages,
+        is_default: false,
+        keeps_going: true,
+    },
+    Mode {
+        flag: "--stops",
+        name: "stops",
+        run_seed: run_stops,
         is_default: false,
         keeps_going: true,
     },

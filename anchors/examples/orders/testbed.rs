@@ -5,7 +5,7 @@
 //!
 //! | variable | value |
 //! |---|---|
-//! | `LEAVE_SECONDS` | `leave_on_stop`, for a short grace period |
+//! | `LEAVE_SECONDS` | `leave_on_stop` |
 //! | `TAKEOVER_SECONDS` | `fast_takeover`, such as 0.5 |
 //! | `UPGRADE_DELAY_SECONDS` | the time in which an upgrade can be rolled back |
 //! | `DATABASE_URL` | with the feature `postgres`: a database in place of the Lease |

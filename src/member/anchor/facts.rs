@@ -24,6 +24,9 @@ pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) peers: Vec<&'a Introduction>,
     /// The lineages of the peers that have a store, and may not start their nodes yet.
     pub(in crate::member) restarting: Vec<Lineage>,
+    /// Whether a process at an address in the record answers that it is still reading its data
+    /// directory. It may have any data.
+    pub(in crate::member) has_starting_peer: bool,
     /// A seed at which a member answers. That member has the same cluster name as this instance,
     /// but may have any lineage.
     pub(in crate::member) seed_with_data: Option<&'a str>,
@@ -56,9 +59,19 @@ pub(in crate::member) struct MemberFacts<'a> {
     /// Whether the member is the leader and the only voter, and no change of the membership is in
     /// progress.
     pub(in crate::member) is_last_voter: bool,
-    /// Whether another instance could take over: it is not leaving, and has either joined this
-    /// cluster or entered itself among the applicants in its anchor.
-    pub(in crate::member) expects_successor: bool,
+    pub(in crate::member) successor: Successor,
+}
+
+/// The progress of the most advanced other instance that is not leaving.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(in crate::member) enum Successor {
+    Missing,
+    /// It answers, and belongs to no cluster yet.
+    Waiting,
+    /// It runs a node for this cluster.
+    Joined,
+    /// It has the tree. Only a leader knows that.
+    CaughtUp,
 }
 
 /// The data of a cluster that has ended, which this instance keeps until it is a member again.
@@ -89,6 +102,10 @@ pub(in crate::member) enum Step {
     RequestPermit(PermitNeeds),
     /// Tell the node with this boot that it has won the offer, and may go on without its partner.
     BreakTie { offer: OfferId, boot_nonce: u64 },
+    /// Ask the node to serve nothing, and tell the protocol once it has confirmed that.
+    Suspend,
+    /// Let the node serve again.
+    Unsuspend,
     /// Stop the instance, which has left.
     Stop,
 }
@@ -159,6 +176,20 @@ impl Facts<'_> {
             .iter()
             .filter(|peer| peer.lineage == Some(lineage))
             .find_map(|peer| peer.anchored.as_ref()?.leader)
+    }
+
+    /// Returns the best rank that a peer has, or may have if it is too early in its start to tell.
+    pub(super) fn best_possible_rank(&self, record: &Record) -> Option<Rank> {
+        let mut best = self.best_peer(record).map(|(rank, _)| rank);
+        let mut lineages = self.restarting.clone();
+        if self.has_starting_peer {
+            lineages.extend(record.lineage());
+        }
+        for lineage in lineages {
+            let longest = LogPosition { term: u64::MAX, index: u64::MAX };
+            best = best.max(Rank::of(record, (lineage, longest)));
+        }
+        best
     }
 
     /// Returns the peer with the best data from which the cluster of `record` could continue.

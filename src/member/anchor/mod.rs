@@ -11,6 +11,9 @@
 //! - `protocol/outage.rs` lets the voters stand in for the anchor, and reports on its outages.
 //! - `protocol/invitation.rs` makes room between the renewals for the write of a new instance.
 //! - `protocol/tie_break.rs` makes and claims the offer with which one of two voters goes on alone.
+//! - `protocol/departure.rs` has the times of an orderly stop, and `protocol/idling.rs` makes a
+//!   kill during the wait for a successor cheap.
+//! - `protocol/positions.rs` and `activity.rs` carry the schedules to the next cluster.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
 
@@ -30,13 +33,13 @@ mod votes;
 use std::{future::Future, io};
 
 pub(super) use self::{
-    facts::{Facts, KeptData, MemberFacts, Standing, Step},
+    facts::{Facts, KeptData, MemberFacts, Standing, Step, Successor},
     protocol::{OUTAGE_MARGIN, Protocol, SpaceShortage, running_record},
     task::{AnchorTask, OnReply, UnspawnedTask},
     votes::{ClusterView, MemberView, PROBATION},
 };
 pub(crate) use self::{
-    protocol::LEAVE_TIMEOUT,
+    protocol::Patience,
     record::{Record, State},
     register::{Call, Reply, Request},
     votes::VOTERS,

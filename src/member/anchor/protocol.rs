@@ -3,17 +3,23 @@
 //! A read may be stale, so every decision is either a compare-and-set, or follows from a fact that
 //! stays true once any record has stated it.
 
+mod departure;
 mod founding;
+mod idling;
 mod invitation;
 mod outage;
+mod positions;
 mod recovery;
 mod renewal;
 mod tie_break;
 
 use std::{iter, time::Duration};
 
+pub(crate) use self::departure::Patience;
+use self::{
+    departure::Departure, idling::Idling, outage::Outages, renewal::Renewals, tie_break::Claims,
+};
 pub(in crate::member) use self::{founding::SpaceShortage, renewal::OUTAGE_MARGIN};
-use self::{outage::Outages, renewal::Renewals, tie_break::Claims};
 use super::{
     activity::Activity,
     facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
@@ -33,6 +39,7 @@ use crate::{
     },
     mutant::Mutant,
     node::Status,
+    service::Survey,
 };
 
 /// The state machine that decides, from the record and the probes, whether this instance joins a
@@ -44,6 +51,7 @@ pub(in crate::member) struct Protocol {
     nonce: u64,
     found_at_once: bool,
     never_found: bool,
+    waits_for_successor: bool,
     /// The option for automatic recovery, which this instance applies as a leader or a founder.
     recover_after: Option<RecoveryWait>,
     renewals: Renewals,
@@ -59,6 +67,10 @@ pub(in crate::member) struct Protocol {
     kept: Option<KeptData>,
     /// The cluster that this instance has tried to found. The write may take effect at any time.
     intent: Option<Lineage>,
+    /// The cluster that this instance has won the right to found, while it is starting that.
+    founding: Option<Lineage>,
+    /// The last time at which the founder of the record's cluster was known to be starting that.
+    founder_heard_at: Option<Duration>,
     /// The zxid of the vacant record that this instance has last tried to replace as the founder.
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
@@ -69,17 +81,10 @@ pub(in crate::member) struct Protocol {
     closed_until: Option<(Lineage, Duration)>,
     space_shortage: Option<SpaceShortage>,
     departure: Option<Departure>,
+    idling: Idling,
+    /// The latest state of the schedules, and the cluster from whose tree it was taken.
+    survey: Option<(Lineage, Survey)>,
     rescue: Option<Rescue>,
-}
-
-/// An orderly stop in progress.
-#[derive(Clone, Copy, Debug)]
-struct Departure {
-    since: Duration,
-    /// The time after which the process stops, whether or not it has left.
-    patience: Duration,
-    /// Whether this instance has stopped its node as the last member.
-    closes: bool,
 }
 
 impl Protocol {
@@ -89,6 +94,7 @@ impl Protocol {
             nonce: settings.nonce,
             found_at_once: settings.found_at_once,
             never_found: settings.never_found,
+            waits_for_successor: settings.anchor.is_none_or(|anchor| anchor.waits_for_successor),
             recover_after: settings.recover_after(),
             renewals: Renewals::default(),
             outages: Outages::new(settings.outage()),
@@ -98,12 +104,16 @@ impl Protocol {
             is_recovering: false,
             kept: None,
             intent: None,
+            founding: None,
+            founder_heard_at: None,
             contested_zxid: 0,
             proven: None,
             leader_heard_at: Duration::ZERO,
             closed_until: None,
             space_shortage: None,
             departure: None,
+            idling: Idling::Serving,
+            survey: None,
             rescue: None,
         }
     }
@@ -135,11 +145,6 @@ impl Protocol {
         self.register.read_soon();
     }
 
-    /// Begins an orderly stop that may take `patience`. A second call changes nothing.
-    pub(in crate::member) fn leave(&mut self, patience: Duration, now: Duration) {
-        self.departure.get_or_insert(Departure { since: now, patience, closes: false });
-    }
-
     /// Starts a rescue. The requester receives exactly one outcome.
     pub(in crate::member) fn request_rescue(
         &mut self,
@@ -169,6 +174,9 @@ impl Protocol {
             self.leader_heard_at = facts.now;
         }
         self.note_better_data(facts);
+        self.follow_founder(facts);
+        self.follow_departure(facts);
+        self.follow_idling(facts);
         self.follow_leadership(facts);
         self.follow_promises(facts);
         self.estimate_recovery(facts);
@@ -233,11 +241,6 @@ impl Protocol {
         Some((kept.record.lineage()?, kept.log_end))
     }
 
-    /// Returns whether the node is being stopped as the last one of its cluster.
-    pub(in crate::member) fn is_closing(&self) -> bool {
-        self.departure.is_some_and(|departure| departure.closes)
-    }
-
     /// Returns whether the record is closed, so that the next cluster needs no data.
     pub(in crate::member) fn is_closed(&self) -> bool {
         self.register.record().is_some_and(|record| record.state == State::Closed)
@@ -250,13 +253,19 @@ impl Protocol {
 
     /// Decides for an instance whose node is a member.
     fn decide_as_member(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
-        if let Some(departure) = &mut self.departure {
-            if member.is_last_voter && facts.now >= departure.closes_at(member.expects_successor) {
-                departure.closes = true;
-                return Decision::step(Step::Retire);
-            }
+        self.begin_idling(member);
+        if self.closes_now(member, facts.now) {
+            return Decision::step(Step::Retire);
         }
+        let mut decision = self.decide_on_record(member, facts);
+        if decision.step.is_none() {
+            decision.step = self.advance_idling(member, facts.now);
+        }
+        decision
+    }
 
+    /// Decides what a member does about the record.
+    fn decide_on_record(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
         let status = member.status;
         if let Some(decision) = self.decide_in_tie(status, facts) {
             return decision;
@@ -283,6 +292,7 @@ impl Protocol {
                 if Mutant::RestoresOffer.active() {
                     own.offer = status.tie.map(|id| Offer { id, winner: None });
                 }
+                own.positions = self.positions_for_renewal(status.lineage);
                 if !Mutant::LeavesBlankRecord.active() {
                     self.register.replace(own);
                 }
@@ -296,6 +306,9 @@ impl Protocol {
             }
             Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
                 self.renew(own, status, facts);
+            }
+            Relation::Current if self.is_idle_cluster_gone(facts) => {
+                return self.try_to_found(facts);
             }
             Relation::Current => {
                 self.mark_if_abandoned(facts);
@@ -333,6 +346,14 @@ impl Protocol {
 
         // Only a write shows that the read was not stale.
         match self.register.record().cloned() {
+            // The node is no longer suspended, so no instance may rely on that.
+            Some(mut record) if record.idle.is_some() && record.lineage() == Some(lineage) => {
+                if !Mutant::RestartStaysIdle.active() {
+                    record.idle = None;
+                    record.put_positions_in_doubt();
+                }
+                self.register.replace(record)
+            }
             Some(record) => self.register.amend(record),
             None => self.register.replace(blank_record()),
         };
@@ -348,12 +369,12 @@ impl Protocol {
         match self.relation(&[lineage]) {
             Some(Relation::Replaced) => Decision::step(Step::Retire),
             _ if facts.leader_of(Some(lineage)).is_some() => Decision::default(),
-            None | Some(Relation::Current) => {
+            None | Some(Relation::Current) if !self.is_idle_cluster_gone(facts) => {
                 self.mark_if_abandoned(facts);
                 Decision::wait(self.lost_quorum_message())
             }
             // This may be the only instance left to found the next cluster.
-            Some(_) => Decision::step(Step::Retire),
+            _ => Decision::step(Step::Retire),
         }
     }
 
@@ -362,7 +383,8 @@ impl Protocol {
         if let Some(decision) = self.account_for_kept_data(facts) {
             return decision;
         }
-        if self.departure.is_some() && !self.may_have_won() {
+        // An instance that has kept data may have to found the cluster to pass its tree on.
+        if self.departure.is_some_and(|departure| !departure.is_awaited) && !self.may_have_won() {
             return Decision::step(Step::Stop);
         }
         if let Some(lineage) = self.joinable_cluster(former, facts) {
@@ -379,7 +401,7 @@ impl Protocol {
             }
             return Decision::wait(READING);
         };
-        if record.is_vacant() {
+        if record.is_vacant() || self.is_idle_cluster_gone(facts) {
             return self.try_to_found(facts);
         }
 
@@ -401,7 +423,10 @@ impl Protocol {
     fn reason_not_admitted(&self, record: &Record, reading: &Reading, facts: &Facts<'_>) -> String {
         let members = record.members.join(", ");
         let is_renewed = facts.now < reading.since + self.overdue_after(record);
-        if is_renewed && !record.applicants.contains(&self.nonce) && self.may_apply(reading) {
+        if record.idle_wait().is_some() {
+            self.lost_quorum_message()
+        } else if is_renewed && !record.applicants.contains(&self.nonce) && self.may_apply(reading)
+        {
             "applying for admission in the anchor: if this persists, other instances keep writing \
              first, so check that this instance can connect to them"
                 .to_owned()
@@ -484,7 +509,9 @@ impl Protocol {
         let is_due = if status.members.get(&status.id).is_some_and(|entry| entry.voter) {
             // One renewal in each interval is enough.
             let has_news = status.leader == Some(status.id)
-                && (record.members != own.members || self.must_invite(status, facts));
+                && (record.members != own.members
+                    || self.is_idling()
+                    || self.must_invite(status, facts));
             has_news || self.must_make_offer(status) || !reading.is_renewed_by_other
         } else {
             // A learner writes only if the voters do not, so that a live cluster is not rescued.
@@ -504,6 +531,8 @@ impl Protocol {
     fn write_renewal(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) -> bool {
         own.offer = self.offer_for_renewal(status);
         own.invitation = self.invitation_for_renewal(status, facts);
+        own.idle = self.idle_wait_for_renewal();
+        own.positions = self.positions_for_renewal(status.lineage);
         let record = self.register.record().expect("a missing record is outdated");
         // Once an empty tree may have served, earlier data must not return.
         if record.lineage() == own.lineage() && !self.renewals.is_for_empty_start() {
@@ -558,7 +587,8 @@ impl Protocol {
     fn read_interval(&self, facts: &Facts<'_>) -> Duration {
         let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
         let status = member.status;
-        if status.working_leader().is_none() || status.tie.is_some() || self.rescue.is_some() {
+        let is_in_trouble = status.working_leader().is_none() || status.tie.is_some();
+        if is_in_trouble || self.rescue.is_some() || self.is_idling() {
             return POLL_INTERVAL;
         }
         // New instances and a rescue find the members only at the addresses in the record.
@@ -596,6 +626,13 @@ impl Protocol {
     }
 
     fn lost_quorum_message(&self) -> String {
+        if let Some(wait) = self.register.record().and_then(Record::idle_wait) {
+            return format!(
+                "the last instance of the cluster, at {}, is stopping: this one takes its tree, or \
+                 starts a new cluster once the record has not been renewed for {wait:?}",
+                self.addresses().join(", ")
+            );
+        }
         if let Some(prospect) = self.describe_recovery() {
             return format!(
                 "no leader answers for the cluster in the anchor, whose members were at {}: \
@@ -620,19 +657,6 @@ impl Protocol {
     }
 }
 
-impl Departure {
-    /// Returns the time until which the last voter waits for another instance to take the tree. The
-    /// rest of the patience is left for the write to the anchor.
-    fn closes_at(self, expects_successor: bool) -> Duration {
-        let wait = if expects_successor {
-            self.patience / 4 * 3
-        } else {
-            SUCCESSOR_WAIT.min(self.patience / 2)
-        };
-        self.since.saturating_add(wait)
-    }
-}
-
 /// Returns the record, without addresses, of the cluster that a member with `status` belongs to.
 pub(in crate::member) fn running_record(status: &Status) -> Record {
     let lineages = iter::once(status.lineage).chain(status.predecessors.iter().copied());
@@ -651,10 +675,6 @@ const OVERDUE: Duration = RENEWAL_INTERVAL.saturating_mul(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that a cluster has to write its deleted record again: an interval and two calls.
 const BLANK_WAIT: Duration = Duration::from_secs(15);
-/// The time that an orchestrator has to start a replacement for the last instance.
-const SUCCESSOR_WAIT: Duration = Duration::from_secs(20);
-/// The default time for leaving a cluster.
-pub(crate) const LEAVE_TIMEOUT: Duration = SUCCESSOR_WAIT.saturating_mul(2);
 const READING: &str = "reading the anchor";
 const FOUNDING: &str = "founding a new cluster";
 const RESCUE: &str = "quorate rescue --data DIR";

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
     collections::{CollectOrdered, SmallMap},
-    config::{MEMBERS_MAX, RecoveryWait},
+    config::{MEMBERS_MAX, RecoveryWait, StoredPosition},
     consensus::{Commit, OfferId},
     id::{Lineage, NodeId},
     node::ListedVoters,
@@ -46,6 +48,11 @@ pub(crate) struct Record {
     pub(crate) offer: Option<Offer>,
     /// The latest commit of the cluster that any writer of the record has known of.
     pub(crate) commit: Commit,
+    /// Set while the cluster serves nothing, because its last voter waits for a successor: the time
+    /// for which the record must stay the same before an instance may found a cluster in its place.
+    pub(crate) idle: Option<Duration>,
+    /// The positions of the schedules.
+    pub(crate) positions: Vec<StoredPosition>,
 }
 
 /// The permission for one of two voters to go on without the other (docs/design/tie-break.md).
@@ -132,6 +139,8 @@ impl Record {
             active_at: None,
             offer: None,
             commit: Commit::default(),
+            idle: None,
+            positions: Vec::new(),
         }
     }
 
@@ -159,6 +168,18 @@ impl Record {
         if self.is_vacant() { None } else { self.wait.filter(|wait| *wait >= RecoveryWait::MIN) }
     }
 
+    /// Returns the wait of a running cluster that is idle.
+    pub(super) fn idle_wait(&self) -> Option<Duration> {
+        if self.state == State::Running { self.idle } else { None }
+    }
+
+    /// Notes that the schedules may move, or may have moved, beyond their positions.
+    pub(super) fn put_positions_in_doubt(&mut self) {
+        for position in &mut self.positions {
+            position.is_exact = false;
+        }
+    }
+
     /// Returns whether an instance has declared the cluster dead without an operator.
     pub(super) fn is_automatic_mark(&self) -> bool {
         matches!(self.state, State::Rescuing { .. }) && self.wait == Some(MARK_WAIT)
@@ -181,8 +202,8 @@ impl Record {
         }
     }
 
-    /// Formats the record. It leaves out the oldest lineages and applicants, and the last members,
-    /// if they would make the text too long.
+    /// Formats the record. It leaves out the oldest lineages and applicants, and the last members
+    /// and positions, if they would make the text too long.
     pub(crate) fn to_text(&self, cluster: &str) -> String {
         let (state, _) =
             STATES.iter().find(|(_, state)| *state == self.state).expect("all states are listed");
@@ -207,6 +228,9 @@ impl Record {
         if let Some(Offer { id, winner }) = self.offer {
             let winner = winner.map_or(OPEN.to_owned(), |nonce| nonce.to_string());
             text.push_str(&format!("\noffer {id} {winner}"));
+        }
+        if let Some(wait) = self.idle {
+            text.push_str(&format!("\nidle {}", wait.as_secs()));
         }
         if let Some(ListedVoters { wait, ids }) = &self.listed {
             text.push_str(&format!("\nvoters {}", wait.as_secs()));
@@ -235,6 +259,15 @@ impl Record {
             // One bad address from a peer must not make the record unreadable for all.
             if is_listable(address) && text.len() + 1 + address.len() < BYTES_MAX {
                 text.extend([" ", address]);
+            }
+        }
+
+        let mut separator = "\nschedules ";
+        for position in self.positions.iter().take(StoredPosition::PLACES) {
+            let word = format_position(position);
+            if text.len() + separator.len() + word.len() < BYTES_MAX {
+                text.extend([separator, &word]);
+                separator = " ";
             }
         }
         text
@@ -280,6 +313,11 @@ impl Record {
             // Without this line, all instances obey the longer wait, which is safe.
             listed: fields.one("voters", parse_listed).ok(),
             invitation: fields.one("invited", parse_invitation).ok(),
+            idle: fields.one("idle", parse_wait).ok().flatten(),
+            // A schedule without a position reports the time between two clusters instead.
+            positions: fields
+                .list("schedules", StoredPosition::PLACES, parse_position)
+                .unwrap_or_default(),
         };
 
         let needs_lineage = !matches!(record.state, State::Blank | State::Rescuing { .. });
@@ -365,6 +403,22 @@ fn parse_invitation(line: &str) -> Option<Invitation> {
     if pause > PAUSE_MAX { None } else { Some(Invitation { pause, nonces }) }
 }
 
+/// Returns the key and the data in Base64, after a question mark unless the position is exact.
+fn format_position(position: &StoredPosition) -> String {
+    let mut word = String::from(if position.is_exact { "" } else { IN_DOUBT });
+    let bytes = [&position.key.to_be_bytes()[..], &position.data].concat();
+    STANDARD_NO_PAD.encode_string(bytes, &mut word);
+    word
+}
+
+fn parse_position(word: &str) -> Option<StoredPosition> {
+    let in_doubt = word.strip_prefix(IN_DOUBT);
+    let bytes = STANDARD_NO_PAD.decode(in_doubt.unwrap_or(word)).ok()?;
+    let (key, data) = bytes.split_first_chunk()?;
+    let data = Bytes::copy_from_slice(data);
+    Some(StoredPosition { key: u64::from_be_bytes(*key), is_exact: in_doubt.is_none(), data })
+}
+
 fn parse_seconds_and_numbers(line: &str) -> Option<(Duration, Vec<u64>)> {
     let mut words = line.split_whitespace();
     let seconds: u32 = words.next()?.parse().ok()?;
@@ -393,6 +447,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 const HEADER: &str = "quorate-anchor 1";
 const ENDLESS: &str = "endless";
 const OPEN: &str = "open";
+const IN_DOUBT: &str = "?";
 const STATES: [(&str, State); 6] = [
     ("blank", State::Blank),
     ("founding", State::Founding),
@@ -413,143 +468,4 @@ const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
 const ZXID_MAX: u64 = 1 << 61;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TEXT: &str = "quorate-anchor 1\ncluster orders\nstate closed\nzxid 7\nwait 30\n\
-        renewal 4\nnonce 5\ngenerations 1\nlineages 01010101010101010101010101010101\n\
-        applicants 8 9\nmembers 10.0.0.1:7001 [::1]:2";
-
-    fn lineages(bytes: &[u8]) -> Vec<Lineage> {
-        bytes.iter().map(|byte| Lineage::from_bytes([*byte; 16])).collect()
-    }
-
-    #[test]
-    fn the_format_is_stable_and_leaves_room_for_further_lines() {
-        let record = Record {
-            wait: Some(Duration::from_secs(30)),
-            members: vec!["10.0.0.1:7001".into(), "[::1]:2".into()],
-            applicants: vec![8, 9],
-            renewal: 4,
-            nonce: 5,
-            ..Record::new(State::Closed, lineages(&[1]), 7)
-        };
-        assert_eq!(record.to_text("orders"), TEXT);
-        assert_eq!(Record::parse(&format!("{TEXT}\nlater 1\n"), "orders"), Ok(record));
-    }
-
-    #[test]
-    fn the_time_of_the_last_activity_is_optional() {
-        let with = |word| TEXT.replace("nonce 5", &format!("nonce 5\nactive {word}"));
-        let record = Record::parse(&with("1500"), "orders").unwrap();
-        assert_eq!(record.active_at, Some(Duration::from_millis(1_500)));
-        assert_eq!(record.to_text("orders"), with("1500"));
-        assert_eq!(Record::parse(&with("soon"), "orders").unwrap().to_text("orders"), TEXT);
-    }
-
-    #[test]
-    fn the_last_commit_is_optional() {
-        let with = |words| TEXT.replace("nonce 5", &format!("nonce 5\ncommit {words}"));
-        let record = Record::parse(&with("3 12"), "orders").unwrap();
-        assert_eq!(record.commit, Commit { term: 3, index: 12 });
-        assert_eq!(record.to_text("orders"), with("3 12"));
-        assert_eq!(Record::parse(&with("3"), "orders").unwrap().to_text("orders"), TEXT);
-    }
-
-    #[test]
-    fn an_offer_is_open_or_has_a_winner_and_a_damaged_one_counts_as_deleted() {
-        let with = |words| TEXT.replace("nonce 5", &format!("nonce 5\noffer {words}"));
-        for (words, winner) in [("3 open", None), ("3 0", Some(0)), ("3 12", Some(12))] {
-            let record = Record::parse(&with(words), "orders").unwrap();
-            assert_eq!(record.offer, Some(Offer { id: OfferId::new(3).unwrap(), winner }));
-            assert_eq!(record.to_text("orders"), with(words));
-        }
-        for words in ["", "3", "3 ", "0 open", "3 opened", "3 12 open", "x open"] {
-            assert_eq!(Record::parse(&with(words), "orders").unwrap().offer, None, "{words:?}");
-        }
-    }
-
-    #[test]
-    fn the_voters_and_the_invitation_are_optional_and_damaged_ones_count_as_missing() {
-        let with = |line: &str| TEXT.replace("nonce 5", &format!("nonce 5\n{line}"));
-        let text = with("voters 20 1 2\ninvited 60 7");
-        let record = Record::parse(&text, "orders").unwrap();
-        let ids = [1, 2].map(|id| NodeId::new(id).unwrap()).into();
-        assert_eq!(record.listed, Some(ListedVoters { wait: RecoveryWait::MIN, ids }));
-        assert_eq!(record.invitation, Some(Invitation { pause: PAUSE_MAX, nonces: vec![7] }));
-        assert_eq!(record.to_text("orders"), text);
-
-        let rewritten = |line| Record::parse(&with(line), "orders").unwrap().to_text("orders");
-        let longest = format!("invited 0{}", " 7".repeat(MEMBERS_MAX));
-        for line in ["invited 0", &longest] {
-            assert_eq!(rewritten(line), with(line));
-        }
-        let too_long = format!("{longest} 7");
-        for line in ["voters", "voters 19 1", "voters 20 0", "voters 20 x", "invited 61", &too_long]
-        {
-            assert_eq!(rewritten(line), TEXT, "{line}");
-        }
-    }
-
-    #[test]
-    fn foreign_and_damaged_records_are_refused() {
-        let one = "01010101010101010101010101010101";
-        for (old, new, error) in [
-            ("anchor 1", "anchor 2", RecordError::Format("quorate-anchor 2".into())),
-            ("orders", "bills", RecordError::OtherCluster("bills".into())),
-            ("closed", "open", RecordError::Field("state")),
-            ("zxid 7", "zxid 9223372036854775807", RecordError::Field("zxid")),
-            ("wait 30", "wait 99999999999", RecordError::Field("wait")),
-            (one, "", RecordError::Field("lineages")),
-            (one, &"0".repeat(32), RecordError::Field("lineages")),
-            ("8 9", &"8 ".repeat(65), RecordError::Field("applicants")),
-            ("[::1]:2", "nowhere", RecordError::Field("members")),
-            ("[::1]:2", "\u{1b}:2", RecordError::Field("members")),
-            ("[::1]:2", "\u{e9}:2", RecordError::Field("members")),
-            (TEXT, &" ".repeat(BYTES_MAX), RecordError::TooLong(BYTES_MAX)),
-        ] {
-            assert_eq!(Record::parse(&TEXT.replace(old, new), "orders"), Err(error));
-        }
-    }
-
-    #[test]
-    fn any_record_is_written_so_that_it_can_be_read() {
-        let cluster = "a\nstate closed".repeat(999);
-        let mut record = Record::new(State::Running, lineages(&[1; 99]), 7);
-        record.applicants = (0..99).collect();
-        record.members = vec![format!("{}:1", "a".repeat(250)); 99];
-        record.members.insert(0, "a b\n:1".into());
-        let parsed = Record::parse(&record.to_text(&cluster), &cluster).unwrap();
-        assert_eq!(parsed.state, State::Running);
-        assert_eq!(parsed.applicants, Vec::from_iter(35..99));
-        assert!(parsed.members.len() > 40);
-
-        // The last address that is tried ends just below, at and just above the limit of the size.
-        record.members = parsed.members;
-        let room = BYTES_MAX - record.to_text(&cluster).len();
-        let last = record.members.pop().unwrap();
-        for extra in room - 1..=room + 1 {
-            let mut full = record.clone();
-            full.members.push(format!("{}{last}", "a".repeat(extra)));
-            assert!(Record::parse(&full.to_text(&cluster), &cluster).is_ok(), "{extra}");
-        }
-    }
-
-    #[test]
-    fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
-        use Relation::*;
-        let rescuing = State::Rescuing { allows_empty: false };
-        for (listed, expected) in [
-            (&[2, 1][..], [Current, Current, Rescuing, Replaced]),
-            (&[3, 2, 1], [Replaced; 4]),
-            (&[1], [Outdated; 4]),
-            (&[3, 1], [Unrelated; 4]),
-        ] {
-            let relation =
-                |state| Record::new(state, lineages(listed), 0).relation(&lineages(&[2, 1]));
-            let states = [State::Founding, State::Running, rescuing, State::Closed];
-            assert_eq!(states.map(relation), expected, "{listed:?}");
-            assert_eq!(relation(State::Blank), Outdated);
-        }
-    }
-}
+mod tests;

@@ -8,7 +8,10 @@ use std::{collections::VecDeque, time::Duration};
 
 use sha2::{Digest as _, Sha256};
 
-use super::{activity::Activity, record::Record};
+use super::{
+    activity::Activity,
+    record::{Record, State},
+};
 use crate::{consensus::Commit, id::Lineage, mutant::Mutant};
 
 /// A call to the anchor. It cancels the previous one, if that is still running.
@@ -211,6 +214,16 @@ impl Register {
         record.zxid = record.zxid.max(self.highest_zxid());
         if let Some(lineage) = record.lineage() {
             record.commit = record.commit.max(self.latest_commit(lineage));
+        }
+        // A cluster may run its schedules at any time after its founding, except while it is idle.
+        let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
+        let may_have_moved = match record.state {
+            State::Running => record.idle.is_none(),
+            State::Rescuing { .. } => was_founding,
+            State::Blank | State::Founding | State::Closed => false,
+        };
+        if may_have_moved && !Mutant::PositionsStayExact.active() {
+            record.put_positions_in_doubt();
         }
         record.active_at = self.activity.time_for(record.state);
         let old = self.reading.as_ref().and_then(|reading| reading.text.clone());

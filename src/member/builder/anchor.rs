@@ -39,9 +39,11 @@ impl Builder {
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
     ///   anchor, but needs a rescue if most of its voters are lost at once.
     /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
-    ///   the vote. Dropping the member counts as a crash. The last instance waits 20 s for a
-    ///   successor, and leaving takes at most 40 s unless you set
+    ///   the vote. Dropping the member counts as a crash. The last instance
+    ///   [waits](Self::wait_for_successor) 20 s for a successor. Leaving takes at most 40 s, or
+    ///   five minutes while a successor is waiting for the tree, unless you set
     ///   [`leave_on_stop`](Self::leave_on_stop).
+    /// - Schedules continue from one cluster to the next, even with an empty tree.
     /// - The TTL of a session or lease is at most 30 s.
     /// - An instance that listens on all interfaces announces the address of its default route,
     ///   unless you set [`advertise`](Self::advertise).
@@ -137,6 +139,26 @@ impl Builder {
         self.anchor_outage = outage;
         self
     }
+
+    /// Sets whether the last instance with an [anchor](Self::anchor) waits 20 s at its shutdown for
+    /// a successor that takes its tree. Default: true.
+    ///
+    /// Turn this off if the application does not need its tree, as when it has only locks,
+    /// elections and schedules. A `Recreate` or a scale to zero is then 20 s shorter, but **the
+    /// drain of a single replica starts an empty tree**. Schedules keep their positions and tokens
+    /// keep growing either way, and an instance that has joined already still gets the tree.
+    ///
+    /// ```no_run
+    /// # use quorate::member::{Anchor, Builder};
+    /// # fn example(builder: Builder, lease: impl Anchor) -> Builder {
+    /// builder.anchor(lease, tokio::spawn).wait_for_successor(false)
+    /// # }
+    /// ```
+    #[doc(alias = "Recreate", alias = "fast_shutdown")]
+    pub fn wait_for_successor(mut self, wait: bool) -> Self {
+        self.waits_for_successor = wait;
+        self
+    }
 }
 
 impl Builder {
@@ -181,7 +203,13 @@ impl Builder {
             u64::from_le_bytes(Sha256::digest(id)[..8].try_into().expect("the hash has 32 bytes"))
         });
         let outage = Some(round_up_to_seconds(self.anchor_outage)).filter(|time| !time.is_zero());
-        Ok(Some(AnchorSettings { ip, machine, recover_after: self.recovery_wait()?, outage }))
+        Ok(Some(AnchorSettings {
+            ip,
+            machine,
+            recover_after: self.recovery_wait()?,
+            outage,
+            waits_for_successor: self.waits_for_successor,
+        }))
     }
 }
 

@@ -13,7 +13,7 @@ use slog::Logger;
 
 use super::{
     Member, MemberError, Running,
-    anchor::{LEAVE_TIMEOUT, OnReply, UnspawnedTask},
+    anchor::{OnReply, Patience, UnspawnedTask},
     controller::Controller,
     data_dir::DataDir,
     directory::LOCATIONS_MAX,
@@ -108,7 +108,8 @@ pub struct Builder {
     fast_takeover: Option<Duration>,
     reclaims_session: bool,
     /// The time that `stop` allows for leaving the cluster, or `None` to remain a member.
-    leave_timeout: Option<Duration>,
+    patience: Option<Patience>,
+    waits_for_successor: bool,
     transport: TcpOptions,
     /// Changes the configuration of the node from its defaults.
     configure: Arc<dyn Fn(ConfigBuilder) -> ConfigBuilder + Send + Sync>,
@@ -143,7 +144,8 @@ impl Builder {
             session_ttl: Service::TTL,
             fast_takeover: None,
             reclaims_session: false,
-            leave_timeout: None,
+            patience: None,
+            waits_for_successor: true,
             transport: TcpOptions::default(),
             configure: Arc::new(|config| config),
             logger: default_logger(),
@@ -239,7 +241,7 @@ impl Builder {
         let mut joining = (self.configure)(Config::joining(cluster, temporary_id));
         if self.anchor.is_some() {
             joining = joining.anchored_ttls();
-            self.leave_timeout.get_or_insert(LEAVE_TIMEOUT);
+            self.patience.get_or_insert(Patience::DEFAULT);
         }
         let joining = joining.build()?;
         // There may be no host yet, which would set these.
@@ -276,7 +278,7 @@ impl Builder {
             controller,
             transport,
             signals,
-            leave_timeout: self.leave_timeout,
+            patience: self.patience,
             probes: Arc::new(super::health::Probes::new(Arc::clone(&host_context.stop_permission))),
             shutdown: std::sync::OnceLock::new(),
             anchor_thread,
@@ -342,7 +344,7 @@ impl Builder {
     /// founders**: if they all leave and return empty, they can cause
     /// [split brain](crate::manual::split_brain).
     pub fn leave_on_stop(mut self, patience: Duration) -> Self {
-        self.leave_timeout = Some(patience);
+        self.patience = Some(Patience::exactly(patience));
         self
     }
 }

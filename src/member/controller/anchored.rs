@@ -9,7 +9,7 @@ use crate::{
     driver::probes::stopping::voters,
     id::Lineage,
     member::{
-        anchor::{Facts, MemberFacts, Protocol, Reply, Standing, Step, VOTERS},
+        anchor::{Facts, MemberFacts, Protocol, Reply, Standing, Step, Successor, VOTERS},
         copy_check::Verdict,
         discovery::Cluster,
         introduction::{Anchored, Introduction, Stage},
@@ -44,13 +44,15 @@ impl Controller {
             return;
         }
         let Some(mut anchor) = self.anchor.take() else { return };
-        let decision = anchor.turn(&self.facts(now));
+        let facts = self.facts(anchor.addresses(), now);
+        let decision = anchor.turn(&facts);
         let lineage = match &self.lifecycle {
             Lifecycle::Verifying(check) => Some(check.lineage),
             _ => self.member_status().map(|status| status.lineage),
         };
         if let Some(lineage) = lineage {
             self.report.recorded = anchor.recorded(lineage);
+            self.report.warnings.extend(anchor.warning_of_places(lineage));
         }
         self.anchor = Some(anchor);
 
@@ -92,6 +94,8 @@ impl Controller {
             Step::BreakTie { offer, boot_nonce } => {
                 actions.push(Action::BreakTie { offer, boot_nonce });
             }
+            Step::Suspend => actions.push(Action::Suspend),
+            Step::Unsuspend => actions.push(Action::Unsuspend),
             Step::DiscardData => actions.push(Action::DiscardData),
             Step::SaveIntent(lineage) => actions.push(Action::SaveIntent(lineage)),
             Step::Found(record) => actions.push(Action::Found(record)),
@@ -164,6 +168,7 @@ impl Controller {
             reaches_anchor: self.report.reaches_anchor,
             asks_with_call_time: anchor.asks_for_invitation(),
             outage: self.settings.outage(),
+            founding: anchor.founding(),
         })
     }
 
@@ -211,8 +216,8 @@ impl Controller {
         self.status().filter(|status| status.lineage != Lineage::NONE)
     }
 
-    /// Collects the inputs of the protocol's turn.
-    fn facts(&self, now: Duration) -> Facts<'_> {
+    /// Collects the inputs of the protocol's turn. `addresses` are those in the record.
+    fn facts(&self, addresses: &[String], now: Duration) -> Facts<'_> {
         let standing = match (&self.lifecycle, self.member_status()) {
             (_, Some(status)) => Standing::Member(self.member_facts(status, now)),
             (Lifecycle::Verifying(check), _)
@@ -235,11 +240,18 @@ impl Controller {
                 restarting.extend(peer.lineage);
             }
         }
+        let mut peers: Vec<_> = recent.filter(|peer| peer.anchored.is_some()).collect();
+        if let Lifecycle::Verifying(check) = &self.lifecycle {
+            // Such a peer has not noticed the restart yet, so it says nothing about the cluster.
+            let follows_this = |anchored: &Anchored| anchored.leader == Some(check.id);
+            peers.retain(|peer| !peer.anchored.as_ref().is_some_and(follows_this));
+        }
         Facts {
             restarting,
+            has_starting_peer: addresses.iter().any(|address| self.peers.is_starting(address)),
             standing,
             address: self.location().address,
-            peers: recent.filter(|peer| peer.anchored.is_some()).collect(),
+            peers,
             seed_with_data: seeds
                 .find(|seed| self.peers.responders(seed).any(|peer| peer.stage == Stage::Member)),
             now,
@@ -252,7 +264,6 @@ impl Controller {
         // The record lists the voters first.
         collections::sort_by_key(&mut members, |(_, entry)| !entry.voter);
         let locations = members.iter().filter_map(|(id, _)| self.directory.get(**id));
-        let mut recent = self.peers.heard_since(now.saturating_sub(RECENT));
         MemberFacts {
             status,
             addresses: locations.map(|location| location.address.clone()).collect(),
@@ -260,10 +271,29 @@ impl Controller {
             is_last_voter: status.role == Role::Leader
                 && voters(status).eq([status.id])
                 && node.leader.knows_membership(),
-            expects_successor: recent.any(|peer| {
-                !peer.location.leaves
-                    && (peer.lineage == Some(status.lineage) || peer.has_applied())
-            }),
+            successor: self.successor(status, now),
         }
+    }
+
+    fn successor(&self, status: &Status, now: Duration) -> Successor {
+        let stays = |id| self.directory.get(id).is_some_and(|location| !location.leaves);
+        if status.synced.iter().any(|id| *id != status.id && stays(*id)) {
+            return Successor::CaughtUp;
+        }
+        let mut best = Successor::Missing;
+        for peer in self.peers.heard_since(now.saturating_sub(RECENT)) {
+            if peer.location.leaves || peer.anchored.is_none() {
+                continue;
+            }
+            if peer.lineage == Some(status.lineage) {
+                return Successor::Joined;
+            }
+            // A survivor of a predecessor has yet to notice that its cluster was replaced.
+            let may_join = peer.lineage.is_none_or(|old| status.predecessors.contains(&old));
+            if may_join || peer.has_applied() {
+                best = Successor::Waiting;
+            }
+        }
+        best
     }
 }

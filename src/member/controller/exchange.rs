@@ -18,7 +18,7 @@ use crate::{
         discovery,
         introduction::{Introduction, LogPosition, PeerEntry, Stage},
         lifecycle::Lifecycle,
-        peers::Responder,
+        peers::{Responder, STILL_STARTING},
         rescue,
     },
     mutant::Mutant,
@@ -348,7 +348,7 @@ fn bare_port(address: &str) -> Option<u16> {
 fn decode(answer: Answer) -> Result<(Introduction, Option<IpAddr>), ProbeError> {
     let why = match Introduction::decode(&answer.bytes) {
         Some(introduction) => return Ok((introduction, answer.local_ip)),
-        None if answer.bytes.is_empty() => "it is still starting",
+        None if answer.bytes.is_empty() => STILL_STARTING,
         None => "its response is malformed",
     };
     Err(ProbeError { why: why.into(), member: None, is_running: answer.bytes.is_empty() })

@@ -78,7 +78,7 @@ impl Controller {
     }
 
     /// Returns whether this instance's node is the Raft leader.
-    pub(super) fn leads(&self) -> bool {
+    pub(in crate::member) fn leads(&self) -> bool {
         self.status().is_some_and(|status| status.role == Role::Leader)
     }
 

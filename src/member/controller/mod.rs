@@ -31,7 +31,7 @@ pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
 use self::{callers::Callers, copies::Copies, leader::LeaderState};
 use super::{
-    anchor::{Protocol, Record},
+    anchor::{Patience, Protocol, Record},
     copy_check::CopyCheck,
     directory::{Directory, Location},
     discovery::{self, Cluster},
@@ -93,6 +93,10 @@ pub(super) enum Action {
     GrantPermit(PermitRequest),
     /// Tell the node with this boot that it has won the offer in the record.
     BreakTie { offer: OfferId, boot_nonce: u64 },
+    /// Ask the node to serve nothing, and tell the protocol once it does. Repeated until then.
+    Suspend,
+    /// Let the node serve again.
+    Unsuspend,
 }
 
 /// The purpose for which a node was started.
@@ -415,9 +419,9 @@ impl Controller {
         self.transition(Event::Stopped { reason, has_left });
     }
 
-    /// Begins to leave the cluster, with or without an anchor. The process stops after `patience`,
-    /// whether or not it has left by then.
-    pub(crate) fn leave_within(&mut self, patience: Duration, now: Duration) {
+    /// Begins to leave the cluster, with or without an anchor. The process stops when its
+    /// `patience` [has run out](Self::is_out_of_patience), whether or not it has left by then.
+    pub(crate) fn leave_within(&mut self, patience: Patience, now: Duration) {
         let Some(anchor) = &mut self.anchor else {
             self.leave();
             return;
@@ -425,6 +429,17 @@ impl Controller {
         anchor.leave(patience, now);
         self.is_leaving = true;
         self.refresh();
+    }
+
+    /// Returns whether a process that has been leaving for the time `waited` must stop now.
+    pub(crate) fn is_out_of_patience(
+        &self,
+        patience: Patience,
+        waited: Duration,
+        now: Duration,
+    ) -> bool {
+        let is_awaited = self.anchor.as_ref().is_some_and(|anchor| anchor.is_awaited(now));
+        waited >= if is_awaited { patience.longest } else { patience.ordinary }
     }
 
     /// Asks the leader to remove this instance, which has no anchor.

@@ -41,7 +41,10 @@ impl Controller {
 
         self.report.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
-        if is_stalled {
+        if anchor.is_idling() {
+            self.report.waits_for_anchor = false;
+            self.report.waiting = Some(IDLE.to_owned());
+        } else if is_stalled {
             self.report.waiting = Some(STALLED.to_owned());
         } else if is_paused && anchor.awaits_first_permit(now) {
             // At a slow anchor, each new leader pauses for a moment, even in a healthy update.
@@ -135,3 +138,5 @@ fn describe_difference(
 
 const STALLED: &str = "the leader cannot commit, because too few voters can write: check their \
     disks; unless that ends, the cluster recovers by itself";
+const IDLE: &str = "the last instance is stopping, and serves nothing until a successor has taken \
+    its tree";

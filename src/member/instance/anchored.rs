@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use slog::{info, warn};
 
-use super::Instance;
+use super::{Instance, finished};
 use crate::{
     config::{
         ANCHORED_TTL_MAX, AnchoredStart, Config, RecoveryWait, recovery::round_up_to_seconds,
@@ -99,7 +99,8 @@ impl Instance {
     fn close_cluster(&mut self) -> Result<(), WalError> {
         let status = self.controller.lock().status().cloned().expect("it was the last voter");
         // The holder of a session that remains still believes in its lease.
-        let longest_ttl = self.ttl_at_stop.unwrap_or(ANCHORED_TTL_MAX);
+        let state = self.state_at_stop.take();
+        let longest_ttl = state.as_ref().map_or(ANCHORED_TTL_MAX, |state| state.longest_ttl);
         let wait = if longest_ttl.is_zero() || Mutant::ClosesUnderLease.active() {
             Duration::ZERO
         } else if status.recovery.is_some() {
@@ -108,7 +109,11 @@ impl Instance {
         } else {
             ANCHORED_TTL_MAX
         };
-        let record = Record { state: State::Closed, wait: Some(wait), ..running_record(&status) };
+        let mut record =
+            Record { state: State::Closed, wait: Some(wait), ..running_record(&status) };
+        if let Some(state) = state {
+            record.positions = self.final_survey(&state).positions;
+        }
         let kept = KeptData { record, log_end: LogPosition::end_of(&status) };
         let survivor = Survivor { old_id: status.id, kept, image: Bytes::new() };
 
@@ -124,6 +129,15 @@ impl Instance {
             cluster starts with an empty tree"
         );
         self.set_saved(Some(survivor))
+    }
+
+    /// Tells the protocol once the node has suspended itself, and of the final positions.
+    pub(super) fn poll_suspension(&mut self) {
+        let Some(Ok(Some(state))) = finished(&mut self.calls.suspension) else { return };
+        let survey = self.final_survey(&state);
+        let mut controller = self.controller.lock();
+        controller.anchor().set_survey(state.view.lineage(), survey);
+        controller.anchor().set_suspended(state.longest_ttl);
     }
 
     /// Deletes former stores if a new cluster needs their space. Returns what is still lacking.
@@ -214,6 +228,7 @@ impl Instance {
             predecessors: predecessors.into(),
             zxid: Zxid::new(record.zxid),
             downtime: record.active_at.map(|since| Downtime { since, until: founded_at }),
+            positions: record.positions.clone(),
         };
         let config = config.checked_by_owner(true).anchored(start);
         self.start_node(store, config, NodeStart::Bootstrap, now)

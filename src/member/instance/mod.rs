@@ -4,13 +4,15 @@
 //! Its caller provides the threads and the sockets: `runtime.rs` in production, and the simulator
 //! in tests. Each turn collects the results of earlier calls to the node, runs the controller, and
 //! returns the work for the transport. `stores.rs` opens and replaces the store. For an instance
-//! with an anchor, `anchored.rs` has the files, and `start.rs` defers the first calls.
+//! with an anchor, `anchored.rs` has the files, `start.rs` defers the first calls, and `surveys.rs`
+//! reads the positions of the schedules.
 
 mod anchored;
 #[cfg(feature = "metrics")]
 mod meter;
 mod start;
 mod stores;
+mod surveys;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +21,10 @@ use std::{fmt, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 
-use self::stores::Stores;
+use self::{stores::Stores, surveys::Surveys};
 use super::{
     MemberError,
+    anchor::{Call, Request},
     controller::{Action, Controller, Links, Report, STARTING, TransportAction},
     data_dir::{DataDir, JOINS, MEMBERS, SURVIVOR},
     reconcile::{Change, STAND_IN_SILENCE_MAX},
@@ -32,7 +35,7 @@ use crate::{
     client::{Client, Completion},
     config::{Config, ConfigBuilder},
     driver::{Host, HostError, Log, PlaceholderEndpoint},
-    node::{Consistency, Ended, PermitRequest, Restored, Status},
+    node::{Consistency, Ended, FinalState, Node, PermitRequest, Restored, Status},
     op::{Identities, Stat},
     path::Path,
     wal::WalError,
@@ -62,8 +65,8 @@ pub(crate) struct Instance {
     start_ends_at: Option<Duration>,
     /// The size of the image in the file `SURVIVOR`.
     kept_bytes: u64,
-    /// The longest TTL that the last node knew of when the controller stopped it.
-    ttl_at_stop: Option<Duration>,
+    /// The state of the last node when the controller stopped it.
+    state_at_stop: Option<FinalState>,
     #[cfg(feature = "metrics")]
     meter: meter::AnchorMeter,
     calls: Calls,
@@ -87,7 +90,9 @@ struct Calls {
     read: Option<Completion<Option<Stat>>>,
     longest_ttl: Option<Completion<Duration>>,
     permit: Option<Completion<Option<PermitRequest>>>,
-    stop: Option<Completion<Duration>>,
+    stop: Option<Completion<FinalState>>,
+    suspension: Option<Completion<Option<FinalState>>>,
+    surveys: Surveys,
 }
 
 /// The work that a turn leaves to the caller.
@@ -112,7 +117,7 @@ impl Instance {
             has_anchor_files: false,
             start_ends_at: None,
             kept_bytes: 0,
-            ttl_at_stop: None,
+            state_at_stop: None,
             #[cfg(feature = "metrics")]
             meter: meter::AnchorMeter::new(&controller.settings().cluster),
             controller: Arc::new(Mutex::new(controller)),
@@ -196,20 +201,22 @@ impl Instance {
         now: Duration,
     ) -> Result<Output, MemberError> {
         let mut output = Output::default();
-        if let Some(Ok(ttl)) = finished(&mut self.calls.stop) {
-            self.ttl_at_stop = Some(ttl);
+        if let Some(Ok(state)) = finished(&mut self.calls.stop) {
+            self.state_at_stop = Some(state);
         }
         if let Some(ended) = ended {
             self.calls = Calls::default();
             output.host = self.node_ended(ended, now)?;
-            self.ttl_at_stop = None;
+            self.state_at_stop = None;
         }
         self.check_stores(now)?;
         self.clear_saved_once_member()?;
 
+        self.poll_survey();
+        self.poll_suspension();
         let status = self.poll_calls(now);
         let mut controller = self.controller.lock();
-        if self.has_anchor && controller.anchor().is_vacant() {
+        if self.has_anchor && controller.anchor().may_found_soon() {
             // Probes need the controller, and must not wait for the disk.
             drop(controller);
             let shortage = self.make_room_to_found();
@@ -247,7 +254,12 @@ impl Instance {
         now: Duration,
     ) -> Result<(), MemberError> {
         match action {
-            Action::Transport(action) => output.transport.push(action),
+            Action::Transport(action) => {
+                if let TransportAction::CallAnchor(Call { request: Request::Read, .. }) = &action {
+                    self.begin_survey();
+                }
+                output.transport.push(action);
+            }
             Action::Bootstrap(id, permit) => output.host = Some(self.bootstrap(id, &permit, now)?),
             Action::RememberCluster => self.dir.write(JOINS, b"")?,
             Action::Resume => output.host = self.resume_verified(now),
@@ -261,7 +273,7 @@ impl Instance {
             Action::Change(change) => self.request_change(change),
             Action::StopNode(id) => {
                 // The controller repeats this action in every turn.
-                if self.calls.stop.is_none() && self.ttl_at_stop.is_none() {
+                if self.calls.stop.is_none() && self.state_at_stop.is_none() {
                     self.calls.stop = Some(self.client.succeed(id));
                 }
             }
@@ -282,6 +294,16 @@ impl Instance {
                 self.client.win_offer(offer, boot_nonce);
                 #[cfg(feature = "metrics")]
                 self.meter.count_tie_break();
+            }
+            Action::Suspend => {
+                if self.calls.suspension.is_none() {
+                    self.calls.suspension = Some(self.client.on_node(Node::suspend));
+                }
+            }
+            Action::Unsuspend => {
+                // The node has served since, so the answer to an earlier request no longer holds.
+                self.calls.suspension = None;
+                drop(self.client.on_node(Node::unsuspend));
             }
             Action::MeasureLeases => {
                 if self.calls.longest_ttl.is_none() {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use super::*;
+use crate::member::anchor::Patience;
 use crate::{
     driver::{HostContext, Inbox, MemoryNetwork, probes::stopping::Remainder},
     id::{Boot, ClusterId, Lineage, NodeId, StoreId},
@@ -64,6 +65,7 @@ impl Process {
             session_ttl: Duration::from_secs(10),
             nonce,
             anchor: has_anchor.then_some(AnchorSettings {
+                waits_for_successor: true,
                 ip,
                 machine: None,
                 recover_after: None,
@@ -283,7 +285,11 @@ fn the_last_instance_closes_with_a_wait_only_if_a_session_remains() {
         let mut process = Process::founder(true);
         let _session =
             has_session.then(|| process.instance.client.open_session(Duration::from_secs(30)));
-        process.instance.controller.lock().leave_within(Duration::from_secs(2), process.now);
+        process
+            .instance
+            .controller
+            .lock()
+            .leave_within(Patience::exactly(Duration::from_secs(2)), process.now);
         process.run_until(|process| process.instance.controller.lock().has_left().is_some());
         assert_eq!(process.record().state, State::Closed);
         assert_eq!(process.record().wait, Some(Duration::from_secs(wait)));
@@ -312,7 +318,11 @@ fn a_closing_on_a_full_disk_deletes_the_store() {
     let mut process = Process::founder(true);
     process.run_for(1);
     process.fs.set_capacity(0);
-    process.instance.controller.lock().leave_within(Duration::from_secs(2), process.now);
+    process
+        .instance
+        .controller
+        .lock()
+        .leave_within(Patience::exactly(Duration::from_secs(2)), process.now);
     process.run_until(|process| process.instance.controller.lock().has_left().is_some());
     assert_eq!(process.record().state, State::Closed);
     assert!(process.instance.dir.open_store().unwrap().is_none());

@@ -12,19 +12,23 @@ use crate::{
 const LINEAGE: Lineage = Lineage::from_bytes([7; 16]);
 
 fn anchored(ns: Namespace, zxid: u64) -> Fixture {
+    Fixture { ns: ns.into_anchored(&start_at(zxid)).unwrap(), ..Fixture::new() }
+}
+
+fn start_at(zxid: u64) -> AnchoredStart {
     let predecessors = [Lineage::from_bytes([6; 16])].into();
-    let start = AnchoredStart {
+    AnchoredStart {
         lineage: LINEAGE,
         predecessors,
         zxid: Zxid::new(zxid),
         recovery: None,
         inherited: 0,
+        positions: Vec::new(),
         downtime: Some(Downtime {
             since: Duration::from_secs(1),
             until: Duration::from_millis(zxid),
         }),
-    };
-    Fixture { ns: ns.into_anchored(&start).unwrap(), ..Fixture::new() }
+    }
 }
 
 /// Returns the data of the znode that describes the founding.
@@ -136,4 +140,40 @@ fn only_an_empty_tree_gets_the_downtime_before_its_founding() {
     let empty = anchored(Namespace::new(parameters()), 2_000).ns;
     let survivor = anchored(empty.into_restored(RestoreKind::Rescue).unwrap(), 3_000).ns;
     assert_eq!(survivor.view().read(&path(reserved::DOWNTIME)).unwrap().0, "1000 2000");
+}
+
+#[cfg(feature = "tcp")]
+#[test]
+fn each_founding_replaces_the_inherited_positions_and_a_restored_backup_has_none() {
+    let found = |ns: Namespace, key| {
+        let position = crate::config::StoredPosition { key, is_exact: true, data: "x".into() };
+        let start = AnchoredStart { positions: vec![position.clone()], ..start_at(key << 41) };
+        let ns = ns.into_anchored(&start).unwrap();
+        assert_eq!(ns.view().inherited_positions(), [(key, position)].into());
+        ns
+    };
+    let first = found(Namespace::new(parameters()), 1);
+    let second = found(first.into_restored(RestoreKind::Rescue).unwrap(), 2);
+    assert_eq!(founding(&second.into_restored(RestoreKind::Backup).unwrap()), None);
+}
+
+#[cfg(feature = "tcp")]
+#[test]
+fn the_tree_lists_exactly_the_znodes_with_the_marker_of_a_schedule() {
+    let put = |at, data: &'static str| Op::Put { path: path(at), data: data.into() };
+    let mark = |at| put(at, reserved::SCHEDULE_MARKER);
+    let delete = |at| Op::DeleteTree { path: path(at) };
+    let mut fixture = Fixture::new();
+    for (ops, expected) in [
+        (vec![mark("/a"), mark("/b/c"), put("/d", "other")], &["/a", "/b/c"][..]),
+        (vec![mark("/d"), put("/a", "")], &["/b/c", "/d"]),
+        (vec![mark("/e"), delete("/d"), delete("/missing")], &["/b/c", "/d"]),
+        (vec![delete("/b")], &["/d"]),
+    ] {
+        fixture.plain(Txn::all(ops));
+        for view in [fixture.ns.view(), restored(&fixture.ns, 64).view()] {
+            let listed: Vec<String> = view.schedules().map(|path| path.to_string()).collect();
+            assert_eq!(listed, expected);
+        }
+    }
 }

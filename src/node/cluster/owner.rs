@@ -15,6 +15,8 @@ pub(in crate::node) struct OwnerInput {
     pub(in crate::node) explanation: Option<String>,
     /// Whether the owner has seen no renewal of the anchor's record for as long as a permit lasts.
     pub(in crate::node) is_record_stale: bool,
+    /// Whether the node must serve nothing, because the anchor's record may say that it is idle.
+    pub(in crate::node) is_suspended: bool,
     /// The member whose promotion or demotion the owner is about to request.
     announced_role_change: Option<NodeId>,
 }

@@ -76,7 +76,7 @@ impl Node {
     pub(super) fn may_serve(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let gate = &leadership.gate;
-        if self.log.applied < gate.setting_index {
+        if self.log.applied < gate.setting_index || self.owner.is_suspended {
             return false;
         }
         let Some(setting) = self.namespace.recovery() else { return true };
@@ -102,7 +102,9 @@ impl Node {
 
     /// Returns [`Waiting::Anchor`] if the gate of this member's leader stays closed.
     pub(in crate::node) fn waits_for_anchor(&self) -> Option<Waiting> {
-        self.namespace.recovery()?;
+        if self.namespace.recovery().is_none() && !self.owner.is_suspended {
+            return None;
+        }
         let waits = if self.leadership.is_some() {
             self.gate_closed_for().is_some_and(|time| time >= USUAL_RENEWAL_MAX)
         } else {

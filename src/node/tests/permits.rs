@@ -20,6 +20,7 @@ fn setting() -> Option<RecoveryWait> {
 
 fn anchored(builder: crate::ConfigBuilder) -> crate::ConfigBuilder {
     builder.anchored(AnchoredStart {
+        positions: Vec::new(),
         lineage: Lineage::from_bytes([1; 16]),
         predecessors: [].into(),
         zxid: Zxid::new(1),

@@ -203,7 +203,7 @@ pub(super) fn placeholder(name: &str) -> String {
     if prefixed.as_str() > name { prefixed } else { format!("{name}{prefixed}") }
 }
 
-pub(in crate::service) const SCHEDULE_MARKER: &str = "quorate:schedule";
+pub(in crate::service) const SCHEDULE_MARKER: &str = reserved::SCHEDULE_MARKER;
 pub(in crate::service) const PARTITIONS_MARKER: &str = "quorate:partitions";
 pub(in crate::service) const SEMAPHORE_MARKER: &str = "quorate:semaphore ";
 pub(in crate::service) const BARRIER_MARKER: &str = "quorate:barrier ";

@@ -106,6 +106,7 @@ impl Participant {
         check_range("number of participants", size, SIZE_MAX)?;
         let waiting = path.join(Part::Waiting.name())?;
         let definition = Definition {
+            companions: Vec::new(),
             path,
             marker: BARRIER_MARKER,
             size: Some(size),

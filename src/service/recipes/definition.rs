@@ -32,6 +32,8 @@ pub(super) struct Definition {
     pub(super) is_shared: bool,
     /// The other znodes, with their initial data.
     pub(super) parts: Vec<(Path, Bytes)>,
+    /// Znodes that are created in one transaction with missing `parts`, and may be deleted later.
+    pub(super) companions: Vec<(Path, Bytes)>,
 }
 
 /// The state in which the znodes of a [`Definition`] were found.
@@ -67,6 +69,16 @@ impl Definition {
                 }
             });
             creating.await
+        })
+    }
+
+    /// Returns whether [`ensure`](Self::ensure) would find nothing to do.
+    pub(super) fn exists(&self, service: &Arc<Inner>) -> Completion<bool> {
+        let definition = self.clone();
+        let writer = Writer::Service(Arc::clone(service));
+        service.client.clone().await_write(async move {
+            let Found { own, missing, .. } = definition.read(&writer).await?;
+            Ok(missing.is_empty() && own.is_some_and(|(data, _)| definition.accepts(&data)))
         })
     }
 
@@ -133,6 +145,12 @@ impl Definition {
         };
 
         let mut ops = self.create_parts(&missing)?;
+        for (path, data) in &self.companions {
+            // One that an operator has created must not make this transaction fail for ever.
+            if service.client.exists(path, Consistency::Linearizable).await?.is_none() {
+                ops.push(create(path, data.clone(), CreateMode::Persistent));
+            }
+        }
         for (part, stat) in &present {
             // An empty container could expire before the caller uses it. On a long link, the caller
             // would then create the parts in turn for ever.
@@ -328,8 +346,15 @@ mod tests {
         let path = Path::new("/gate").unwrap();
         let parts = vec![(path.join("part").unwrap(), Bytes::new())];
         let marker = "quorate:test";
-        let definition =
-            Definition { path, marker, size: None, is_container: false, is_shared: false, parts };
+        let definition = Definition {
+            path,
+            marker,
+            size: None,
+            is_container: false,
+            is_shared: false,
+            parts,
+            companions: Vec::new(),
+        };
         let writer = Writer::Service(Arc::clone(&service.inner));
 
         for is_created_again in [false, true] {

@@ -289,6 +289,7 @@ mod tests {
     fn a_block_is_reserved_again_if_the_allotment_has_changed_meanwhile() {
         let first = 1 << 40;
         let mut testbed = sole_member_with(Some(AnchoredStart {
+            positions: Vec::new(),
             lineage: Lineage::from_bytes([1; 16]),
             predecessors: Arc::default(),
             zxid: Zxid::new(first),

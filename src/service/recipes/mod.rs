@@ -29,6 +29,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+#[cfg(feature = "tcp")]
+pub(crate) use self::schedule::Survey;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::schedule::fuzzing as schedule_fuzzing;
 use self::timeout::Timeout;

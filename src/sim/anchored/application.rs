@@ -13,6 +13,7 @@ use std::{
 use futures_lite::future::or;
 use futures_util::future::LocalBoxFuture;
 
+use super::stops::ledger::{self, Ledger};
 use crate::{
     client::{Client, Error},
     id::Zxid,
@@ -70,6 +71,8 @@ pub(super) struct Application {
     pub(super) is_idle: bool,
     /// Further work, which runs beside the lock.
     pub(super) side_work: Option<SideWork>,
+    /// Set if it runs schedules, which go on during its shutdown.
+    pub(super) ledger: Option<Rc<RefCell<Ledger>>>,
     /// Whether it has been told to stop.
     pub(super) is_stopping: bool,
     /// Whether it has closed its service since.
@@ -108,10 +111,20 @@ pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
         }
         pending().await
     };
-    or(stop, or(work, side_work)).await;
-    application.borrow_mut().term = None;
-    // Without a quorum, the session remains.
-    let _ = service.close().await;
+    let ledger = application.borrow().ledger.clone();
+    let schedules = async {
+        if let Some(ledger) = ledger {
+            ledger::run(&service, ledger).await;
+        }
+        pending().await
+    };
+    let main = async {
+        or(stop, or(work, side_work)).await;
+        application.borrow_mut().term = None;
+        // Without a quorum, the session remains.
+        let _ = service.close().await;
+    };
+    or(main, schedules).await;
     application.borrow_mut().has_stopped = true;
 }
 

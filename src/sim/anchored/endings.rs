@@ -1,25 +1,14 @@
 //! Every way in which a process can end, in every phase of its instance (docs/anchor-events.md,
 //! "What happens").
-//!
-//! The simulator has no threads, so it plays what `Member` does when it is stopped or dropped.
-//! `member::tests::endings` checks that with real members.
 
 use std::time::Duration;
 
-use super::{Deployment, PRODUCTION, ensure, recovery::seconds};
+use super::{
+    Deployment, PRODUCTION, ensure,
+    recovery::seconds,
+    stops::phases::{self, ENDINGS, Ending},
+};
 use crate::{member::anchor::State, sim::runner::Runner as _};
-
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Ending {
-    Shutdown,
-    ShutdownAndDrop,
-    Drop,
-    /// The runtime that makes the calls to the anchor ends, and then the member is stopped.
-    RuntimeEndsFirst,
-    Kill,
-    /// The disk fills up, and then the member is stopped.
-    FullDisk,
-}
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Phase {
@@ -47,8 +36,8 @@ fn needs_rescue(ending: Ending, phase: Phase, instances: usize) -> bool {
     match (phase, instances) {
         // "the founder is killed, or loses its anchor or its disk space, before its cluster runs"
         (Phase::Founding, _) => is_killed || lacks_anchor || ending == Ending::FullDisk,
-        // "all instances are killed, or the only one", and "the last instance is killed during its
-        // shutdown, or stops while the anchor is down"
+        // "all instances are killed, or the only one", and "the last instance is killed before it
+        // has written to the anchor, or stops while the anchor is down"
         (Phase::Closing, _) | (Phase::New | Phase::Voting | Phase::Leaving, 1) => {
             is_killed || lacks_anchor
         }
@@ -59,10 +48,10 @@ fn needs_rescue(ending: Ending, phase: Phase, instances: usize) -> bool {
 #[test]
 #[ignore = "slow"]
 fn every_ending_in_every_phase_needs_a_rescue_only_where_the_manual_says() {
-    use {Ending::*, Phase::*};
+    use Phase::*;
     let mut failures = Vec::new();
     for phase in [Waiting, Founding, Joining, New, Voting, Leaving, Closing] {
-        for ending in [Shutdown, ShutdownAndDrop, Drop, RuntimeEndsFirst, Kill, FullDisk] {
+        for ending in ENDINGS {
             for instances in 1..=3 {
                 for recovers in [false, true] {
                     failures.extend(run(ending, phase, instances, recovers).err());
@@ -70,6 +59,14 @@ fn every_ending_in_every_phase_needs_a_rescue_only_where_the_manual_says() {
             }
         }
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_ending_in_every_phase_of_a_recovery_keeps_the_tree_and_the_outcomes() {
+    let cases = phases::cases().into_iter().zip(0..);
+    let failures: Vec<String> = cases.filter_map(|(case, seed)| case.run(seed).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -103,9 +100,12 @@ impl Deployment {
         let pod = self.enter(phase, instances)?;
         let lineage = self.lineage();
         self.end(pod, ending)?;
+        // A write may still be on its way.
+        self.run_for(Duration::from_millis(100))?;
+        let is_idle = self.anchor().idle_lineage().is_some();
         let replacement = self.start(PRODUCTION);
 
-        let is_listed = needs_rescue(ending, phase, instances);
+        let is_listed = needs_rescue(ending, phase, instances) && !is_idle;
         let recovers = self.recover_after.is_some();
         // Without the option, a lock can have a TTL of 30 s.
         let resumed = self.expect_grant(seconds(if recovers { 30 } else { 40 }));
@@ -167,7 +167,7 @@ impl Deployment {
             Phase::Leaving => {
                 let pod = self.enter(Phase::Voting, instances)?;
                 self.stop(pod);
-                self.wait("it leaves", |world| world.pods[&pod].killed_at)?;
+                self.wait("it leaves", |world| world.pods[&pod].leaves_since)?;
                 Ok(pod)
             }
             Phase::Closing => {
@@ -185,24 +185,9 @@ impl Deployment {
 
     /// Ends the process of a pod, and deletes the pod.
     fn end(&mut self, pod: usize, ending: Ending) -> Result<(), String> {
-        let application = self.pods[&pod].application.clone();
-        match ending {
-            Ending::Kill => self.kill(pod),
-            // The member closes its service, but has no time to leave.
-            Ending::Drop if !application.borrow().is_stopping => {
-                self.pods.get_mut(&pod).unwrap().patience = Duration::ZERO;
-            }
-            Ending::Shutdown | Ending::ShutdownAndDrop | Ending::Drop => {}
-            Ending::RuntimeEndsFirst => {
-                self.anchor().unreachable_from.insert(pod);
-                self.anchor().drop_replies_to(pod);
-            }
-            Ending::FullDisk => self.cluster.machines[pod].disk.set_full(true),
-        }
-        application.borrow_mut().is_stopping = true;
+        self.begin_ending(pod, ending);
         self.wait_until("the pod is gone", |world| !world.pods.contains_key(&pod))?;
-        self.cluster.machines[pod].disk.set_full(false);
-        self.heal();
+        self.clean_up_after_ending(pod);
         Ok(())
     }
 

@@ -13,6 +13,7 @@ mod scenarios;
 mod schedules;
 #[cfg(test)]
 mod starts;
+mod stops;
 mod ties;
 
 use std::{
@@ -28,14 +29,16 @@ use futures_lite::future::or;
 use self::{
     application::{Application, Observed},
     register::Register,
+    stops::ledger::Ledger,
 };
 pub use self::{
-    outages::run_outages, recovery::run_recovery, scenarios::run_anchored, ties::run_tie_breaks,
+    outages::run_outages, recovery::run_recovery, scenarios::run_anchored, stops::run_stops,
+    ties::run_tie_breaks,
 };
 use crate::{
     config::RecoveryWait,
-    id::{Lineage, NodeId},
-    member::anchor::{self, LEAVE_TIMEOUT, VOTERS},
+    id::{Lineage, NodeId, Zxid},
+    member::anchor::{self, Patience, VOTERS},
     sim::{
         Cluster, Faults, Program, Rng, builder::MachineKind, check::Claim, machine::State,
         runner::Runner, world::World as Conditions,
@@ -58,6 +61,14 @@ struct Deployment {
     recover_after: Option<RecoveryWait>,
     /// Their option for outages of the anchor.
     anchor_outage: Option<Duration>,
+    /// Their option for the last instance.
+    waits_for_successor: bool,
+    /// The time that their disks take for each byte.
+    time_per_byte: Duration,
+    /// Set if their applications run schedules.
+    ledger: Option<Rc<RefCell<Ledger>>>,
+    /// The zxid of the cluster when its record became idle, while it is.
+    idle_zxid: Option<Zxid>,
     /// Whether their applications keep writing, so that a pause of the cluster shows.
     keeps_writing: bool,
     /// Whether the run must do without a rescue.
@@ -77,9 +88,9 @@ struct Pod {
     environment: usize,
     application: Rc<RefCell<Application>>,
     /// The time that an orderly stop may take.
-    patience: Duration,
-    /// Once the instance has begun to leave, the time at which it is killed.
-    killed_at: Option<Duration>,
+    patience: Patience,
+    /// The time at which the instance has begun to leave.
+    leaves_since: Option<Duration>,
 }
 
 impl Deployment {
@@ -119,6 +130,10 @@ impl Deployment {
             applications,
             recover_after: None,
             anchor_outage: None,
+            waits_for_successor: true,
+            time_per_byte: Duration::ZERO,
+            ledger: None,
+            idle_zxid: None,
             keeps_writing: false,
             is_unattended: false,
             free_ips: Vec::new(),
@@ -144,17 +159,20 @@ impl Deployment {
         let machine = &mut self.cluster.machines[at];
         machine.kill(self.cluster.now + self.rng.between(STEP, Duration::from_secs(1)));
         machine.empty_disk();
+        machine.disk.limit_throughput(self.time_per_byte);
         let settings = machine.settings_mut();
         settings.ip = ip;
         settings.founders.clear();
         settings.never_found = false;
         settings.recover_after = self.recover_after;
         settings.anchor_outage = self.anchor_outage;
+        settings.waits_for_successor = self.waits_for_successor;
         settings.anchored_on = Some(self.rng.below(self.machines));
         let application = Rc::new(RefCell::new(Application {
             pod: at,
             observed: Rc::clone(&self.environments[environment].observed),
             ttl: Duration::from_secs([6, 10, 30][self.rng.below(3) as usize]),
+            ledger: self.ledger.clone(),
             ..Application::default()
         }));
         if self.is_unattended {
@@ -169,8 +187,10 @@ impl Deployment {
             }));
         }
         self.applications.borrow_mut().insert(machine.id, Rc::clone(&application));
-        self.pods
-            .insert(at, Pod { environment, application, patience: LEAVE_TIMEOUT, killed_at: None });
+        self.pods.insert(
+            at,
+            Pod { environment, application, patience: Patience::DEFAULT, leaves_since: None },
+        );
         at
     }
 
@@ -281,11 +301,15 @@ impl Deployment {
                 ended.push(at);
                 continue;
             };
-            if application.has_stopped && pod.killed_at.is_none() {
+            if application.has_stopped && pod.leaves_since.is_none() {
                 controller.lock().leave_within(pod.patience, machine.clock.at(now));
-                pod.killed_at = Some(now + pod.patience);
+                pod.leaves_since = Some(now);
             }
-            if controller.lock().has_left().is_some() || pod.killed_at.is_some_and(|at| now >= at) {
+            let controller = controller.lock();
+            let is_late = pod.leaves_since.is_some_and(|since| {
+                controller.is_out_of_patience(pod.patience, now - since, machine.clock.at(now))
+            });
+            if controller.has_left().is_some() || is_late {
                 ended.push(at);
             }
         }
@@ -321,6 +345,18 @@ impl Deployment {
             }
         }
         Ok(())
+    }
+
+    /// Checks that a cluster changes nothing while its record says that it is idle.
+    fn check_idleness(&mut self) -> Result<(), String> {
+        let Some(lineage) = self.anchor().idle_lineage() else {
+            self.idle_zxid = None;
+            return Ok(());
+        };
+        let nodes = self.pods.keys().filter_map(|at| self.cluster.machines[*at].node());
+        let members = nodes.filter(|node| node.namespace().lineage() == lineage);
+        let Some(zxid) = members.map(|node| node.namespace().zxid()).max() else { return Ok(()) };
+        ensure(zxid <= *self.idle_zxid.get_or_insert(zxid), "an idle cluster has served a write")
     }
 
     /// Returns the anchor of production.
@@ -408,6 +444,11 @@ impl Runner for Deployment {
         self.exchange_calls();
         self.advance_stops();
         self.environments[PRODUCTION].observed.borrow_mut().pauses.advance(STEP);
+        let failure = self.ledger.as_ref().and_then(|ledger| ledger.borrow().take_failure());
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
+        self.check_idleness()?;
         self.check()
     }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use crate::{
+    id::Lineage,
     member::anchor::{Call, Record, Reply, Request, State},
     sim::{Rng, builder::CLUSTER},
 };
@@ -39,6 +40,8 @@ pub(super) struct Register {
     pub(super) slowness: BTreeMap<usize, Duration>,
     /// The time from which the record allows an instance to replace the cluster by itself.
     replaceable_at: Option<Duration>,
+    /// The cluster that the record describes as idle.
+    idle_lineage: Option<Lineage>,
     /// The pods that cannot reach the anchor.
     pub(super) unreachable_from: BTreeSet<usize>,
     pub(super) calls: u64,
@@ -72,6 +75,7 @@ impl Register {
             write_delay: Duration::ZERO,
             slowness: BTreeMap::new(),
             replaceable_at: None,
+            idle_lineage: None,
             unreachable_from: BTreeSet::new(),
             calls: 0,
         }
@@ -115,7 +119,6 @@ impl Register {
     }
 
     /// Drops the replies that are on their way to a pod.
-    #[cfg(test)]
     pub(super) fn drop_replies_to(&mut self, pod: usize) {
         self.replies.retain(|(_, (caller, _), ..)| *caller != pod);
     }
@@ -124,8 +127,14 @@ impl Register {
     pub(super) fn set(&mut self, text: Option<String>, now: Duration) {
         let renewal = self.record().map(|record| record.renewal);
         self.values.push((now, text));
-        match self.record() {
+        let record = self.record();
+        let idle = record.as_ref().filter(|record| record.idle.is_some());
+        self.idle_lineage = idle.and_then(Record::lineage);
+        match record {
             Some(record) if Some(record.renewal) == renewal => {}
+            Some(Record { state: State::Running, idle: Some(wait), .. }) => {
+                self.replaceable_at = Some(now + wait + Duration::from_secs(1));
+            }
             // The marker may have a fast clock, which the founder's spare second makes up for.
             Some(Record { state: State::Rescuing { .. }, wait: Some(wait), .. }) => {
                 let end = now + wait + Duration::from_secs(1);
@@ -142,6 +151,10 @@ impl Register {
     /// Returns the time since which a recovery could have founded another cluster, if it has come.
     pub(super) fn replaceable_since(&self, now: Duration) -> Option<Duration> {
         self.replaceable_at.filter(|at| *at <= now)
+    }
+
+    pub(super) fn idle_lineage(&self) -> Option<Lineage> {
+        self.idle_lineage
     }
 
     pub(super) fn text(&self) -> Option<String> {

@@ -140,7 +140,8 @@ impl Deployment {
         self.isolate(holder);
         self.anchor().unreachable_from.insert(holder);
         for at in others {
-            self.pods.get_mut(&at).expect("it runs").patience = Duration::from_secs(16);
+            self.pods.get_mut(&at).expect("it runs").patience =
+                super::Patience::exactly(Duration::from_secs(16));
             self.stop(at);
         }
         self.wait_for_state(State::Closed)?;

@@ -45,6 +45,7 @@ pub(in crate::sim) struct InstanceSettings {
     pub(in crate::sim) anchored_on: Option<u64>,
     pub(in crate::sim) recover_after: Option<RecoveryWait>,
     pub(in crate::sim) anchor_outage: Option<Duration>,
+    pub(in crate::sim) waits_for_successor: bool,
 }
 
 pub(in crate::sim) struct InstanceLoop {
@@ -94,6 +95,7 @@ impl InstanceSettings {
             anchored_on: None,
             recover_after: None,
             anchor_outage: None,
+            waits_for_successor: true,
         }
     }
 
@@ -173,6 +175,7 @@ impl Machine {
                 machine: Some(machine),
                 recover_after: own.recover_after,
                 outage: own.anchor_outage,
+                waits_for_successor: own.waits_for_successor,
             }),
         };
         let mut random = Rng::new(rng.next());

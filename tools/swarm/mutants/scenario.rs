@@ -6,7 +6,7 @@ use quorate::{
     mutant::Mutant,
     sim::{
         Cluster, FaultKind, Faults, Plan, Violation, run_anchored, run_deployment, run_instances,
-        run_numbered, run_outages, run_recovery, run_tie_breaks,
+        run_numbered, run_outages, run_recovery, run_stops, run_tie_breaks,
         swarm::{MachineKind, Swarm, run_offender, run_schedules},
     },
 };
@@ -33,6 +33,7 @@ pub(super) enum Scenario {
     Anchored,
     Recovery,
     Outages,
+    Stops,
     TieBreaks,
     Directed(Directed),
 }
@@ -102,6 +103,7 @@ impl Scenario {
             _ if mutant.source() == "anchor" => return Self::Anchored,
             _ if mutant.source() == "recovery" => return Self::Recovery,
             _ if mutant.source() == "outage" => return Self::Outages,
+            _ if mutant.source() == "stopping" => return Self::Stops,
             _ if mutant.source() == "tie-break" => return Self::TieBreaks,
             _ if mutant.source() == "schedules" => return Self::Schedules,
             _ if mutant.source() == "bootstrap" => return Self::Deployments,
@@ -147,6 +149,7 @@ impl Scenario {
             Self::Anchored => Some(failed("anchored", run_anchored(seed).err()?)),
             Self::Recovery => Some(failed("recovery", run_recovery(seed).err()?)),
             Self::Outages => Some(failed("outages", run_outages(seed).err()?)),
+            Self::Stops => Some(failed("stops", run_stops(seed).err()?)),
             Self::TieBreaks => Some(failed("tie-breaks", run_tie_breaks(seed).err()?)),
             Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
             Self::Deployments => Some(failed("deployments", run_deployment(seed).err()?)),

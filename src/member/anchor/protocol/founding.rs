@@ -11,7 +11,7 @@ use crate::{
         anchor::{
             facts::{Decision, Facts, Standing, Step},
             record::{Record, State},
-            register::Reading,
+            register::{CALL_TIMEOUT, Reading},
         },
         rescue::with_drift,
     },
@@ -28,8 +28,47 @@ pub(in crate::member) struct SpaceShortage {
 
 impl Protocol {
     /// Returns whether an instance may found a cluster soon, so that its disk space matters.
-    pub(in crate::member) fn is_vacant(&self) -> bool {
+    pub(in crate::member) fn may_found_soon(&self) -> bool {
+        let is_idle = self.register.record().is_some_and(|record| record.idle_wait().is_some());
+        self.is_vacant() || (is_idle && !self.is_idling())
+    }
+
+    pub(super) fn is_vacant(&self) -> bool {
         self.register.record().is_some_and(Record::is_vacant)
+    }
+
+    /// Returns the cluster that this instance is starting as its founder.
+    pub(in crate::member) fn founding(&self) -> Option<Lineage> {
+        self.founding
+    }
+
+    /// Notes whether the founder of the record's cluster, which may be this instance, is at work.
+    pub(super) fn follow_founder(&mut self, facts: &Facts<'_>) {
+        self.founding = None;
+        let Some(record) = self.register.record() else { return };
+        let Some(lineage) = record.lineage() else { return };
+        let can_go_on = match &facts.standing {
+            // Its node may not start under a mark, so it founds anew.
+            Standing::Outside { .. } => record.state == State::Founding,
+            Standing::Member(member) => !member.status.disk.is_full,
+            Standing::InTransition | Standing::Restarting(_) | Standing::Joining(_) => true,
+        };
+        // The intent is deleted once the node has a leader.
+        if self.intent == Some(lineage) && can_go_on && !self.has_error() {
+            self.founding = Some(lineage);
+        }
+
+        let mut peers = facts.peers.iter().filter_map(|peer| peer.anchored.as_ref());
+        if self.founding.is_some() || peers.any(|peer| peer.founding == Some(lineage)) {
+            self.founder_heard_at = Some(facts.now);
+        }
+    }
+
+    /// Returns whether a recovery must leave the record to its founder. Writing a large tree can
+    /// take longer than the wait of the record, and would take any other survivor as long.
+    pub(super) fn is_founder_at_work(&self, now: Duration) -> bool {
+        self.founder_heard_at.is_some_and(|at| now < at + FIRST_RENEWAL_MAX)
+            && !Mutant::ReplacesSlowFounder.active()
     }
 
     /// Sets or clears the lack of space that keeps this instance from founding.
@@ -88,6 +127,7 @@ impl Protocol {
         if has_data || starts_gated {
             record.generations = vacant.generations.saturating_add(1);
         }
+        record.positions = vacant.positions;
         let others = vacant.members.into_iter().filter(|address| *address != facts.address);
         record.members = iter::once(facts.address.clone()).chain(others).collect();
         record
@@ -109,7 +149,7 @@ impl Protocol {
                 needed_bytes.div_ceil(1 << 20)
             ));
         }
-        if record.is_automatic_mark() {
+        if record.is_automatic_mark() || record.idle_wait().is_some() {
             return self.reason_not_to_recover(record, reading, facts);
         }
         if let State::Rescuing { allows_empty } = record.state {
@@ -158,13 +198,19 @@ impl Protocol {
     ) -> Option<String> {
         let own = self.own_rank(record, facts);
         match facts.best_peer(record) {
-            Some((rank, peer)) if Some(rank) > own && !Mutant::WorseDataFounds.active() => {
+            Some(_) if Mutant::WorseDataFounds.active() && (own.is_some() || allows_empty) => None,
+            Some((rank, peer)) if Some(rank) > own => {
                 Some(format!(
                     "rescuing: the instance at {} has the most recent data, and starts the new \
                      cluster once the old leases have expired; if this persists, see its log",
                     peer.location.name()
                 ))
             }
+            _ if own.is_none() && facts.best_possible_rank(record).is_some() => Some(
+                "rescuing: an instance that may have data is restarting; if this persists, see its \
+                 log, or stop it to give up its data"
+                    .to_owned(),
+            ),
             _ if own.is_none() && !allows_empty => Some(format!(
                 "rescuing: no instance with data answers; if none will return, run \
                  `{RESCUE} --allow-empty`"
@@ -223,3 +269,7 @@ impl Protocol {
         }
     }
 }
+
+/// The time that a founder gets for its first renewal once its node leads: a read and a write at
+/// their timeouts.
+const FIRST_RENEWAL_MAX: Duration = CALL_TIMEOUT.saturating_mul(2);

@@ -11,11 +11,10 @@ use crate::{
     config::RecoveryWait,
     member::{
         anchor::{
-            facts::{Decision, Facts, MemberFacts, Rank, Step},
+            facts::{Decision, Facts, MemberFacts, Step},
             record::{MARK_WAIT, Record, Relation, State},
             register::Reading,
         },
-        introduction::LogPosition,
         rescue::with_drift,
     },
     mutant::Mutant,
@@ -84,6 +83,10 @@ impl Protocol {
             return;
         }
 
+        if self.is_founder_at_work(facts.now) {
+            return;
+        }
+
         let state = State::Rescuing { allows_empty: !self.never_found };
         self.register.replace(Record { state, wait: Some(MARK_WAIT), ..record.clone() });
     }
@@ -113,18 +116,13 @@ impl Protocol {
     /// Notes whether an instance answers from which a recovery should continue instead.
     pub(super) fn note_better_data(&mut self, facts: &Facts<'_>) {
         let Some(record) = self.register.record() else { return };
-        let mut best = facts.best_peer(record).map(|(rank, _)| rank);
-        for &lineage in &facts.restarting {
-            // Such a peer does not tell how long its log is, so it may have every write.
-            let longest = LogPosition { term: u64::MAX, index: u64::MAX };
-            best = best.max(Rank::of(record, (lineage, longest)));
-        }
-        if best > self.own_rank(record, facts) {
+        if facts.best_possible_rank(record) > self.own_rank(record, facts) {
             self.better_data_heard_at = Some(facts.now);
         }
     }
 
-    /// Returns the reason why this instance may not replace the automatic mark `record` yet.
+    /// Returns the reason why this instance may not replace `record` yet, which is an automatic
+    /// mark or that of an idle cluster.
     ///
     /// A leader that is still heard does not count, because its permit has run out.
     pub(super) fn reason_not_to_recover(
@@ -134,13 +132,22 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<String> {
         let has_data = self.own_rank(record, facts).is_some();
-        let wait = with_drift(MARK_WAIT);
+        let wait = with_drift(record.idle_wait().unwrap_or(MARK_WAIT));
+        if self.is_founder_at_work(facts.now) && record.is_automatic_mark() {
+            return Some(
+                "recovering: the founder of the new cluster is still writing its tree; if this \
+                 persists, check its disk, or stop it"
+                    .to_owned(),
+            );
+        }
         // Only time in which the anchor has worked counts. After an outage, the leader and the best
         // survivor would otherwise lose a race against whichever instance reconnects first.
         let marked_for = reading.abandoned_for();
 
         // The probes are out of date after a short pause of this process, hence the earlier turns.
-        let hears_better_data = self.better_data_heard_at.is_some_and(|at| facts.now < at + wait);
+        // An idle leader shows by its renewals that it lives, so it needs no such margin.
+        let memory = if record.idle_wait().is_some() { super::POLL_INTERVAL } else { wait };
+        let hears_better_data = self.better_data_heard_at.is_some_and(|at| facts.now < at + memory);
         let defers = if has_data || Mutant::EmptyStopsDeferring.active() {
             let is_patient = marked_for < wait + DEFERENCE || Mutant::DefersForever.active();
             hears_better_data && is_patient && !Mutant::NeverDefers.active()

@@ -61,6 +61,7 @@ fn the_protocol_reports_an_anchor_that_does_not_answer() {
             standing,
             address,
             peers: Vec::new(),
+            has_starting_peer: false,
             restarting: Vec::new(),
             seed_with_data: None,
             now,

@@ -175,17 +175,19 @@ fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
 
 #[test]
 fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
-    let short = Duration::from_secs(8);
-    let long = Duration::from_secs(100);
-    for (patience, expects_successor, wait) in [
-        (LEAVE_TIMEOUT, false, 20),
-        (LEAVE_TIMEOUT, true, 30),
-        (short, false, 4),
-        (long, false, 20),
+    let short = Patience::exactly(Duration::from_secs(8));
+    let long = Patience::exactly(Duration::from_secs(100));
+    for (patience, successor, wait) in [
+        (Patience::DEFAULT, Successor::Missing, 20),
+        (Patience::DEFAULT, Successor::Waiting, 30),
+        (Patience::DEFAULT, Successor::Joined, 225),
+        (short, Successor::Missing, 4),
+        (short, Successor::Joined, 6),
+        (long, Successor::Missing, 20),
     ] {
         let mut voter = Instance::voter_with_leader(Some(1));
         voter.member().is_last_voter = true;
-        voter.member().expects_successor = expects_successor;
+        voter.member().successor = successor;
         voter.protocol.leave(patience, voter.now);
         assert_eq!(voter.run(wait - 1), None);
         assert!(!voter.protocol.is_closing());

@@ -8,6 +8,7 @@ mod outages;
 mod outsiders;
 mod recoveries;
 mod rescues;
+mod stops;
 mod ties;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -39,6 +40,7 @@ struct Instance {
     peer: Option<Introduction>,
     /// The lineages of peers that check their stores.
     restarting: Vec<Lineage>,
+    has_starting_peer: bool,
     fails_reads: bool,
     fails_writes: bool,
     /// The time that passes during each call.
@@ -67,7 +69,7 @@ struct Member {
     addresses: Vec<String>,
     is_isolated: bool,
     is_last_voter: bool,
-    expects_successor: bool,
+    successor: Successor,
 }
 
 impl Instance {
@@ -81,6 +83,7 @@ impl Instance {
             stale_record: None,
             peer: None,
             restarting: Vec::new(),
+            has_starting_peer: false,
             permits: 0,
             fails_reads: false,
             fails_writes: false,
@@ -108,7 +111,7 @@ impl Instance {
             addresses: vec!["own:1".to_owned()],
             is_isolated: false,
             is_last_voter: false,
-            expects_successor: false,
+            successor: Successor::Missing,
         };
         Self { position: Position::Member(Box::new(member)), ..Self::new(State::Running, 0) }
     }
@@ -161,7 +164,7 @@ impl Instance {
                 addresses: member.addresses.clone(),
                 is_isolated: member.is_isolated,
                 is_last_voter: member.is_last_voter,
-                expects_successor: member.expects_successor,
+                successor: member.successor,
             }),
         };
         let decision = self.protocol.turn(&Facts {
@@ -169,6 +172,7 @@ impl Instance {
             address: "own:1".to_owned(),
             peers: self.peer.iter().collect(),
             restarting: self.restarting.clone(),
+            has_starting_peer: self.has_starting_peer,
             seed_with_data: None,
             now: self.now,
         });
@@ -270,7 +274,7 @@ fn an_instance_does_not_stop_while_its_founding_may_take_effect() {
     let mut instance = Instance::new(State::Closed, 0);
     instance.fails_writes = true;
     assert!(matches!(instance.run(1), Some(Step::SaveIntent(_))));
-    instance.protocol.leave(LEAVE_TIMEOUT, instance.now);
+    instance.protocol.leave(Patience::DEFAULT, instance.now);
     assert_eq!(instance.run(5), None);
     let rival = vec![OTHER, OLD];
     instance.record = Some(Record::new(State::Founding, rival, 1 << 40));

@@ -62,7 +62,7 @@ fn a_joining_node_stops_when_it_leaves_or_its_cluster_has_ended() {
     let mut applicant = joining(State::Running);
     assert_eq!(applicant.run(2), None);
     applicant.assert_waits_for("no leader answers");
-    applicant.protocol.leave(LEAVE_TIMEOUT, applicant.now);
+    applicant.protocol.leave(Patience::DEFAULT, applicant.now);
     assert_eq!(applicant.run(1), Some(Step::Stop));
 
     let mut applicant = joining(State::Rescuing { allows_empty: true });
@@ -113,7 +113,7 @@ fn a_founder_that_leaves_stops_only_if_no_later_instance_would_wait_for_it() {
     for (state, stops) in [(State::Founding, false), (State::Running, true)] {
         let mut founder = Instance::new(state, 0);
         founder.protocol.set_saved(None, Some(OLD));
-        founder.protocol.leave(LEAVE_TIMEOUT, founder.now);
+        founder.protocol.leave(Patience::DEFAULT, founder.now);
         assert_eq!(founder.run(1) == Some(Step::Stop), stops, "{state:?}");
     }
 }

@@ -108,7 +108,7 @@ fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full()
     let fit: fn(&mut Instance) = |_| {};
     for (change, waits) in [
         (fit, false),
-        (|voter| voter.protocol.leave(LEAVE_TIMEOUT, voter.now), true),
+        (|voter| voter.protocol.leave(Patience::DEFAULT, voter.now), true),
         (|voter| voter.protocol.activity().set_wall(voter.now, Some(voter.now)), true),
         (|voter| voter.member().status.disk.is_full = true, true),
     ] {

@@ -1,7 +1,10 @@
 //! The controller of an instance with an anchor.
 
 use super::{harness::anchored_settings, *};
-use crate::member::{anchor::State, introduction::Anchored};
+use crate::member::{
+    anchor::{Patience, State},
+    introduction::Anchored,
+};
 
 const MEMBERS: [&str; 4] = ["10.0.0.1:1", "b:1", "c:1", "x:1"];
 
@@ -47,7 +50,7 @@ fn a_former_member_waits_before_it_rejoins_but_not_before_it_leaves() {
     assert!(joins(&former_member().run(2)));
 
     let mut cluster = former_member();
-    cluster.controller.leave_within(at(9), cluster.now);
+    cluster.controller.leave_within(Patience::exactly(at(9)), cluster.now);
     cluster.turn();
     assert_eq!(cluster.controller.has_left(), Some(true));
 }
@@ -124,7 +127,7 @@ fn a_voter_that_lags_is_replaced_although_it_responds_and_a_learner_is_kept() {
 fn a_leader_that_leaves_hands_over_to_a_synced_voter_even_if_no_probe_reaches_that() {
     let mut cluster = Harness::anchored(&MEMBERS[..2], 2).leading();
     cluster.peers.remove("b:1");
-    cluster.controller.leave_within(at(40), at(0));
+    cluster.controller.leave_within(Patience::exactly(at(40)), at(0));
     assert_eq!(cluster.next_change(1), Some(Change::HandOver(id(2))));
 }
 
@@ -180,5 +183,32 @@ fn a_learner_gets_a_free_vote_only_if_it_is_synced_and_connected() {
         }
         let expected = (is_synced && is_connected).then_some(Change::Promote(id(3)));
         assert_eq!(cluster.next_change(2), expected);
+    }
+}
+
+#[test]
+fn a_newcomer_starts_no_empty_tree_beside_a_process_that_is_still_starting() {
+    let mut cluster = newcomer();
+    cluster.peers.clear();
+    let state = State::Rescuing { allows_empty: true };
+    cluster.record = Some(Record { state, wait: Some(at(5)), ..record(&cluster) }.to_text("a"));
+    cluster.starting = Some("b:1");
+    cluster.run(30);
+    assert_eq!(record(&cluster).state, state);
+    cluster.starting = None;
+    cluster.run(10);
+    assert_eq!(record(&cluster).state, State::Founding);
+}
+
+#[test]
+fn a_restarted_leader_does_not_resume_on_the_word_of_a_peer_that_still_follows_it() {
+    for (leader, resumes) in [(1, false), (2, true)] {
+        let mut cluster = newcomer();
+        cluster.controller = Controller::new(anchored_settings());
+        cluster.controller.directory().set(id(2), Location::at("b:1"));
+        cluster.controller.store_found(id(1), OWN, at(0));
+        cluster.record = Some("no record that it can use".to_owned());
+        cluster.peer("b:1").anchored.as_mut().unwrap().leader = Some(id(leader));
+        assert_eq!(cluster.run(5).contains(&Action::Resume), resumes);
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Harness {
     pub(super) connected: BTreeSet<NodeId>,
     /// The text in the anchor.
     pub(super) record: Option<String>,
+    /// The address of a process that answers before it has read its data directory.
+    pub(super) starting: Option<&'static str>,
     pub(super) now: Duration,
 }
 
@@ -54,6 +56,7 @@ impl Harness {
             peers: BTreeMap::new(),
             connected: BTreeSet::new(),
             record: None,
+            starting: None,
             now: at(0),
         };
         harness.controller.node_started(id(1), 1, NodeStart::Resume, at(0));
@@ -109,6 +112,9 @@ impl Harness {
         for (address, _) in probes(&actions) {
             match self.peers.get(address) {
                 Some(peer) => hear(&mut self.controller, address, peer, self.now),
+                None if self.starting == Some(address) => {
+                    hear_bytes(&mut self.controller, address, Vec::new(), self.now);
+                }
                 None => miss(&mut self.controller, address, self.now),
             }
         }
@@ -133,6 +139,7 @@ impl Harness {
 /// Returns the settings of an instance with an anchor, whose address is `10.0.0.1:1`.
 pub(super) fn anchored_settings() -> Settings {
     let anchor = Some(AnchorSettings {
+        waits_for_successor: true,
         ip: IpAddr::from([10, 0, 0, 1]),
         machine: None,
         recover_after: None,

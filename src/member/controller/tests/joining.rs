@@ -1,6 +1,7 @@
 //! The decisions of an instance without data: which cluster it joins, and when it bootstraps one.
 
 use super::*;
+use crate::member::anchor::Patience;
 use crate::member::introduction::Anchored;
 
 /// Takes a turn, and returns the lineage of the cluster that the instance joins, if it does.
@@ -224,13 +225,13 @@ fn a_connection_for_another_member_delays_only_a_sole_founder_without_a_node() {
 #[test]
 fn an_instance_without_a_node_has_left_at_once_and_a_member_asks_to_be_removed() {
     let mut controller = empty(settings());
-    controller.leave_within(at(9), at(0));
+    controller.leave_within(Patience::exactly(at(9)), at(0));
     assert_eq!(controller.has_left(), Some(true));
 
     let members = ["a:1", "b:1", "c:1"];
     for mut cluster in [Harness::new(&members, 3), Harness::anchored(&members, 3)] {
         cluster.run(1);
-        cluster.controller.leave_within(at(9), cluster.now);
+        cluster.controller.leave_within(Patience::exactly(at(9)), cluster.now);
         assert_eq!(cluster.controller.has_left(), None);
         assert!(!cluster.controller.is_idle(None));
         assert!(harness::probes(&cluster.turn())["b:1"].location.leaves);

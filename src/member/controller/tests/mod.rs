@@ -81,7 +81,11 @@ fn member(number: u64, lineage: Lineage) -> Introduction {
 }
 
 fn hear(controller: &mut Controller, address: &str, response: &Introduction, now: Duration) {
-    let answer = Answer { bytes: response.encode(), local_ip: Some(IpAddr::from([10, 0, 0, 9])) };
+    hear_bytes(controller, address, response.encode(), now);
+}
+
+fn hear_bytes(controller: &mut Controller, address: &str, bytes: Vec<u8>, now: Duration) {
+    let answer = Answer { bytes, local_ip: Some(IpAddr::from([10, 0, 0, 9])) };
     let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result: Ok(answer) };
     controller.probe_finished(address, outcome, now);
 }

@@ -7,7 +7,7 @@ use std::{str, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{history::RunReport, system_time};
+use super::{as_millis, history::RunReport, system_time};
 use crate::{
     client::{LeaseState, completion::Promise},
     mutant::Mutant,
@@ -16,6 +16,7 @@ use crate::{
         failure::{Subject, Supervisor},
         inner::Inner,
         job::JobGuard,
+        operating::Run,
     },
     task::Task,
 };
@@ -36,6 +37,9 @@ pub(super) struct Attempt {
 }
 
 impl Count {
+    /// The name of the znode.
+    pub(super) const NAME: &str = "quorate-attempts";
+
     /// Parses the znode of the count. Invalid data stands for no attempts.
     ///
     /// The data leaves out the latest attempt, which is stored as the child `latest`. Taking that
@@ -128,6 +132,14 @@ impl Attempt {
             });
         }))
     }
+}
+
+/// Returns the time at which the last attempt at `due` has ended, or `began_at` if the `runs` do
+/// not list it.
+pub(super) fn end_of_last_attempt(due: u64, began_at: u64, runs: &[Run]) -> u64 {
+    let listed = runs.iter().rfind(|run| run.due_ms == due && !run.is_requested);
+    let ended_at = listed.map(|run| run.started_ms.saturating_add(as_millis(run.duration)));
+    began_at.max(ended_at.unwrap_or(0))
 }
 
 /// Releases the claim of `leadership`, even if a blocked call still has a reference to that guard.

@@ -148,18 +148,17 @@ impl Schedule {
     /// Makes a schedule that has no record start this long ago. Default: zero. It is limited to a
     /// year.
     ///
-    /// Use it with an anchor, where a restart can
-    /// [lose the tree](crate::manual::schedules#a-lost-tree).
-    /// An at-least-once schedule then runs the times of that period, as far as
-    /// [`max_delay`](Self::max_delay) allows, **even if they have run before**. An at-most-once
-    /// schedule reports them as [unknown](super::ScheduleOutcome::Unknown). The same happens at the
-    /// first deployment of the schedule.
+    /// This applies at the first deployment of the schedule, and after a lost tree if the anchor
+    /// has [no position](crate::manual::schedules#without-a-position) for it. An at-least-once
+    /// schedule then runs the times of that period, as far as [`max_delay`](Self::max_delay)
+    /// allows, **even if they have run before**. An at-most-once schedule reports them as
+    /// [unknown](super::ScheduleOutcome::Unknown).
     ///
     /// ```
     /// use std::time::Duration;
     /// use quorate::service::Schedule;
     /// let hour = Duration::from_secs(3_600);
-    /// // A cluster that starts empty before 06:00 UTC makes the run of midnight.
+    /// // A first deployment before 06:00 UTC makes the run of midnight.
     /// let nightly = Schedule::every(24 * hour).look_back(6 * hour);
     /// ```
     pub fn look_back(self, period: Duration) -> Self {

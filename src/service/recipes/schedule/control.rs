@@ -228,10 +228,12 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
         let txn = txn.guard(unchanged(path, mzxid));
 
         // The time of the first command remains as the ctime, but that of any other would be lost.
+        // The list has the first command already if the pause comes from the previous tree.
         if let Some((previous, stat)) = current.filter(|(_, stat)| stat.version > 0) {
             let with_list = async {
-                let stored = service.get(&list).await?;
-                let mut pauses = stored.as_deref().and_then(Pauses::parse).unwrap_or_default();
+                let stored = service.inner.read(list.clone()).await?;
+                let parsed = stored.as_ref().and_then(|(data, at)| Pauses::from_znode(data, at));
+                let mut pauses = parsed.unwrap_or_default();
                 pauses.add(&previous, &stat);
                 service.txn(txn.clone().then(put(&list, pauses.encode(), stored.is_some()))).await
             };

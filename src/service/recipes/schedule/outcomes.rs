@@ -3,6 +3,8 @@
 //!
 //! All times are in milliseconds since the Unix epoch.
 
+mod carrying;
+
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -21,6 +23,8 @@ pub(super) struct Outcomes {
     /// The latest at-least-once time that was started. If that time is skipped later, its outcome
     /// is `GivenUp`, because `Missed` would claim that the job has not run.
     pub(super) attempted: Count,
+    /// Whether the job has failed or timed out in an attempt at that time.
+    pub(super) has_attempt_failed: bool,
     /// The time of the latest restore. An earlier time that is skipped may have run before that.
     pub(super) restored_at: u64,
     /// Whether the old times of a changed schedule had more overdue than the record could list.
@@ -31,7 +35,8 @@ pub(super) struct Outcomes {
     pub(super) is_rollback: bool,
     /// Whether the times have changed, and none of the new ones has been run yet.
     pub(super) is_change_untried: bool,
-    /// Whether an operator has set the record back to before its creation.
+    /// Whether the record lies before its creation on purpose, because an operator has set it back
+    /// or it comes from the previous tree.
     pub(super) is_backdated: bool,
 }
 
@@ -68,6 +73,7 @@ impl Outcomes {
             entries: Vec::new(),
             open: None,
             attempted: Count::default(),
+            has_attempt_failed: false,
             restored_at: 0,
             has_unlisted_times: false,
             has_dropped_run: false,
@@ -92,17 +98,31 @@ impl Outcomes {
         }
         let open = OpenRun { due, is_requested: flags & REQUESTED != 0, since };
         Some(Self {
-            until,
             entries: (0..count).map(|_| Entry::take(&mut data)).collect::<Option<_>>()?,
             open: if flags & OPEN == 0 { None } else { Some(open) },
             attempted,
             restored_at,
-            has_unlisted_times: flags & UNLISTED != 0,
-            has_dropped_run: flags & DROPPED != 0,
-            is_rollback: flags & ROLLBACK != 0,
-            is_change_untried: flags & UNTRIED != 0,
-            is_backdated: flags & BACKDATED != 0,
+            ..Self::new(until).with_flags(flags)
         })
+    }
+
+    /// Notes the attempts at a due time.
+    pub(super) fn set_attempted(&mut self, count: Count) {
+        if count.due != self.attempted.due {
+            self.has_attempt_failed = false;
+        }
+        self.attempted = count;
+    }
+
+    /// Notes whether the `runs` list a failure at the attempted time. A leader may have stopped
+    /// before it could store that here.
+    pub(super) fn note_failure(&mut self, runs: &[Run]) {
+        for run in runs {
+            let has_failed = matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut);
+            if has_failed && run.due_ms == self.attempted.due && !run.is_requested {
+                self.has_attempt_failed = true;
+            }
+        }
     }
 
     /// Adds the outcome of the due `times`, which follow those of all other entries.
@@ -198,15 +218,7 @@ impl Outcomes {
         put_time(&mut data, self.open.map_or(0, |open| open.due));
         put_time(&mut data, self.open.map_or(0, |open| open.since));
         let is_requested = self.open.is_some_and(|open| open.is_requested);
-        data.put_u8(
-            flag(OPEN, self.open.is_some())
-                | flag(REQUESTED, is_requested)
-                | flag(UNLISTED, self.has_unlisted_times)
-                | flag(DROPPED, self.has_dropped_run)
-                | flag(BACKDATED, self.is_backdated)
-                | flag(ROLLBACK, self.is_rollback)
-                | flag(UNTRIED, self.is_change_untried),
-        );
+        data.put_u8(flag(OPEN, self.open.is_some()) | flag(REQUESTED, is_requested) | self.flags());
         data.put_u8(u8::try_from(entries.len()).expect("there are at most 16"));
         for entry in entries {
             entry.put(&mut data);
@@ -214,6 +226,28 @@ impl Outcomes {
         assert!(data.len() <= Self::BYTES, "the sizes match the fields");
         data.resize(Self::BYTES, 0);
         data.into()
+    }
+
+    /// Returns the flags of the header, except those of the open run.
+    fn flags(&self) -> u8 {
+        flag(UNLISTED, self.has_unlisted_times)
+            | flag(DROPPED, self.has_dropped_run)
+            | flag(BACKDATED, self.is_backdated)
+            | flag(ROLLBACK, self.is_rollback)
+            | flag(UNTRIED, self.is_change_untried)
+            | flag(FAILED, self.has_attempt_failed)
+    }
+
+    fn with_flags(self, flags: u8) -> Self {
+        Self {
+            has_unlisted_times: flags & UNLISTED != 0,
+            has_dropped_run: flags & DROPPED != 0,
+            is_backdated: flags & BACKDATED != 0,
+            is_rollback: flags & ROLLBACK != 0,
+            is_change_untried: flags & UNTRIED != 0,
+            has_attempt_failed: flags & FAILED != 0,
+            ..self
+        }
     }
 
     /// Appends `entry`, or merges it into the newest entry if it continues that one.
@@ -244,11 +278,21 @@ impl Entry {
 
     /// Reads an entry from the front of `data`. Returns `None` if it is invalid.
     fn take(data: &mut &[u8]) -> Option<Self> {
-        let first = take_time(data)?;
-        let last = take_time(data)?;
+        let times = take_time(data)?..=take_time(data)?;
         let attempts = data.get_u32();
-        let outcome = *ScheduleOutcome::ALL.get(usize::from(data.get_u8()))?;
-        let flags = data.get_u8();
+        let outcome_code = data.get_u8();
+        Self::from_parts(times, attempts, outcome_code, data.get_u8())
+    }
+
+    /// Returns `None` if the stored values are invalid.
+    fn from_parts(
+        times: RangeInclusive<u64>,
+        attempts: u32,
+        outcome_code: u8,
+        flags: u8,
+    ) -> Option<Self> {
+        let (first, last) = times.into_inner();
+        let outcome = *ScheduleOutcome::ALL.get(usize::from(outcome_code))?;
         if first > last {
             return None;
         }
@@ -271,12 +315,20 @@ impl Entry {
     }
 
     fn put(&self, data: &mut Vec<u8>) {
-        let code = ScheduleOutcome::ALL.iter().position(|outcome| *outcome == self.outcome);
         put_time(data, self.first);
         put_time(data, self.last);
         data.put_u32(self.attempts);
-        data.put_u8(code.and_then(|code| code.try_into().ok()).expect("each outcome has a code"));
-        data.put_u8(flag(REQUESTED, self.is_requested) | flag(UNREPORTED, self.is_unreported));
+        data.put_u8(self.outcome_code());
+        data.put_u8(self.flags());
+    }
+
+    fn outcome_code(&self) -> u8 {
+        let code = ScheduleOutcome::ALL.iter().position(|outcome| *outcome == self.outcome);
+        code.and_then(|code| code.try_into().ok()).expect("each outcome has a code")
+    }
+
+    fn flags(&self) -> u8 {
+        flag(REQUESTED, self.is_requested) | flag(UNREPORTED, self.is_unreported)
     }
 
     /// Returns whether one entry can stand for this and the `next`. A loss that has been reported
@@ -342,6 +394,7 @@ const DROPPED: u8 = 8;
 const BACKDATED: u8 = 16;
 const ROLLBACK: u8 = 32;
 const UNTRIED: u8 = 64;
+const FAILED: u8 = 128;
 
 #[cfg(test)]
 mod tests {

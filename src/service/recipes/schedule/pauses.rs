@@ -9,12 +9,14 @@ use std::{ops::Range, str};
 
 use bytes::Bytes;
 
+use super::position::Reader;
 use crate::{op::Stat, service::operating::RESUME};
 
 /// The contents of the znode `quorate-pauses`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Pauses {
     /// The czxid of the `quorate-paused` that the list describes. Deleting that znode voids it.
+    /// It is 0 in a list from the previous tree, which is created together with that znode.
     czxid: u64,
     /// The mzxid of the latest command in the list.
     mzxid: u64,
@@ -35,6 +37,42 @@ impl Pauses {
         let (&[czxid, mzxid, converted], times) = numbers.split_first_chunk()?;
         let converted = usize::try_from(converted).ok().filter(|count| *count <= times.len())?;
         Some(Self { czxid, mzxid, converted, times: times.into() })
+    }
+
+    /// Parses the znode of the list, which has this `stat`.
+    pub(super) fn from_znode(data: &[u8], stat: &Stat) -> Option<Self> {
+        let mut pauses = Self::parse(data)?;
+        if pauses.czxid == 0 {
+            // The list has the command that was created in the same transaction.
+            pauses.czxid = stat.czxid.as_u64();
+            pauses.mzxid = stat.czxid.as_u64();
+        }
+        Some(pauses)
+    }
+
+    /// Writes the times as a part of the schedule's position. The zxids mean nothing in the next
+    /// tree.
+    #[cfg(feature = "tcp")]
+    pub(super) fn write_position(&self, writer: &mut super::position::Writer) {
+        writer.number(self.times.len() as u64);
+        if !self.is_empty() {
+            writer.number(self.converted as u64);
+        }
+        for &time in &self.times {
+            writer.time(time);
+        }
+    }
+
+    /// Returns `None` if the numbers are invalid.
+    pub(super) fn read_position(reader: &mut Reader<'_>) -> Option<Self> {
+        let count = reader.number_up_to(TIMES_MAX)?;
+        let converted = if count > 0 { reader.number_up_to(count)? } else { 0 };
+        let times = (0..count).map(|_| reader.time()).collect::<Option<_>>()?;
+        Some(Self { czxid: 0, mzxid: 0, converted, times })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.times.is_empty()
     }
 
     /// Adds the command that `quorate-paused` holds, unless the list has it.
@@ -116,7 +154,7 @@ impl Pauses {
     }
 
     /// Returns whether the last pause has no end yet.
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.times.len() % 2 == 1
     }
 }

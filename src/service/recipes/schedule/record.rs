@@ -19,6 +19,7 @@
 //! corrected to 10:10, the record is set back into the gap, whose times have not run. The rewind
 //! remembers that the times from the end of the gap to 15:10 must not run again.
 
+mod carrying;
 mod changes;
 
 use std::{
@@ -48,6 +49,8 @@ pub(super) struct Record {
     last: u64,
     /// The times after `last`, by the schedule of the leader that wrote the record.
     upcoming: VecDeque<u64>,
+    /// Whether `upcoming` comes from the anchor, which has had no room for all of it.
+    is_list_cut: bool,
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
     /// once, `rewinds` cover every time in this period that has been run.
     gap: Range<u64>,
@@ -88,6 +91,7 @@ impl Record {
         let mut record = Self {
             last,
             upcoming: VecDeque::new(),
+            is_list_cut: false,
             // Nothing has run before a new schedule, so it may be set back to any earlier time.
             gap: if is_new { 0..last } else { 0..0 },
             rewinds: Vec::new(),
@@ -143,7 +147,8 @@ impl Record {
     }
 
     /// Moves the start of a new record into the past, by the schedule's `look_back`, or to the
-    /// start of the `downtime` that has come with the loss of the previous tree.
+    /// start of the `downtime` that has come with the loss of the previous tree. This is only for a
+    /// schedule whose position the anchor has not kept.
     pub(super) fn begin(&mut self, schedule: &Schedule, downtime: Option<Downtime>, now: u64) {
         let mut start = self.last;
         let mut lost_since = start;
@@ -327,14 +332,21 @@ impl Record {
     }
 
     /// Returns the next due time, if it has had an attempt.
-    pub(super) fn failing_time(&self) -> Option<u64> {
+    fn attempted_time(&self) -> Option<u64> {
         let Count { due, started } = self.outcomes.attempted;
         if started > 0 && self.is_next(due) { Some(due) } else { None }
     }
 
-    /// Takes the success of a requested run of `due` as that of the due time, if that is failing.
+    /// Returns the next due time, if its job has failed. A run that was only interrupted, as by a
+    /// deployment or an outage, does not count.
+    pub(super) fn failing_time(&self) -> Option<u64> {
+        if self.outcomes.has_attempt_failed { self.attempted_time() } else { None }
+    }
+
+    /// Takes the success of a requested run of `due` as that of the due time, if that has had an
+    /// attempt.
     pub(super) fn settle(&mut self, schedule: &Schedule, due: u64) {
-        if self.failing_time() == Some(due) {
+        if self.attempted_time() == Some(due) {
             self.complete(schedule, due, ScheduleOutcome::Done);
         }
     }
@@ -362,7 +374,7 @@ impl Record {
     pub(super) fn inherit_attempts(&mut self, count: Count) -> bool {
         let is_pending = count.started > 0 && count.due > self.last;
         if is_pending {
-            self.outcomes.attempted = count;
+            self.outcomes.set_attempted(count);
         }
         is_pending
     }
@@ -471,7 +483,7 @@ impl Record {
             }
         }
         if attempted.due <= self.last {
-            self.outcomes.attempted = Count::default();
+            self.outcomes.set_attempted(Count::default());
         }
     }
 
@@ -564,6 +576,7 @@ impl Record {
         }
 
         self.upcoming.clear();
+        self.is_list_cut = false;
         while self.upcoming.len() < UPCOMING_MAX {
             let previous = self.upcoming.back().copied().unwrap_or(self.last);
             if previous - self.last >= HORIZON_MS {

@@ -144,8 +144,15 @@ impl Semaphore {
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
         let parts = parts.map(|part| (part.clone(), Bytes::new())).collect();
         let is_container = layout.uses_containers();
-        let definition =
-            Definition { path, marker, size: Some(limit), is_container, is_shared: true, parts };
+        let definition = Definition {
+            path,
+            marker,
+            size: Some(limit),
+            is_container,
+            is_shared: true,
+            parts,
+            companions: Vec::new(),
+        };
         let last_stored = Mutex::new(definition.data());
         Ok(Self { layout, znodes: Znodes { definition, mutex, permits }, count, last_stored })
     }

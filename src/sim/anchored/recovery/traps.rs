@@ -208,7 +208,8 @@ impl Deployment {
         // The restart leaves the first session open.
         self.crash(0, Duration::ZERO);
         self.wait_until("it is back", |world| world.is_ready(0))?;
-        self.pods.get_mut(&0).expect("it runs").patience = seconds(6);
+        self.pods.get_mut(&0).expect("it runs").patience =
+            crate::member::anchor::Patience::exactly(seconds(6));
         self.stop_all(PRODUCTION)?;
         let record = self.anchor().record().map(|record| (record.state, record.wait));
         ensure(record == Some((State::Closed, Some(seconds(10)))), "it has not closed for 10 s")?;

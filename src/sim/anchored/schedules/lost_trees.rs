@@ -1,7 +1,10 @@
 //! The times that pass between two clusters (docs/schedules.md, "A lost tree").
 
-use super::{ScheduleOutcome::Unknown, *};
-use crate::sim::clients::ClientKind;
+use super::{
+    ScheduleOutcome::{Missed, Unknown},
+    *,
+};
+use crate::{config::StoredPosition, path::Path, sim::clients::ClientKind};
 
 fn results(runs: &[u64], unknown: &[u64]) -> Results {
     Results { runs: runs.into(), losses: unknown.iter().map(|due| (*due, Unknown)).collect() }
@@ -12,48 +15,85 @@ impl Scene {
     fn assert_both(&self, runs: &[u64], unknown: &[u64]) {
         assert_eq!(self.results(), [results(runs, unknown), results(runs, unknown)]);
     }
+
+    /// Kills the pod, and leaves a record that has no place for its schedules.
+    fn kill_without_positions(&mut self) {
+        self.world.kill(self.pod);
+        self.world.run_for(Duration::from_millis(200)).unwrap();
+        self.world.drop_lines_of_0_8();
+    }
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_orderly_restart_reports_exactly_the_times_since_the_shutdown_began() {
-    for recovers in [false, true] {
-        // At 30, the first of these instances still renews the record.
-        for (stop, runs, unknown) in [(29, &[90][..], &[30][..]), (31, &[30, 90], &[])] {
-            let mut scene = Scene::new(recovers);
-            scene.run_to(stop);
-            scene.world.stop(scene.pod);
-            scene.world.wait_until("it has stopped", |world| world.pods.is_empty()).unwrap();
-            scene.start_pod();
-            scene.run_to(91);
-            scene.assert_both(runs, unknown);
-        }
+fn an_orderly_restart_runs_each_time_once_and_reports_none() {
+    for (recovers, stop) in [(false, 29), (true, 31)] {
+        let mut scene = Scene::new(recovers);
+        // A schedule with a position ignores this.
+        scene.run_to(stop);
+        scene.shared.lock().look_back = Duration::from_secs(10 * MINUTE);
+        scene.stop_pod();
+        scene.run_to(95);
+        scene.start_pod();
+        scene.run_to(140);
+        scene.assert_both(&[30, 90], &[]);
+
+        let view = scene.world.cluster.machines[scene.pod].node().unwrap().view();
+        let inherited = view.stat(&Path::new(StoredPosition::PARENT).unwrap()).unwrap().unwrap();
+        assert_eq!(inherited.children, 0, "a position is used only once");
+        assert!(!scene.world.anchor().text().unwrap().contains("once"), "it has no path");
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_cluster_that_dies_before_its_schedules_start_passes_the_downtime_on() {
-    let mut scene = Scene::new(true);
-    scene.run_to(28);
-    scene.world.kill(scene.pod);
-    let pod = scene.start_idle_pod();
-    scene.world.wait_until("it is ready", |world| world.is_ready(pod)).unwrap();
-    scene.world.run_for(Duration::from_secs(10)).unwrap();
-    scene.world.kill(pod);
-    scene.run_to(91);
-    scene.world.cluster.clients = ClientKind::Remote;
-    scene.start_pod();
-    scene.run_to(151);
-    scene.assert_both(&[150], &[30, 90]);
+fn a_change_of_the_times_that_comes_with_a_new_tree_is_noticed() {
+    // The first change would run the minute twice, and the second would drop it without a report.
+    for (calendar, stop, runs, missed) in
+        [(35, 32, &[30, 95][..], &[][..]), (10, 68, &[30, 130], &[(70, Missed)])]
+    {
+        let mut scene = Scene::new(true);
+        scene.run_to(stop);
+        scene.stop_pod();
+        scene.shared.lock().calendar = Some(calendar);
+        scene.run_to(stop + 6);
+        scene.start_pod();
+        scene.run_to(135);
+        let expected = Results { runs: runs.into(), losses: missed.into() };
+        assert_eq!(scene.results(), [expected.clone(), expected]);
+    }
 }
 
 #[test]
 #[ignore = "slow"]
-fn only_an_at_least_once_schedule_runs_the_times_that_it_looks_back_on() {
+fn a_cluster_that_dies_before_its_schedules_start_passes_their_positions_on() {
+    for has_positions in [true, false] {
+        let mut scene = Scene::new(true);
+        scene.run_to(28);
+        if has_positions {
+            scene.world.kill(scene.pod);
+        } else {
+            scene.kill_without_positions();
+        }
+        let pod = scene.start_idle_pod();
+        scene.world.wait_until("it is ready", |world| world.is_ready(pod)).unwrap();
+        scene.world.run_for(Duration::from_secs(10)).unwrap();
+        scene.world.kill(pod);
+        scene.run_to(91);
+        scene.world.cluster.clients = ClientKind::Remote;
+        scene.start_pod();
+        scene.run_to(151);
+        let reported = results(&[150], &[30, 90]);
+        let first = if has_positions { results(&[30, 90, 150], &[]) } else { reported.clone() };
+        assert_eq!(scene.results(), [first, reported]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_a_position_only_an_at_least_once_schedule_runs_the_times_that_it_looks_back_on() {
     let mut scene = Scene::new(true);
     scene.run_to(28);
-    scene.world.kill(scene.pod);
+    scene.kill_without_positions();
     scene.run_to(91);
     scene.shared.lock().look_back = Duration::from_secs(MINUTE);
     scene.start_pod();
@@ -63,7 +103,7 @@ fn only_an_at_least_once_schedule_runs_the_times_that_it_looks_back_on() {
 
 #[test]
 #[ignore = "slow"]
-fn a_schedule_that_starts_over_five_minutes_after_the_founding_is_new() {
+fn without_a_position_a_schedule_that_starts_over_five_minutes_after_the_founding_is_new() {
     for (start, unknown) in [(335, &[30, 90, 150, 210, 270, 330][..]), (370, &[])] {
         let mut scene = Scene::new(true);
         scene.shared.lock().calendar = None;

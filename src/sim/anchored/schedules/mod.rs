@@ -67,7 +67,7 @@ struct Results {
 impl Scene {
     /// Starts a pod whose schedules are due at the second 30.
     fn new(recovers: bool) -> Self {
-        let world = Deployment::ideal(recovers, 1);
+        let world = Deployment { waits_for_successor: false, ..Deployment::ideal(recovers, 1) };
         let shared = Arc::new(Mutex::new(State { calendar: Some(30), ..State::default() }));
         let mut scene = Self { world, pod: 0, shared };
         scene.start_pod();
@@ -85,6 +85,10 @@ impl Scene {
         let pod = self.world.start(PRODUCTION);
         self.world.pods[&pod].application.borrow_mut().is_idle = true;
         pod
+    }
+
+    fn stop_pod(&mut self) {
+        self.world.stop_all(PRODUCTION).unwrap();
     }
 
     fn replace_pod(&mut self) {

@@ -26,7 +26,6 @@ pub(super) struct Model {
     has_resumed: bool,
     request: Option<u64>,
     is_restored: bool,
-    has_lost_tree: bool,
 }
 
 /// A due time without an outcome.
@@ -56,20 +55,10 @@ impl Model {
         }
     }
 
+    /// "A lost tree": a recovery counts as a restore, whether or not it keeps the tree.
     pub(super) fn lose_quorum(&mut self) {
         self.lacks_cluster = true;
         self.is_restored = true;
-    }
-
-    /// "A lost tree": the pause and the times that were already overdue vanish with it.
-    pub(super) fn lose_tree(&mut self) {
-        self.lacks_cluster = true;
-        self.has_lost_tree = true;
-        self.is_paused = false;
-        // While no schedule runs, the anchor's time stands still, so those times are reported.
-        if self.deployed.is_some() {
-            self.queue.clear();
-        }
     }
 
     /// Lets the second `now` pass.
@@ -107,10 +96,10 @@ impl Model {
         }
     }
 
-    /// "A lost tree", and the rules for a restore.
+    /// The rules for a restore.
     fn recover(&mut self) {
         let is_restored = mem::take(&mut self.is_restored);
-        if mem::take(&mut self.has_lost_tree) || (is_restored && self.is_at_most_once) {
+        if is_restored && self.is_at_most_once {
             while !self.queue.is_empty() {
                 self.lose_first(Unknown);
             }

@@ -19,6 +19,8 @@ enum Event {
     Rollback,
     RecoveryWithTree,
     RecoveryWithoutTree,
+    /// The pod stops in order, and the next one starts an empty tree after a due time.
+    Recreate,
 }
 
 struct Play {
@@ -74,7 +76,14 @@ impl Play {
             Event::RecoveryWithoutTree => {
                 self.run_to(18);
                 self.scene.replace_pod();
-                self.tell_models(Model::lose_tree);
+                self.tell_models(Model::lose_quorum);
+            }
+            Event::Recreate => {
+                self.run_to(18);
+                self.scene.stop_pod();
+                self.tell_models(|model| model.lacks_cluster = true);
+                self.run_to(31);
+                self.scene.start_pod();
             }
         }
         // A recovery takes between 20 and 30 s, and nothing is due in that range.
@@ -91,13 +100,13 @@ impl Play {
                 self.deploy(self.calendar);
             }
             Event::Failure => self.set_broken(false),
-            // After the loss of the tree, the pause is gone, and this has no effect.
             Event::Pause => self.command(Command::Resume),
             Event::Request
             | Event::Change
             | Event::Rollback
             | Event::RecoveryWithTree
-            | Event::RecoveryWithoutTree => return false,
+            | Event::RecoveryWithoutTree
+            | Event::Recreate => return false,
         }
         self.run_to(MINUTE);
         true
@@ -179,12 +188,17 @@ fn a_rollback_after_a_lost_tree_runs_and_reports_the_times_of_the_model() {
 }
 
 #[test]
+fn a_pause_holds_through_a_recreate() {
+    play(Event::Pause, Event::Recreate).unwrap();
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_lost_tree_does_not_hide_the_times_since_the_schedules_stopped() {
     play(Event::Outage, Event::RecoveryWithoutTree).unwrap();
 }
 
-const EVENTS: [Event; 8] = [
+const EVENTS: [Event; 9] = [
     Event::Outage,
     Event::Failure,
     Event::Pause,
@@ -193,4 +207,5 @@ const EVENTS: [Event; 8] = [
     Event::Rollback,
     Event::RecoveryWithTree,
     Event::RecoveryWithoutTree,
+    Event::Recreate,
 ];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{BOUND, LARGE_WRITE_BYTES, Loss};
 use crate::{
     member::{
-        anchor::{LEAVE_TIMEOUT, State},
+        anchor::{Patience, State},
         readiness,
     },
     sim::{
@@ -157,7 +157,7 @@ impl Deployment {
             self.isolate(leaving);
             let machine = &self.cluster.machines[leaving];
             let controller = machine.controller().ok_or("the pod does not run")?;
-            controller.lock().leave_within(LEAVE_TIMEOUT, machine.clock.at(self.cluster.now));
+            controller.lock().leave_within(Patience::DEFAULT, machine.clock.at(self.cluster.now));
             // Up to three calls precede a win, so the usual bound needs calls of at most 300 ms.
             self.run_for(3 * time.saturating_sub(Duration::from_millis(300)))?;
             self.expect_survival(staying, 0, seconds(4))?;

@@ -228,7 +228,7 @@ impl Deployment {
 
     /// Returns `None` unless `pod` runs a node.
     fn view(&self, pod: usize) -> Option<View> {
-        let has_begun_to_leave = self.pods.get(&pod)?.killed_at.is_some();
+        let has_begun_to_leave = self.pods.get(&pod)?.leaves_since.is_some();
         let status = self.status(pod)?;
         let voters = status.members.values().filter(|member| member.voter).count();
         let leads = status.leader == Some(status.id);

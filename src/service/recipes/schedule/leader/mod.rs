@@ -4,7 +4,7 @@
 //! each due time and runs it. This file has that loop and the comparison of clocks. The other steps
 //! are in the submodules:
 //!
-//! - `takeover` starts a new record, and applies changed times.
+//! - `takeover` starts a new record or continues an inherited one, and applies changed times.
 //! - `controls` obeys requests for a run, and `pausing` obeys pauses.
 //! - `runs` makes one attempt, and records its outcome.
 //! - `retries` counts the attempts, and delays the next one.
@@ -38,7 +38,7 @@ use self::{
 };
 use super::{
     ScheduleOutcome, Scheduler, as_millis,
-    attempts::{Attempt, Count},
+    attempts::{Attempt, Count, end_of_last_attempt},
     candidates::Candidates,
     clock::{self, Clock, Readings, Verdict},
     control::parse_request,
@@ -47,6 +47,7 @@ use super::{
     is_outdated,
     outcomes::{OpenRun, Outcomes},
     pauses::Pauses,
+    position::Inheritance,
     put,
     record::Record,
     share::Turn,
@@ -81,7 +82,8 @@ pub(super) struct Leader<'a> {
     stored_attempts: Option<Count>,
     /// Whether the znode that stands for the latest attempt exists. See [`Count::parse`].
     has_latest_attempt: bool,
-    /// Whether the record may lack runs, because it is from before a restore or a rescue.
+    /// Whether the record may lack runs, because it is from before a restore, a rescue or the loss
+    /// of all instances.
     is_restored: bool,
     /// The zxid of the last write to the leader's own znode, which fences the next run.
     fence_zxid: Zxid,
@@ -164,10 +166,13 @@ impl<'a> Leader<'a> {
                 "path" => %scheduler.path);
         }
 
-        let is_restored = may_have_been_restored(stat.mzxid, guard.term().token())
-            && !Mutant::RepeatsAfterRestore.active();
+        let is_unwritten = stat.version == 0 && stored_notes.is_none();
+        let inheritance = if is_unwritten { scheduler.read_inheritance().await? } else { None };
+        let is_in_doubt = may_have_been_restored(stat.mzxid, guard.term().token())
+            || inheritance.as_ref().is_some_and(|inheritance| !inheritance.is_exact);
+        let is_restored = is_in_doubt && !Mutant::RepeatsAfterRestore.active();
         // A restored record may have had leaders whose writes are lost.
-        let is_first = stat.version == 0 && stored_notes.is_none() && !is_restored;
+        let is_first = is_unwritten && !is_restored && inheritance.is_none();
         let takeover = Takeover {
             is_first,
             downtime: if is_first { read_downtime(scheduler, stat.ctime_ms).await? } else { None },
@@ -208,13 +213,7 @@ impl<'a> Leader<'a> {
             asked: Vec::new(),
         };
 
-        // The last leader may have failed between storing a loss and reporting it.
-        leader.report_losses();
-        leader.record.reconcile(&scheduler.schedule, &runs);
-        if let Some((_, stat)) = attempts {
-            leader.inherit_attempts(stat.mtime_ms, &runs);
-            leader.pausing.inherited_attempt = Some(stat.mzxid);
-        }
+        leader.catch_up(inheritance, attempts.map(|(_, stat)| stat), &runs);
         Ok(leader)
     }
 

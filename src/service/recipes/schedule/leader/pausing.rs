@@ -119,7 +119,7 @@ impl Leader<'_> {
             Err(error) if error.op().is_some() => None,
             read => read?,
         };
-        let mut pauses = match stored.as_ref().and_then(|(data, _)| Pauses::parse(data)) {
+        let mut pauses = match stored.as_ref().and_then(|(data, at)| Pauses::from_znode(data, at)) {
             Some(pauses) if pauses.is_newer_than(&self.pausing.pauses) => pauses,
             Some(_) | None => self.pausing.pauses.clone(),
         };

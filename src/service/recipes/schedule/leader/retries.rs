@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 
 use bytes::Bytes;
 
-use super::{ANSWER_MAX, Attempt, Count, Leader, Scheduler, as_millis, put};
+use super::{ANSWER_MAX, Attempt, Count, Leader, Scheduler, end_of_last_attempt, put};
 use crate::{
     client::Error,
     op::{Op, Txn},
@@ -59,7 +59,7 @@ impl Leader<'_> {
             return Ok(attempt);
         }
 
-        self.record.outcomes.attempted = count;
+        self.record.outcomes.set_attempted(count);
         let mut txn = Txn::all([self.set_own_data(self.candidates.data())]);
         if attempt.is_some() {
             txn = txn.then(put(attempts, count.encode(), self.stored_attempts.is_some()));
@@ -84,9 +84,7 @@ impl Leader<'_> {
         let Some(count) = self.stored_attempts else { return };
         // An attempt that was taken back has already had its delay.
         if self.record.inherit_attempts(count) && self.has_latest_attempt {
-            let listed = runs.iter().rfind(|run| run.due_ms == count.due && !run.is_requested);
-            let ended_at = listed.map(|run| run.started_ms.saturating_add(as_millis(run.duration)));
-            self.inherited_attempt_at = Some(began_at.max(ended_at.unwrap_or(0)));
+            self.inherited_attempt_at = Some(end_of_last_attempt(count.due, began_at, runs));
         }
     }
 
@@ -113,6 +111,7 @@ impl Leader<'_> {
         // If this fails, the next write ends the fence.
         drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
         let until = service.now().saturating_add(delay);
+        self.record.outcomes.has_attempt_failed = true;
         self.backoff = Some(Backoff { due, until, has_failed_here: true });
     }
 

@@ -1,16 +1,21 @@
-//! The steps by which a new leader makes the record its own, once the time is agreed
+//! The steps by which a new leader makes the record its own
 //! (docs/design/schedules.md, "A lost tree" and "Changed times").
 
 use std::time::Duration;
 
 use slog::info;
 
-use super::{Leader, Scheduler};
-use crate::{client::Error, op::reserved, path::Path, time::Downtime};
+use super::{Inheritance, Leader, Run, Scheduler};
+use crate::{
+    client::Error,
+    op::{Stat, reserved},
+    path::Path,
+    time::Downtime,
+};
 
 /// The findings of a new leader that it can act on only when it knows the time.
 pub(super) struct Takeover {
-    /// Whether no leader has written the record yet.
+    /// Whether the schedule has neither a record that a leader has written, nor an inherited one.
     pub(super) is_first: bool,
     /// The period in which the loss of the previous tree has kept the job from running.
     pub(super) downtime: Option<Downtime>,
@@ -19,6 +24,33 @@ pub(super) struct Takeover {
 }
 
 impl Leader<'_> {
+    /// Completes what the previous leader has left undone, in this tree or in the one before.
+    /// `attempts` is the stat of the znode that counts the attempts.
+    pub(super) fn catch_up(
+        &mut self,
+        inheritance: Option<Inheritance>,
+        attempts: Option<Stat>,
+        runs: &[Run],
+    ) {
+        if let Some(Inheritance { position, .. }) = &inheritance {
+            self.record = position.record.clone();
+            // The stored `last` has the time of the call, which says nothing about any clock.
+            self.clock.has_begun_record = false;
+        }
+        // The last leader may have failed between storing a loss and reporting it.
+        self.report_losses();
+        self.record.reconcile(&self.scheduler.schedule, runs);
+        if let Some(stat) = attempts {
+            self.inherit_attempts(stat.mtime_ms, runs);
+            self.pausing.inherited_attempt = Some(stat.mzxid);
+        }
+        self.record.outcomes.note_failure(runs);
+        if let Some(Inheritance { position, .. }) = inheritance {
+            // The znode of the attempts is new, so its time would start the delay again.
+            self.inherited_attempt_at = position.attempted_at;
+        }
+    }
+
     /// Logs that this leader has other times than the record lists, if it has.
     pub(super) fn log_change(&self, now: u64) {
         let Scheduler { schedule, path, .. } = self.scheduler;
@@ -42,8 +74,8 @@ impl Leader<'_> {
     }
 }
 
-/// Returns the downtime before this cluster, if a record that was created at
-/// `created_ms` is likely to replace one that was lost with the previous tree.
+/// Returns the downtime before this cluster, if a record that was created at `created_ms` is likely
+/// to replace one that was lost with the previous tree, and had no place in the anchor.
 pub(super) async fn read_downtime(
     scheduler: &Scheduler,
     created_ms: u64,

@@ -11,7 +11,8 @@ impl Record {
     pub(in super::super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
         if self.is_changed_by(schedule) {
             let overdue = self.upcoming.iter().filter(|due| **due <= now).count();
-            self.outcomes.has_unlisted_times = overdue == UPCOMING_MAX;
+            let listed = if self.is_list_cut { self.upcoming.len() } else { UPCOMING_MAX };
+            self.outcomes.has_unlisted_times = overdue == listed;
             self.changed_at = Some(now);
             self.note_dropped_runs(schedule, now);
             self.outcomes.is_change_untried = true;

@@ -63,6 +63,26 @@ fn a_pause_gives_up_the_failing_time_but_not_those_that_wait_for_it() {
 }
 
 #[test]
+fn a_pause_does_not_give_up_a_run_that_was_only_interrupted() {
+    for has_policy in [false, true] {
+        let mut scene = Scene::single();
+        let mut service = scene.service(0);
+        if has_policy {
+            service = service.with_failure_policy(with_delay(SECOND));
+        }
+        let _call = scene.call(&service, from_5_every(3_600), |_, term| term.stopping());
+        scene.run_to(5);
+        scene.fleet.wait(scene.control.pause()).unwrap();
+        scene.fleet.wait(service.close()).unwrap();
+        let _next = scene.call_on(0, from_5_every(3_600));
+        scene.run_to(7);
+        scene.fleet.wait(scene.control.resume()).unwrap();
+        scene.run_to(9);
+        assert_eq!((scene.starts.len(), scene.entries()), (2, vec![(5, 5, Done)]));
+    }
+}
+
+#[test]
 fn pauses_whose_list_is_denied_count_as_one() {
     let mut scene = Scene::single();
     scene.abandon(from_5_every(1));

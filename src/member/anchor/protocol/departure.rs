@@ -1,0 +1,155 @@
+//! The times of an orderly stop: how long the last voter waits for a successor, and how long the
+//! process stays for one (docs/design/stopping.md, "Waiting for a successor").
+
+use std::time::Duration;
+
+use super::{Idling, Protocol};
+use crate::{
+    member::anchor::facts::{Facts, MemberFacts, Rank, Standing, Successor},
+    mutant::Mutant,
+};
+
+/// The time after which a process that leaves its cluster stops, whether or not it has left.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Patience {
+    pub(crate) ordinary: Duration,
+    /// Applies instead while a successor waits for the tree that this instance has.
+    pub(crate) longest: Duration,
+}
+
+/// An orderly stop in progress.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Departure {
+    since: Duration,
+    patience: Patience,
+    /// The start of the wait for a successor. A cluster without a leader could not admit one.
+    waits_since: Duration,
+    /// Whether the last turn has found a successor that waits for this instance's tree.
+    pub(super) is_awaited: bool,
+    /// The last time at which a turn has.
+    awaited_at: Option<Duration>,
+    /// Whether this instance has stopped its node as the last member.
+    closes: bool,
+}
+
+impl Patience {
+    /// The patience of an instance with an anchor, unless the application sets one. The longest
+    /// covers a recovery, and three copies of a large tree on a slow disk.
+    pub(crate) const DEFAULT: Self =
+        Self { ordinary: SUCCESSOR_WAIT.saturating_mul(2), longest: Duration::from_secs(300) };
+
+    pub(crate) const fn exactly(time: Duration) -> Self {
+        Self { ordinary: time, longest: time }
+    }
+}
+
+impl Protocol {
+    /// Begins an orderly stop. A second call changes nothing.
+    pub(in crate::member) fn leave(&mut self, patience: Patience, now: Duration) {
+        self.departure.get_or_insert(Departure {
+            since: now,
+            patience,
+            waits_since: now,
+            is_awaited: false,
+            awaited_at: None,
+            closes: false,
+        });
+    }
+
+    /// Returns whether the node is being stopped as the last one of its cluster.
+    pub(in crate::member) fn is_closing(&self) -> bool {
+        self.departure.is_some_and(|departure| departure.closes)
+    }
+
+    /// Returns whether the process should go on after its ordinary patience.
+    pub(in crate::member) fn is_awaited(&self, now: Duration) -> bool {
+        let Some(departure) = self.departure else { return false };
+        // No turn is taken while the instance writes its tree, so the last one counts until the
+        // next. After that, there is time left for a failed call, or for the closing.
+        let reserve = departure.patience.ordinary / 4;
+        departure.is_awaited || departure.awaited_at.is_some_and(|at| now < at + reserve)
+    }
+
+    /// Brings the departure up to date, if there is one.
+    pub(super) fn follow_departure(&mut self, facts: &Facts<'_>) {
+        let Some(mut departure) = self.departure else { return };
+        let leader = match &facts.standing {
+            Standing::Member(member) => member.status.working_leader(),
+            _ => None,
+        };
+        // A survivor that recovers the cluster during its stop would otherwise close it at once.
+        if leader.is_none() && !Mutant::ClosesAfterRecovery.active() {
+            departure.waits_since = facts.now;
+        }
+        match facts.standing {
+            // The instance has its data, but cannot rank that at present.
+            Standing::InTransition | Standing::Restarting(_) => {}
+            _ => departure.is_awaited = self.has_waiting_successor(facts),
+        }
+        if departure.is_awaited {
+            departure.awaited_at = Some(facts.now);
+        }
+        self.departure = Some(departure);
+    }
+
+    /// Returns whether the last voter stops its node now, because it has waited long enough.
+    pub(super) fn closes_now(&mut self, member: &MemberFacts<'_>, now: Duration) -> bool {
+        let Some(departure) = &mut self.departure else { return false };
+        let Patience { ordinary, longest } = departure.patience;
+        // The last quarter of the patience is left for the write to the anchor.
+        let (wait, patience) = match member.successor {
+            Successor::Joined | Successor::CaughtUp => (Duration::MAX, longest),
+            Successor::Missing | Successor::Waiting if !self.waits_for_successor => {
+                (Duration::ZERO, ordinary)
+            }
+            // It may never join, for example because it belongs to another environment.
+            Successor::Waiting => (ordinary / 4 * 3, longest),
+            Successor::Missing => (SUCCESSOR_WAIT.min(ordinary / 2), ordinary),
+        };
+        // A node that has not applied its log yet would leave the positions of the schedules in
+        // doubt.
+        let has_waited =
+            now >= departure.waits_since.saturating_add(wait) && self.idling != Idling::Suspending;
+        let is_out_of_time = now >= departure.since.saturating_add(patience / 4 * 3);
+        departure.closes = member.is_last_voter && (has_waited || is_out_of_time);
+        departure.closes
+    }
+
+    /// Returns whether an instance that stays is going to get its tree from this one.
+    fn has_waiting_successor(&self, facts: &Facts<'_>) -> bool {
+        let Some(record) = self.register.record() else { return false };
+        let Some(own) = self.own_rank(record, facts) else { return false };
+        // Without disk space, this instance could neither add a successor nor found a cluster.
+        if !self.waits_for_successor || self.space_shortage.is_some() {
+            return false;
+        }
+        if let Standing::Member(member) = &facts.standing {
+            if member.status.disk.is_full {
+                return false;
+            }
+            if member.status.working_leader() == Some(member.status.id) {
+                return member.successor != Successor::Missing;
+            }
+        }
+        // Another leader has the tree. Without any, only a recovery can pass it on.
+        let may_recover = self.recover_after.is_some() && !self.has_error();
+        if facts.leader_of(record.lineage()).is_some() || !may_recover {
+            return false;
+        }
+
+        let mut has_successor = false;
+        for peer in &facts.peers {
+            let data = peer.anchored.as_ref().and_then(|anchored| anchored.data);
+            let rank = data.and_then(|data| Rank::of(record, data));
+            let stays = !peer.location.leaves;
+            if rank > Some(own) || (rank == Some(own) && stays) {
+                return false;
+            }
+            has_successor |= stays;
+        }
+        has_successor
+    }
+}
+
+/// The time that an orchestrator has to start a replacement for the last instance.
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(20);

@@ -1,0 +1,128 @@
+//! The last voter while it waits for a successor: it serves nothing, and says so in the record, so
+//! that a kill costs the next instance only a short wait (docs/design/stopping.md, "Idling").
+//!
+//! Invariant: the node is suspended from before the first write with the line `idle`, until a write
+//! without that line has succeeded.
+
+use std::time::Duration;
+
+use super::{POLL_INTERVAL, Protocol};
+use crate::{
+    config::recovery::round_up_to_seconds,
+    member::{
+        anchor::{
+            facts::{Facts, MemberFacts, Standing, Step, Successor},
+            record::{Record, State},
+        },
+        rescue::with_drift,
+    },
+    mutant::Mutant,
+    release::Release,
+};
+
+/// The state of the local node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Idling {
+    #[default]
+    Serving,
+    /// The node has been asked to suspend itself, and has not confirmed that yet.
+    Suspending,
+    /// The node is suspended, and no lease outlasts that moment by more than `longest_ttl`.
+    Idle { longest_ttl: Duration },
+    /// A successor has caught up, but the record may still say that the cluster is idle.
+    Resuming,
+}
+
+/// The side of the last voter.
+impl Protocol {
+    /// Handles the result of [`Step::Suspend`].
+    pub(in crate::member) fn set_suspended(&mut self, longest_ttl: Duration) {
+        if self.idling == Idling::Suspending {
+            self.idling = Idling::Idle { longest_ttl };
+            self.register.read_now();
+        }
+    }
+
+    /// Returns whether the node may be suspended.
+    pub(in crate::member) fn is_idling(&self) -> bool {
+        self.idling != Idling::Serving
+    }
+
+    /// Forgets the suspension of a node that has stopped.
+    pub(super) fn follow_idling(&mut self, facts: &Facts<'_>) {
+        if !matches!(facts.standing, Standing::Member(_)) {
+            self.idling = Idling::Serving;
+        }
+    }
+
+    /// Begins the suspension if this member is the last voter, and waits for a successor.
+    pub(super) fn begin_idling(&mut self, member: &MemberFacts<'_>) {
+        // Without the anchor, the node could not resume for a successor. An earlier release would
+        // resume after a restart without a write.
+        let may_idle = !self.has_error() && member.status.release >= Release::V0_8;
+        let waits = self.departure.is_some()
+            && member.is_last_voter
+            && member.successor != Successor::CaughtUp;
+        if self.idling == Idling::Serving && may_idle && waits && !Mutant::NeverIdles.active() {
+            self.idling = Idling::Suspending;
+        }
+    }
+
+    /// Returns the step that suspends the node or lets it serve again, if one is due.
+    pub(super) fn advance_idling(
+        &mut self,
+        member: &MemberFacts<'_>,
+        now: Duration,
+    ) -> Option<Step> {
+        let has_successor = member.successor == Successor::CaughtUp;
+        match self.idling {
+            Idling::Serving => None,
+            Idling::Suspending if !has_successor => Some(Step::Suspend),
+            Idling::Idle { .. } if has_successor => {
+                self.idling = Idling::Resuming;
+                self.register.read_now();
+                None
+            }
+            Idling::Idle { .. } => None,
+            Idling::Resuming if !self.has_ended_idling(now) => None,
+            Idling::Suspending | Idling::Resuming => {
+                self.idling = Idling::Serving;
+                Some(Step::Unsuspend)
+            }
+        }
+    }
+
+    /// Returns the line `idle` for a renewal of the record.
+    pub(super) fn idle_wait_for_renewal(&self) -> Option<Duration> {
+        let Idling::Idle { longest_ttl } = self.idling else { return None };
+        // The tree must not be given up while this instance lives, even by a successor that cannot
+        // hear it yet. The wait therefore outlasts the time between two renewals.
+        let between_renewals = 2 * (POLL_INTERVAL + self.register.call_time());
+        if Mutant::IdlesUnderLease.active() {
+            return Some(round_up_to_seconds(between_renewals));
+        }
+        Some(round_up_to_seconds(longest_ttl.max(between_renewals)))
+    }
+
+    /// Returns whether no instance can found a cluster any longer because this one was idle.
+    fn has_ended_idling(&self, now: Duration) -> bool {
+        // Only its own write shows this member that no earlier one is still on its way.
+        let is_latest = self.register.reading().is_some_and(|last| last.is_latest(now));
+        let is_serving = |record: &Record| record.state == State::Running && record.idle.is_none();
+        (is_latest && self.register.record().is_some_and(is_serving))
+            || Mutant::ResumesWhileIdle.active()
+    }
+}
+
+/// The side of the other instances.
+impl Protocol {
+    /// Returns whether the record's cluster is idle, and its last voter seems to have been killed.
+    pub(super) fn is_idle_cluster_gone(&self, facts: &Facts<'_>) -> bool {
+        let Some(reading) = self.register.reading() else { return false };
+        let Some(record) = &reading.record else { return false };
+        let Some(wait) = record.idle_wait() else { return false };
+        !self.is_idling()
+            && reading.abandoned_for() >= with_drift(wait)
+            && facts.leader_of(record.lineage()).is_none()
+    }
+}

@@ -1,0 +1,285 @@
+//! The idle record, the patience of a stop, a slow founder, and the positions of the schedules.
+
+use super::*;
+use crate::{
+    config::{RecoveryWait, StoredPosition},
+    member::directory::Location,
+    release::Release,
+    service::Survey,
+};
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn positions(key: u64, is_exact: bool) -> Vec<StoredPosition> {
+    vec![StoredPosition { key, is_exact, data: "x".into() }]
+}
+
+impl Instance {
+    /// Returns the only voter, which has begun to leave.
+    fn leaving_alone() -> Self {
+        let mut voter = Self::voter_with_leader(Some(1));
+        voter.member().is_last_voter = true;
+        voter.member().status.release = Release::V0_8;
+        voter.set_survey(7, 1);
+        voter.run(1);
+        voter.protocol.leave(Patience::DEFAULT, voter.now);
+        voter
+    }
+
+    fn idle(longest_ttl: u64) -> Self {
+        let mut voter = Self::leaving_alone();
+        assert_eq!(voter.run(1), Some(Step::Suspend));
+        assert_eq!(voter.record().idle, None, "the node has not confirmed it");
+        voter.protocol.set_suspended(seconds(longest_ttl));
+        voter.run(1);
+        voter
+    }
+
+    fn set_survey(&mut self, zxid: u64, key: u64) {
+        let positions = positions(key, true);
+        self.protocol
+            .set_survey(OLD, Survey { zxid: Zxid::new(zxid), positions, ..Survey::default() });
+    }
+
+    /// Returns an instance without a node, whose anchor describes the idle cluster `OLD`.
+    fn beside_idle_record() -> Self {
+        let mut instance = Self::new(State::Running, 20);
+        instance.record().idle = Some(seconds(2));
+        instance.record().positions = positions(1, true);
+        instance
+    }
+
+    fn recovering(mut self) -> Self {
+        let anchor = Some(crate::member::AnchorSettings {
+            ip: [10, 0, 0, 1].into(),
+            machine: None,
+            recover_after: RecoveryWait::new(RecoveryWait::MIN),
+            outage: None,
+            waits_for_successor: true,
+        });
+        self.protocol = Protocol::new(&Settings { anchor, ..settings() });
+        self
+    }
+}
+
+#[test]
+fn the_wait_of_an_idle_record_covers_the_leases_and_the_time_between_two_renewals() {
+    for (ttl, wait) in [(0, 2), (9, 9)] {
+        let mut voter = Instance::idle(ttl);
+        assert_eq!(voter.record().idle, Some(seconds(wait)));
+        assert_eq!(voter.record().positions, positions(1, true));
+        let writes = voter.writes;
+        voter.run(5);
+        assert_eq!(voter.writes, writes + 5);
+        voter.call_time = seconds(1);
+        voter.run(1);
+        assert_eq!(voter.record().idle, Some(seconds(wait.max(4))));
+    }
+}
+
+#[test]
+fn only_the_last_voter_with_an_anchor_and_without_a_successor_idles() {
+    let changes: [fn(&mut Instance); 4] = [
+        |voter| voter.member().is_last_voter = false,
+        |voter| voter.member().successor = Successor::CaughtUp,
+        |voter| voter.member().status.release = Release::V0_7,
+        |voter| {
+            voter.fails_reads = true;
+            voter.member().is_last_voter = false;
+            voter.run(6);
+            voter.member().is_last_voter = true;
+        },
+    ];
+    for change in changes {
+        let mut voter = Instance::leaving_alone();
+        change(&mut voter);
+        assert_eq!(voter.run(5), None);
+        voter.protocol.set_suspended(Duration::ZERO);
+        assert!(!voter.protocol.is_idling());
+    }
+}
+
+#[test]
+fn an_idle_node_serves_again_only_after_it_has_replaced_the_idle_record() {
+    let mut voter = Instance::idle(0);
+    voter.member().successor = Successor::Joined;
+    assert_eq!(voter.run(3), None);
+    voter.member().successor = Successor::CaughtUp;
+    voter.fails_writes = true;
+    // A write of this member may still be on its way, whatever a read shows.
+    voter.stale_record = Some(Record { idle: None, ..voter.record().clone() });
+    assert_eq!(voter.run(5), None);
+    voter.fails_writes = false;
+    voter.stale_record = None;
+    assert_eq!(voter.run(2), Some(Step::Unsuspend));
+    assert_eq!(voter.record().idle, None);
+    assert_eq!(voter.record().positions, positions(1, false));
+
+    let mut early = Instance::leaving_alone();
+    early.run(1);
+    early.member().successor = Successor::CaughtUp;
+    assert_eq!(early.turn(), Some(Step::Unsuspend));
+}
+
+#[test]
+fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answers() {
+    let mut empty = Instance::beside_idle_record();
+    assert!(!empty.founds_within(2));
+    empty.assert_waits_for("is stopping");
+    assert!(empty.protocol.may_found_soon());
+    assert!(!empty.founds_within(3));
+    assert!(empty.founds_within(2));
+    assert_eq!(empty.record().positions, positions(1, true));
+    assert_eq!(empty.record().idle, None);
+
+    let data = Some((OLD, LOG_END));
+    for leader in [None, NodeId::new(2)] {
+        let mut empty = Instance::beside_idle_record();
+        empty.hear(Anchored { data, leader, ..Anchored::default() });
+        assert!(!empty.founds_within(12));
+        empty.peer = None;
+        assert!(empty.founds_within(3));
+    }
+
+    let mut applicant = Instance { position: Position::Joining, ..Instance::beside_idle_record() };
+    assert_eq!(applicant.run(3), None);
+    assert_eq!(applicant.run(2), Some(Step::Retire));
+
+    let record = Instance::beside_idle_record().record;
+    let mut learner = Instance { record, ..Instance::voter_with_leader(None) };
+    assert_eq!(learner.run(3), None);
+    learner.run(2);
+    assert_eq!(learner.record().state, State::Founding);
+}
+
+#[test]
+fn a_restarted_member_ends_the_idleness_of_its_own_cluster_before_it_resumes() {
+    for (lineage, idle, is_exact) in [(OLD, None, false), (OTHER, Some(seconds(2)), true)] {
+        let mut restarted =
+            Instance { position: Position::Restarting, ..Instance::beside_idle_record() };
+        restarted.record().lineages = vec![lineage];
+        assert_eq!(restarted.run(1), Some(Step::Resume));
+        assert_eq!(restarted.record().idle, idle);
+        assert_eq!(restarted.record().positions, positions(1, is_exact));
+    }
+}
+
+#[test]
+fn a_mark_puts_the_positions_of_a_founding_in_doubt() {
+    let mut empty = Instance::new(State::Founding, 20);
+    empty.record().positions = positions(1, true);
+    empty.run(18);
+    assert!(empty.record().is_automatic_mark());
+    assert_eq!(empty.record().positions, positions(1, false));
+}
+
+#[test]
+fn a_member_writes_its_own_positions_unless_those_of_the_record_are_newer() {
+    for (surveyed_zxid, key) in [(None, 1), (Some(6), 1), (Some(7), 2)] {
+        let mut voter = Instance::voter_with_leader(Some(1));
+        voter.record().positions = positions(1, true);
+        if let Some(zxid) = surveyed_zxid {
+            voter.set_survey(zxid, 2);
+        }
+        voter.run(1);
+        assert_eq!(voter.record().positions, positions(key, false));
+        assert_eq!(voter.protocol.placed_schedules(), [key].into());
+    }
+
+    let mut voter = Instance::voter_with_leader(Some(1));
+    voter.set_survey(7, 2);
+    voter.record = None;
+    voter.run(1);
+    assert_eq!(voter.record().positions, positions(2, false));
+    assert_eq!(voter.protocol.warning_of_places(OLD), None);
+    voter.protocol.set_survey(OLD, Survey { without_place: 3, ..Survey::default() });
+    assert!(voter.protocol.warning_of_places(OLD).unwrap().contains("another 3"));
+    assert_eq!(voter.protocol.warning_of_places(OTHER), None);
+}
+
+#[test]
+fn a_founder_that_answers_is_neither_marked_nor_replaced() {
+    for (state, wait) in [(State::Founding, 20), (State::Rescuing { allows_empty: true }, 5)] {
+        let mut survivor = Instance::new(state, wait);
+        survivor.keep_data(State::Running);
+        survivor.record().lineages = vec![OTHER, OLD];
+        survivor.record().generations = 2;
+        survivor.hear(Anchored { founding: Some(OTHER), ..Anchored::default() });
+        assert_eq!(survivor.run(100), None);
+        assert_eq!(survivor.record().state, state);
+        survivor.peer = None;
+        assert!(!survivor.founds_within(9));
+        assert!(survivor.founds_within(10));
+    }
+}
+
+#[test]
+fn a_founder_says_that_it_is_at_work_only_while_it_can_go_on() {
+    let mut founder = Instance::voter_with_leader(None);
+    founder.record = Instance::new(State::Founding, 20).record;
+    founder.protocol.set_saved(None, Some(OLD));
+    founder.run(60);
+    assert_eq!((founder.record().state, founder.protocol.founding()), (State::Founding, Some(OLD)));
+    founder.member().status.disk.is_full = true;
+    founder.run(1);
+    assert_eq!(founder.protocol.founding(), None);
+    founder.member().status.disk.is_full = false;
+    founder.fails_reads = true;
+    founder.run(2);
+    assert_eq!(founder.protocol.founding(), None);
+}
+
+#[test]
+fn no_empty_tree_starts_while_a_process_in_the_record_is_still_starting() {
+    for wait in [5, 30] {
+        let mut empty = Instance::new(State::Rescuing { allows_empty: true }, wait);
+        empty.has_starting_peer = true;
+        assert!(!empty.founds_within(60));
+        empty.has_starting_peer = false;
+        assert!(empty.founds_within(9));
+    }
+}
+
+#[test]
+fn a_survivor_stays_only_for_an_instance_that_needs_its_data() {
+    let data = |index| Some((OLD, LogPosition { index, ..LOG_END }));
+    for (peer_data, peer_leaves, is_awaited) in [
+        (None, false, true),
+        (data(8), false, true),
+        (None, true, false),
+        (data(9), false, false),
+        (data(10), false, false),
+    ] {
+        let mut survivor = Instance::new(State::Running, 600).recovering();
+        survivor.keep_data(State::Running);
+        survivor.hear(Anchored { data: peer_data, ..Anchored::default() });
+        let location = Location { leaves: peer_leaves, ..Location::at("b:1") };
+        survivor.peer.as_mut().unwrap().location = location;
+        survivor.run(1);
+        survivor.protocol.leave(Patience::DEFAULT, survivor.now);
+        assert_eq!(survivor.run(60).is_none(), is_awaited, "{peer_data:?}, {peer_leaves}");
+        assert_eq!(survivor.protocol.is_awaited(survivor.now), is_awaited);
+
+        survivor.fails_reads = true;
+        survivor.run(9);
+        assert_eq!(survivor.protocol.is_awaited(survivor.now), is_awaited);
+        survivor.run(3);
+        assert!(!survivor.protocol.is_awaited(survivor.now));
+    }
+}
+
+#[test]
+fn the_wait_for_a_successor_begins_when_the_cluster_has_a_leader() {
+    let mut voter = Instance::voter_with_leader(None);
+    voter.member().successor = Successor::Waiting;
+    voter.protocol.leave(Patience::DEFAULT, voter.now);
+    voter.run(50);
+    assert!(!voter.protocol.is_awaited(voter.now), "only a rescue could follow");
+    voter.member().status.leader = NodeId::new(1);
+    voter.member().is_last_voter = true;
+    assert_eq!(voter.run(29), None);
+    assert!(voter.protocol.is_awaited(voter.now));
+    assert_eq!(voter.run(2), Some(Step::Retire));
+}

@@ -1,0 +1,148 @@
+//! The position of a schedule, which the anchor's record carries from one tree to the next
+//! (docs/design/schedules.md, "A lost tree").
+//!
+//! A position is a short form of the schedule's znodes. `survey` takes it from the tree of a
+//! member, and the founder of the next cluster stores it in a reserved znode. This file turns it
+//! back into the znodes of the schedule, so that a leader continues as after any other handover.
+
+mod coding;
+#[cfg(feature = "tcp")]
+mod survey;
+#[cfg(all(test, feature = "tcp"))]
+mod tests;
+
+use bytes::Bytes;
+use slog::warn;
+
+pub(super) use self::coding::Reader;
+#[cfg(feature = "tcp")]
+pub(super) use self::coding::Writer;
+#[cfg(feature = "tcp")]
+pub(crate) use self::survey::Survey;
+use super::{
+    Scheduler, attempts::Count, control::encode_request, outcomes::OpenRun, pauses::Pauses,
+    record::Record,
+};
+use crate::{
+    client::Error,
+    config::StoredPosition,
+    path::Path,
+    service::{ScheduleOutcome, operating::RESUME},
+};
+
+/// The state of a schedule at one moment. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Position {
+    pub(super) record: Record,
+    /// The attempts that count against the failure policy.
+    attempts: Count,
+    /// The time from which the delay before the next attempt counts, if there is such a delay.
+    pub(super) attempted_at: Option<u64>,
+    commands: Commands,
+}
+
+/// The commands of an operator that the schedule has yet to carry out.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Commands {
+    /// The pauses that the record has not passed. The last one may have no end yet.
+    pauses: Pauses,
+    /// The time at which a run was requested, which is also the due time of that run.
+    request: Option<u64>,
+    /// The time for which a run was requested.
+    rerun: Option<u64>,
+}
+
+/// A position that the previous cluster has left.
+pub(super) struct Inheritance {
+    pub(super) position: Position,
+    /// Whether the schedule is known not to have moved since.
+    pub(super) is_exact: bool,
+}
+
+impl Position {
+    /// Returns `None` if `data` is invalid. A later release may append to it.
+    pub(super) fn decode(data: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(data)?;
+        Some(Self {
+            record: Record::read_position(&mut reader)?,
+            attempts: reader.count()?,
+            attempted_at: reader.optional_time()?,
+            commands: Commands {
+                pauses: Pauses::read_position(&mut reader)?,
+                request: reader.optional_time()?,
+                rerun: reader.optional_time()?,
+            },
+        })
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(super) fn encode(&self) -> Bytes {
+        let mut writer = Writer::new(self.record.last());
+        self.record.write_position(&mut writer);
+        writer.count(self.attempts);
+        writer.optional_time(self.attempted_at);
+        self.commands.pauses.write_position(&mut writer);
+        writer.optional_time(self.commands.request);
+        writer.optional_time(self.commands.rerun);
+        writer.finish()
+    }
+
+    /// Gives up the requests for a run, which the previous cluster may have started already.
+    fn give_up_requests(&mut self) {
+        let requested = [self.commands.request.take(), self.commands.rerun.take()];
+        for due in requested.into_iter().flatten() {
+            let outcomes = &mut self.record.outcomes;
+            outcomes.open = Some(OpenRun { due, is_requested: true, since: due });
+            outcomes.close(ScheduleOutcome::Unknown);
+        }
+    }
+}
+
+impl Scheduler {
+    /// Returns the position that this schedule had in the previous tree, if the anchor has kept it.
+    pub(super) async fn read_inheritance(&self) -> Result<Option<Inheritance>, Error> {
+        let path = StoredPosition::path(StoredPosition::key_of(&self.path));
+        let data = match self.service.inner.read(path).await {
+            Ok(Some((data, _))) => data,
+            Ok(None) => return Ok(None),
+            // A refusal must not keep the schedule from starting.
+            Err(error) if error.op().is_some() => return Ok(None),
+            Err(error) => return Err(error),
+        };
+
+        let stored = StoredPosition::from_znode(0, &data);
+        let position = stored.as_ref().and_then(|stored| Position::decode(&stored.data));
+        let (Some(StoredPosition { is_exact, .. }), Some(mut position)) = (stored, position) else {
+            warn!(self.service.client().shared().logger(), "a schedule ignores its position from \
+                the anchor, which is invalid"; "path" => %self.path);
+            return Ok(None);
+        };
+        if !is_exact {
+            position.give_up_requests();
+        }
+        Ok(Some(Inheritance { position, is_exact }))
+    }
+
+    /// Returns the znodes of `position` that must exist as soon as the schedule does. If the first
+    /// leader created them, an operator could resume the schedule before its pause is back.
+    pub(super) fn inherited_znodes(&self, position: &Position) -> Vec<(Path, Bytes)> {
+        let Commands { pauses, request, rerun } = &position.commands;
+        let mut znodes = Vec::new();
+        if !pauses.is_empty() {
+            let command = if pauses.is_open() { Bytes::new() } else { Bytes::from_static(RESUME) };
+            znodes.push((self.paths.paused.clone(), command));
+            znodes.push((self.pauses.clone(), pauses.encode()));
+        }
+        if request.is_some() {
+            znodes.push((self.paths.request.clone(), Bytes::new()));
+        }
+        if let Some(due) = rerun {
+            znodes.push((self.paths.rerun.clone(), encode_request(*due)));
+        }
+        if position.attempts.started > 0 {
+            znodes.push((self.attempts.clone(), position.attempts.encode()));
+            znodes.push((self.latest_attempt.clone(), Bytes::new()));
+        }
+        znodes
+    }
+}

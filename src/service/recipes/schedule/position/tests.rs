@@ -1,0 +1,205 @@
+//! The stored form of a position, and the choice of the schedules that get a place.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use super::*;
+use crate::{
+    config::AnchoredStart,
+    id::{Lineage, Zxid},
+    op::Stat,
+    service::{
+        Schedule, Service,
+        recipes::schedule::encode_time,
+        tests::{sole_member, sole_member_with},
+    },
+};
+
+const NOW: u64 = 1_800_000_000_000;
+const DAY: u64 = 86_400_000;
+
+fn daily() -> Schedule {
+    Schedule::every(Duration::from_millis(DAY))
+}
+
+/// Returns the position of a schedule that has run for some weeks.
+fn position_of(schedule: &Schedule) -> Position {
+    let mut record = Record::new(NOW, &Stat::default(), &[], None);
+    record.adopt(schedule, NOW);
+    for _ in 0..20 {
+        let due = record.next_due(schedule, 0, NOW).unwrap().unwrap();
+        record.complete(schedule, due, ScheduleOutcome::Done);
+    }
+    Position {
+        record,
+        attempts: Count::default(),
+        attempted_at: None,
+        commands: Commands::default(),
+    }
+}
+
+/// Returns the position of a schedule that has an unreported loss, fails, is paused, has been
+/// restored, and has a request.
+fn troubled_position() -> Position {
+    let mut position = position_of(&daily());
+    let record = &mut position.record;
+    let due = record.next_due(&daily(), 0, NOW).unwrap().unwrap();
+    record.complete(&daily(), due, ScheduleOutcome::GivenUp);
+    record.note_restore(&daily(), due - DAY);
+    position.attempts = Count { due: due + DAY, started: 3 };
+    record.inherit_attempts(position.attempts);
+    record.outcomes.has_attempt_failed = true;
+    position.attempted_at = Some(due + DAY + 9);
+    position.commands.rerun = Some(due);
+    let stat = Stat { ctime_ms: due + DAY + 99, mzxid: Zxid::new(1), ..Stat::default() };
+    position.commands.pauses.add(b"", &stat);
+    position
+}
+
+/// Returns the number of characters that `position` takes in the anchor's record.
+fn characters(position: &Position) -> usize {
+    " ?".len() + ((8 + position.encode().len()) * 4).div_ceil(3)
+}
+
+#[test]
+fn a_position_keeps_what_the_next_leader_acts_on() {
+    let position = troubled_position();
+    let mut read = Position::decode(&position.encode()).unwrap();
+    assert_eq!((read.attempts, read.attempted_at), (position.attempts, position.attempted_at));
+    assert_eq!(read.commands.rerun, position.commands.rerun);
+    assert!(read.commands.pauses.is_open());
+    assert_eq!(read.record.notes(), position.record.notes());
+    assert_eq!(read.record.failing_time(), Some(position.attempts.due));
+    assert_eq!(read.record.outcomes.restored_at, position.record.outcomes.restored_at);
+    assert_eq!(Position::decode(&read.encode()).as_ref(), Some(&read), "a second trip");
+
+    read.give_up_requests();
+    let losses = read.record.outcomes.take_unreported();
+    let outcomes: Vec<_> = losses.iter().map(|loss| loss.to_public().outcome).collect();
+    assert_eq!(outcomes, [ScheduleOutcome::GivenUp, ScheduleOutcome::Unknown]);
+    assert_eq!((losses[0].attempts, read.commands.rerun), (1, None));
+}
+
+#[test]
+fn the_format_is_stable_and_all_places_fit_in_the_record() {
+    let mut data = position_of(&daily()).encode().to_vec();
+    let hex: Vec<String> = data.iter().map(|byte| format!("{byte:02x}")).collect();
+    let record = "809890edb7342081f0b25280b899290080f0bdd40c0000";
+    let outcomes = "00010000010080d0c69d0c01";
+    assert_eq!(hex.concat(), [record, outcomes, "0000000000"].concat());
+    data.extend(b"a later release");
+    assert!(Position::decode(&data).is_some());
+
+    assert!(characters(&position_of(&daily())) <= 60);
+    assert!(characters(&troubled_position()) <= 100, "{}", characters(&troubled_position()));
+}
+
+#[test]
+fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
+    let uneven = Schedule::new(|after| {
+        let after = super::super::unix_ms(after);
+        let next = after / 10_000 * 10_000 + if after % 10_000 < 3_000 { 3_000 } else { 10_000 };
+        super::super::system_time(next)
+    });
+    let mut record = Position::decode(&position_of(&uneven).encode()).unwrap().record;
+    let last = record.last();
+    assert!(!record.is_changed_by(&uneven));
+
+    record.adopt(&daily(), last + 25_000);
+    for due in [last + 3_000, last + 10_000] {
+        assert_eq!(record.next_due(&daily(), 0, last + 25_000), Ok(Some(due)));
+        record.complete(&daily(), due, ScheduleOutcome::Done);
+    }
+    let losses = record.outcomes.take_unreported();
+    assert_eq!(losses.len(), 1);
+    assert_eq!(losses[0].to_public().outcome, ScheduleOutcome::Missed);
+}
+
+#[test]
+fn a_damaged_position_is_refused_or_leaves_a_record_that_works() {
+    let data = troubled_position().encode();
+    for length in 0..data.len() {
+        assert_eq!(Position::decode(&data[..length]), None, "{length}");
+    }
+    for index in 0..data.len() {
+        for byte in 0..=u8::MAX {
+            let mut damaged = data.to_vec();
+            damaged[index] = byte;
+            let Some(mut position) = Position::decode(&damaged) else { continue };
+            position.give_up_requests();
+            position.record.reconcile(&daily(), &[]);
+            position.record.adopt(&daily(), NOW);
+            position.record.next_due(&daily(), 0, NOW).unwrap();
+            assert!(Position::decode(&position.encode()).is_some());
+        }
+    }
+}
+
+fn key(path: &str) -> u64 {
+    StoredPosition::key_of(&Path::new(path).unwrap())
+}
+
+#[test]
+fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
+    let mut testbed = sole_member();
+    let service = Service::new(testbed.client(1));
+    let paths: Vec<String> = (0..StoredPosition::PLACES + 2).map(|it| format!("/{it}")).collect();
+    let keys = |paths: &[String]| -> BTreeSet<u64> { paths.iter().map(|it| key(it)).collect() };
+    for path in &paths {
+        drop(service.put(path, "quorate:schedule"));
+        drop(service.put(format!("{path}/last"), encode_time(NOW)));
+        drop(service.put(format!("{path}/quorate-times"), ""));
+    }
+    let mut survey_with_candidates = |running: &[String], placed: &[String]| {
+        for path in running {
+            drop(service.put(format!("{path}/leader/candidate"), ""));
+        }
+        testbed.wait(service.put("/last", "")).unwrap();
+        let view = testbed.wait(service.client().on_node(|node| node.view())).unwrap();
+        let survey = Survey::take(&view, &keys(placed));
+        (survey.positions.iter().map(|position| position.key).collect(), survey.without_place)
+    };
+
+    assert_eq!(survey_with_candidates(&[], &[]), (keys(&paths[2..]), 0), "the latest ones");
+    assert_eq!(survey_with_candidates(&[], &paths[..128]), (keys(&paths[..128]), 0));
+    assert_eq!(survey_with_candidates(&paths[128..129], &paths[..128]), (keys(&paths[1..129]), 0));
+    assert_eq!(survey_with_candidates(&paths, &paths[..128]), (keys(&paths[..128]), 2));
+}
+
+#[test]
+fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_continued_it() {
+    for is_exact in [false, true] {
+        let data = position_of(&daily()).encode();
+        let inherited = StoredPosition { key: key("/job"), is_exact, data };
+        let mut testbed = sole_member_with(Some(AnchoredStart {
+            positions: vec![inherited.clone()],
+            lineage: Lineage::from_bytes([1; 16]),
+            predecessors: Arc::default(),
+            zxid: Zxid::new(1 << 40),
+            recovery: None,
+            inherited: 0,
+            downtime: None,
+        }));
+        let service = Service::new(testbed.client(1));
+        let mut survey_after = |path: &str, data: Bytes| {
+            testbed.wait(service.put(path, data)).unwrap();
+            let view = testbed.wait(service.client().on_node(|node| node.view())).unwrap();
+            Survey::take(&view, &BTreeSet::new())
+        };
+
+        let survey = survey_after("/job", "quorate:schedule".into());
+        assert_eq!((survey.positions, survey.obsolete), (vec![inherited], vec![]));
+
+        survey_after("/job/last", encode_time(NOW + 99 * DAY));
+        let survey = survey_after("/job/quorate-paused", Bytes::new());
+        let position = Position::decode(&survey.positions[0].data).unwrap();
+        assert_eq!(position.record.last(), position_of(&daily()).record.last());
+        assert!(position.commands.pauses.is_open());
+        assert_eq!((survey.positions[0].is_exact, survey.obsolete), (is_exact, vec![]));
+
+        let survey = survey_after("/job/quorate-times", Bytes::new());
+        let position = Position::decode(&survey.positions[0].data).unwrap();
+        assert_eq!(position.record.last(), NOW + 99 * DAY);
+        assert!(survey.positions[0].is_exact);
+        assert_eq!(survey.obsolete, [StoredPosition::path(key("/job"))]);
+    }
+}

@@ -1,0 +1,292 @@
+//! A sequence for each rule of a stop, with its bound on time.
+
+use std::time::Duration;
+
+use super::{Conditions, Deployment, PRODUCTION, seconds};
+use crate::{
+    config::RecoveryWait,
+    sim::{
+        anchored::{ensure, recovery::long_wait, scenarios::Script},
+        runner::Runner as _,
+    },
+};
+
+macro_rules! scripts {
+    ($($name:ident)*) => { &[$((stringify!($name), Deployment::$name)),*] };
+}
+
+/// A script with its conditions.
+#[derive(Clone, Copy)]
+pub(super) struct Case {
+    script: Script,
+    recovers: bool,
+    /// Whether round trips, commits and calls to the anchor take 300 ms.
+    is_far: bool,
+}
+
+pub(super) fn cases() -> Vec<Case> {
+    let mut cases = Vec::new();
+    for is_far in [false, true] {
+        for &script in SCRIPTS {
+            cases.push(Case { script, recovers: true, is_far });
+            cases.push(Case { script, recovers: false, is_far });
+        }
+        for &script in RECOVERIES {
+            cases.push(Case { script, recovers: true, is_far });
+        }
+    }
+    cases
+}
+
+impl Case {
+    pub(super) fn run(self, seed: u64) -> Result<(), String> {
+        let Self { script, recovers, is_far } = self;
+        let conditions = if is_far { Conditions::FARTHEST } else { Conditions::IDEAL };
+        let mut world = Deployment::with_schedules(conditions, seed);
+        if !recovers {
+            world.recover_after = None;
+        }
+        if is_far {
+            world.anchor().latency.read = FAR_CALL;
+            world.anchor().latency.write = FAR_CALL;
+        }
+        world.play(script).map_err(|why| format!("recovers: {recovers}, far: {is_far}, {why}"))
+    }
+}
+
+impl Deployment {
+    fn kill_the_idle_instance(&mut self) -> Result<(), String> {
+        self.start_with_schedules(1)?;
+        self.kill_last_instance_once_idle()?;
+        self.forget_writes(PRODUCTION);
+        self.expect_ready_successor(seconds(10))?;
+        self.settle_schedules()
+    }
+
+    /// The successor has heard the instance, so it must first notice that it is gone.
+    fn kill_the_idle_instance_beside_its_successor(&mut self) -> Result<(), String> {
+        self.start_with_schedules(1)?;
+        self.stop(0);
+        self.wait_until_idle()?;
+        let successor = self.start(PRODUCTION);
+        self.wait("it has a node", |world| world.status(successor))?;
+        self.kill(0);
+        self.forget_writes(PRODUCTION);
+        self.expect_ready(successor, seconds(10))?;
+        self.settle_schedules()
+    }
+
+    /// A pod that is cut off holds the lock, with the longest TTL.
+    fn kill_the_idle_instance_beside_a_lease(&mut self) -> Result<(), String> {
+        let holder = self.start(PRODUCTION);
+        let ttl = seconds(if self.recover_after.is_some() { 10 } else { 30 });
+        self.pods[&holder].application.borrow_mut().ttl = ttl;
+        self.start_with_schedules(2)?;
+        self.pods[&holder].application.borrow_mut().keeps_lock = true;
+        self.run_for(seconds(5))?;
+        self.wait("it has the lock", |world| world.claim(holder))?;
+        self.ledger().borrow_mut().expect_doubt();
+        self.cut_off(holder);
+        self.stop(1);
+        self.wait_until_idle()?;
+        self.kill(1);
+        self.forget_writes(PRODUCTION);
+        self.expect_ready_successor(ttl + seconds(10))?;
+        self.kill(holder);
+        self.heal();
+        self.settle_schedules()
+    }
+
+    /// For longer than the wait of the idle record, the successor can reach only the anchor.
+    fn hand_the_tree_to_a_late_successor(&mut self) -> Result<(), String> {
+        self.start_with_schedules(1)?;
+        self.without_recovery(|world| {
+            world.stop(0);
+            world.wait_until_idle()?;
+            let successor = world.start(PRODUCTION);
+            world.isolate(successor);
+            world.run_for(seconds(14))
+        })?;
+        self.settle_schedules()
+    }
+
+    /// The record stays idle, so the successor must get neither a vote nor a session.
+    fn lose_the_anchor_while_the_successor_joins(&mut self) -> Result<(), String> {
+        self.start_with_schedules(1)?;
+        self.without_recovery(|world| {
+            world.stop(0);
+            world.wait_until_idle()?;
+            let successor = world.start(PRODUCTION);
+            world.wait("it has a node", |world| world.status(successor))?;
+            world.anchor().is_down = true;
+            world.run_for(seconds(20))
+        })?;
+        self.settle_schedules()
+    }
+
+    /// The process is killed during its shutdown, returns with its store, and loses the anchor.
+    fn restart_the_idle_instance(&mut self) -> Result<(), String> {
+        self.start_with_schedules(1)?;
+        self.without_recovery(|world| {
+            world.stop(0);
+            world.wait_until_idle()?;
+            world.crash(0, Duration::ZERO);
+            let pod = world.pods.get_mut(&0).expect("it runs");
+            pod.leaves_since = None;
+            pod.application.borrow_mut().is_stopping = false;
+            pod.application.borrow_mut().has_stopped = false;
+            world.wait("it has a node", |world| world.status(0))?;
+            world.anchor().is_down = true;
+            world.run_for(seconds(10))
+        })?;
+        self.settle_schedules()
+    }
+
+    fn recreate_without_the_wait(&mut self) -> Result<(), String> {
+        self.waits_for_successor = false;
+        self.start_with_schedules(3)?;
+        let stopped_at = self.cluster.now;
+        self.stop_all(PRODUCTION)?;
+        self.forget_writes(PRODUCTION);
+        let stop_time = self.cluster.now - stopped_at;
+        let pods = [(); 3].map(|()| self.start(PRODUCTION));
+        self.wait_until("a pod has started", |world| {
+            pods.iter().any(|at| world.cluster.machines[*at].process().is_some())
+        })?;
+        let started_at = self.cluster.now;
+        self.wait_until("a pod is ready", |world| pods.iter().any(|at| world.is_ready(*at)))?;
+        let time = stop_time + (self.cluster.now - started_at);
+        // The bound is for one site. Further away, each removal takes several round trips.
+        let bound = seconds(if self.anchor().latency.read.is_zero() { 5 } else { 20 });
+        ensure(time <= bound, &format!("the stop and the start have taken {time:?}"))?;
+        self.settle_schedules()
+    }
+
+    /// No instance of the second cluster has the schedules.
+    fn pause_and_recreate_twice(&mut self) -> Result<(), String> {
+        self.start_with_schedules(2)?;
+        self.set_paused(true)?;
+        self.stop_all(PRODUCTION)?;
+        let ledger = self.ledger.take();
+        self.forget_writes(PRODUCTION);
+        self.scale_to(1)?;
+        self.stop_all(PRODUCTION)?;
+        self.ledger = ledger;
+        self.forget_writes(PRODUCTION);
+        self.scale_to(1)?;
+        self.run_for(seconds(10))?;
+        self.set_paused(false)?;
+        self.settle_schedules()
+    }
+
+    fn kill_all_again_and_again(&mut self) -> Result<(), String> {
+        self.start_with_schedules(1)?;
+        for _ in 0..4 {
+            // The run that has just begun is not in the record yet.
+            let ledger = self.ledger();
+            let starts = ledger.borrow().starts();
+            self.wait_until("a run starts", |_| ledger.borrow().starts() > starts)?;
+            self.lose_pods(0);
+            self.forget_writes(PRODUCTION);
+            self.scale_to(1)?;
+            self.settle_schedules()?;
+        }
+        Ok(())
+    }
+
+    fn stop_the_survivor_before_a_recovery(&mut self) -> Result<(), String> {
+        self.stop_the_survivor(RecoveryWait::new(seconds(30)))
+    }
+
+    fn stop_the_survivor_before_a_late_recovery(&mut self) -> Result<(), String> {
+        self.stop_the_survivor(long_wait())
+    }
+
+    fn stop_the_survivor(&mut self, recover_after: Option<RecoveryWait>) -> Result<(), String> {
+        self.recover_after = recover_after;
+        self.start_with_schedules(3)?;
+        self.write_large_znodes()?;
+        self.lose_pods(1);
+        self.forget_writes(PRODUCTION);
+        self.start(PRODUCTION);
+        self.stop(0);
+        self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
+        self.check_large_znodes()?;
+        self.settle_schedules()
+    }
+
+    /// The survivor finds no successor during its recovery, but one comes right after it.
+    fn start_a_successor_after_the_recovery(&mut self) -> Result<(), String> {
+        self.start_with_schedules(3)?;
+        self.write_large_znodes()?;
+        let lineage = self.lineage();
+        self.lose_pods(1);
+        self.forget_writes(PRODUCTION);
+        self.stop(0);
+        self.wait_until("it has recovered", |world| world.lineage() != lineage)?;
+        self.start(PRODUCTION);
+        self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
+        self.check_large_znodes()
+    }
+
+    /// Each of two survivors would need longer than the wait of its own record.
+    fn recover_on_slow_disks(&mut self) -> Result<(), String> {
+        self.start_with_schedules(4)?;
+        self.write_large_znodes()?;
+        self.slow_down_disks();
+        let before = self.anchor().record().map_or(0, |record| record.lineages.len());
+        self.ledger().borrow_mut().expect_doubt();
+        let voters = self.voters(PRODUCTION);
+        self.replace(&voters[..2]);
+        self.forget_writes(PRODUCTION);
+        self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
+        let after = self.anchor().record().map_or(0, |record| record.lineages.len());
+        ensure(after == before + 1, "a founder was replaced")?;
+        self.check_large_znodes()
+    }
+
+    /// Starts so many pods, and returns at a random point between two due times.
+    fn start_with_schedules(&mut self, replicas: usize) -> Result<(), String> {
+        self.scale_to(replicas)?;
+        self.wait_for_runs()?;
+        self.run_for_up_to(seconds(8))
+    }
+
+    /// Starts a pod, and checks that it is ready within `bound` of the start of its process.
+    fn expect_ready_successor(&mut self, bound: Duration) -> Result<(), String> {
+        let pod = self.start(PRODUCTION);
+        self.wait_until("it has started", |world| world.cluster.machines[pod].process().is_some())?;
+        self.expect_ready(pod, bound)
+    }
+
+    fn expect_ready(&mut self, pod: usize, bound: Duration) -> Result<(), String> {
+        // With commits of 300 ms, the founder's own disk adds to the bound.
+        let bound = bound + self.conditions.commit_latency * FOUNDING_SYNCS;
+        let since = self.cluster.now;
+        self.wait_until("the successor is ready", |world| world.is_ready(pod))?;
+        let time = self.cluster.now - since;
+        ensure(time <= bound, &format!("the successor has needed {time:?}, and not {bound:?}"))
+    }
+}
+
+const SCRIPTS: &[Script] = scripts! {
+    kill_the_idle_instance
+    kill_the_idle_instance_beside_its_successor
+    kill_the_idle_instance_beside_a_lease
+    hand_the_tree_to_a_late_successor
+    lose_the_anchor_while_the_successor_joins
+    restart_the_idle_instance
+    recreate_without_the_wait
+    pause_and_recreate_twice
+};
+/// The scripts that need `recover_after`.
+const RECOVERIES: &[Script] = scripts! {
+    kill_all_again_and_again
+    stop_the_survivor_before_a_recovery
+    stop_the_survivor_before_a_late_recovery
+    start_a_successor_after_the_recovery
+    recover_on_slow_disks
+};
+const FAR_CALL: Duration = Duration::from_millis(300);
+/// The syncs between the decision to found a cluster and its first commit.
+const FOUNDING_SYNCS: u32 = 20;
