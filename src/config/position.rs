@@ -2,6 +2,7 @@
 //! (docs/design/schedules.md, "A lost tree"). Only the schedule knows the meaning of its data.
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use crate::path::Path;
 
@@ -23,10 +24,21 @@ impl StoredPosition {
     /// The parent of the znodes with the positions that a cluster has inherited.
     pub(crate) const PARENT: &str = "/quorate/founded/schedules";
 
+    /// The znodes below a schedule for which its position stands, children first.
+    pub(crate) const ZNODES: [&str; 9] = [
+        "last",
+        "quorate-times",
+        "quorate-outcomes",
+        "quorate-attempts/latest",
+        "quorate-attempts",
+        "quorate-paused",
+        "quorate-pauses",
+        "quorate-run",
+        "quorate-rerun",
+    ];
+
     /// Returns the key of the schedule at `path`.
-    #[cfg(feature = "driver")]
     pub(crate) fn key_of(path: &Path) -> u64 {
-        use sha2::{Digest as _, Sha256};
         let hash = Sha256::digest(path.as_str());
         u64::from_be_bytes(hash[..8].try_into().expect("the hash has 32 bytes"))
     }

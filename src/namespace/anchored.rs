@@ -52,8 +52,9 @@ impl Namespace {
         self.state.store_recovery(start.recovery);
         let data = format!("{} {origin}", start.lineage).into();
         self.change_initial_state(Op::Put { path: founded(), data })?;
-        // In a survivor's tree, each schedule has its own record of where it has stopped.
-        if let (false, Some(period)) = (has_survivor, start.downtime) {
+        // In a survivor's tree, any other schedule has its own record of where it has stopped.
+        let lacks_records = self.delete_superseded_records(&start.positions) || !has_survivor;
+        if let (true, Some(period)) = (lacks_records, start.downtime) {
             let put = Op::Put { path: downtime(), data: period.encode().into() };
             // Limits that leave no room for this znode must not prevent the founding.
             let _ = self.change_initial_state(put);
@@ -66,6 +67,27 @@ impl Namespace {
             let _ = self.change_initial_state(Op::Put { path, data: position.to_znode() });
         }
         Ok(Self::thaw(self.state))
+    }
+
+    /// Deletes the records of the schedules that have an exact position, and returns whether there
+    /// were any. The survivor may be the loser of a tie, which lacks all runs and commands since.
+    fn delete_superseded_records(&mut self, positions: &[StoredPosition]) -> bool {
+        let mut has_deleted = false;
+        for schedule in self.state.tree.schedules.clone() {
+            let key = StoredPosition::key_of(&checked(&schedule));
+            if !positions.iter().any(|position| position.key == key && position.is_exact) {
+                continue;
+            }
+            has_deleted = true;
+            for name in StoredPosition::ZNODES {
+                let Ok(path) = Path::new(&format!("{schedule}/{name}")) else { continue };
+                // If a child keeps the record in place, the schedule continues as after a restore.
+                if self.change_initial_state(Op::DeleteIfPresent { path }).is_err() {
+                    break;
+                }
+            }
+        }
+        has_deleted
     }
 
     /// Deletes the positions that a predecessor has inherited, one by one because of the limits.

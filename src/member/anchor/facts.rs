@@ -18,6 +18,8 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) standing: Standing<'a>,
+    /// The member whose store the instance has, while that is [restarting](Standing::Restarting).
+    pub(in crate::member) restarting_id: Option<NodeId>,
     /// The address at which others reach this instance.
     pub(in crate::member) address: String,
     /// The other instances with an anchor that were heard recently. They may use another anchor.

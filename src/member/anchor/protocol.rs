@@ -17,7 +17,11 @@ use std::{iter, time::Duration};
 
 pub(crate) use self::departure::Patience;
 use self::{
-    departure::Departure, idling::Idling, outage::Outages, renewal::Renewals, tie_break::Claims,
+    departure::Departure,
+    idling::{Idling, is_idle_by},
+    outage::Outages,
+    renewal::Renewals,
+    tie_break::Claims,
 };
 pub(in crate::member) use self::{founding::SpaceShortage, renewal::OUTAGE_MARGIN};
 use super::{
@@ -82,6 +86,8 @@ pub(in crate::member) struct Protocol {
     space_shortage: Option<SpaceShortage>,
     departure: Option<Departure>,
     idling: Idling,
+    /// The last time at which the node may have been suspended.
+    idled_at: Option<Duration>,
     /// The latest state of the schedules, and the cluster from whose tree it was taken.
     survey: Option<(Lineage, Survey)>,
     rescue: Option<Rescue>,
@@ -113,6 +119,7 @@ impl Protocol {
             space_shortage: None,
             departure: None,
             idling: Idling::Serving,
+            idled_at: None,
             survey: None,
             rescue: None,
         }
@@ -347,7 +354,7 @@ impl Protocol {
         // Only a write shows that the read was not stale.
         match self.register.record().cloned() {
             // The node is no longer suspended, so no instance may rely on that.
-            Some(mut record) if record.idle.is_some() && record.lineage() == Some(lineage) => {
+            Some(mut record) if is_idle_by(&record, lineage, facts.restarting_id) => {
                 if !Mutant::RestartStaysIdle.active() {
                     record.idle = None;
                     record.put_positions_in_doubt();
@@ -515,7 +522,8 @@ impl Protocol {
             has_news || self.must_make_offer(status) || !reading.is_renewed_by_other
         } else {
             // A learner writes only if the voters do not, so that a live cluster is not rescued.
-            facts.now >= reading.since + RENEWAL_INTERVAL * 3 / 2
+            // An idle record must stay, because it lets this learner go on without the last voter.
+            facts.now >= reading.since + RENEWAL_INTERVAL * 3 / 2 && record.idle.is_none()
         };
         if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
             return;
@@ -532,6 +540,7 @@ impl Protocol {
         own.offer = self.offer_for_renewal(status);
         own.invitation = self.invitation_for_renewal(status, facts);
         own.idle = self.idle_wait_for_renewal();
+        own.idle_voter = own.idle.map(|_| status.id);
         own.positions = self.positions_for_renewal(status.lineage);
         let record = self.register.record().expect("a missing record is outdated");
         // Once an empty tree may have served, earlier data must not return.

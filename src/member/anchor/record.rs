@@ -51,6 +51,8 @@ pub(crate) struct Record {
     /// Set while the cluster serves nothing, because its last voter waits for a successor: the time
     /// for which the record must stay the same before an instance may found a cluster in its place.
     pub(crate) idle: Option<Duration>,
+    /// That voter, while `idle` is set.
+    pub(crate) idle_voter: Option<NodeId>,
     /// The positions of the schedules.
     pub(crate) positions: Vec<StoredPosition>,
 }
@@ -140,6 +142,7 @@ impl Record {
             offer: None,
             commit: Commit::default(),
             idle: None,
+            idle_voter: None,
             positions: Vec::new(),
         }
     }
@@ -231,6 +234,9 @@ impl Record {
         }
         if let Some(wait) = self.idle {
             text.push_str(&format!("\nidle {}", wait.as_secs()));
+            if let Some(id) = self.idle_voter {
+                text.push_str(&format!(" {}", id.as_u64()));
+            }
         }
         if let Some(ListedVoters { wait, ids }) = &self.listed {
             text.push_str(&format!("\nvoters {}", wait.as_secs()));
@@ -291,6 +297,7 @@ impl Record {
         if name != escape(cluster) {
             return Err(RecordError::OtherCluster(name.chars().take(QUOTED_MAX).collect()));
         }
+        let idle = fields.one("idle", parse_seconds_and_numbers).ok();
         let record = Self {
             state: fields.one("state", parse_state)?,
             lineages: fields.list("lineages", LINEAGES_MAX, Lineage::from_hex)?,
@@ -313,7 +320,8 @@ impl Record {
             // Without this line, all instances obey the longer wait, which is safe.
             listed: fields.one("voters", parse_listed).ok(),
             invitation: fields.one("invited", parse_invitation).ok(),
-            idle: fields.one("idle", parse_wait).ok().flatten(),
+            idle: idle.as_ref().map(|(wait, _)| *wait),
+            idle_voter: idle.and_then(|(_, numbers)| NodeId::new(*numbers.first()?)),
             // A schedule without a position reports the time between two clusters instead.
             positions: fields
                 .list("schedules", StoredPosition::PLACES, parse_position)

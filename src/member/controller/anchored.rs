@@ -241,13 +241,16 @@ impl Controller {
             }
         }
         let mut peers: Vec<_> = recent.filter(|peer| peer.anchored.is_some()).collect();
+        let mut restarting_id = None;
         if let Lifecycle::Verifying(check) = &self.lifecycle {
+            restarting_id = Some(check.id);
             // Such a peer has not noticed the restart yet, so it says nothing about the cluster.
             let follows_this = |anchored: &Anchored| anchored.leader == Some(check.id);
             peers.retain(|peer| !peer.anchored.as_ref().is_some_and(follows_this));
         }
         Facts {
             restarting,
+            restarting_id,
             has_starting_peer: addresses.iter().any(|address| self.peers.is_starting(address)),
             standing,
             address: self.location().address,

@@ -20,6 +20,13 @@ impl Controller {
         self.report.needs_fresh_probes =
             anchor.is_marked() || anchor.hands_over_since(now).is_some();
 
+        // The node's own reason for its closed gate would blame the anchor.
+        let is_gated = self.status().is_some_and(|status| status.waiting == Some(Waiting::Anchor));
+        if anchor.is_idling() || (is_gated && anchor.has_just_idled(now)) {
+            self.report.waiting = Some(IDLE.to_owned());
+            return;
+        }
+
         let Some(status) = self.member_status() else {
             self.report.waits_for_anchor = anchor.has_error();
             // A missing permission would otherwise hold up the start without any warning.
@@ -30,7 +37,6 @@ impl Controller {
             return;
         };
         let is_record_stale = anchor.is_record_stale(status, now);
-        let is_gated = status.waiting == Some(Waiting::Anchor);
         // A leader that cannot commit renews nothing, which is no fault of the anchor. But without
         // the anchor, one of two voters cannot go on after a restart of the other either.
         let is_stalled = is_gated && status.is_stalled && !anchor.has_error();
@@ -41,10 +47,7 @@ impl Controller {
 
         self.report.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
-        if anchor.is_idling() {
-            self.report.waits_for_anchor = false;
-            self.report.waiting = Some(IDLE.to_owned());
-        } else if is_stalled {
+        if is_stalled {
             self.report.waiting = Some(STALLED.to_owned());
         } else if is_paused && anchor.awaits_first_permit(now) {
             // At a slow anchor, each new leader pauses for a moment, even in a healthy update.

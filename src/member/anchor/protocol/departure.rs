@@ -94,6 +94,11 @@ impl Protocol {
 
     /// Returns whether the last voter stops its node now, because it has waited long enough.
     pub(super) fn closes_now(&mut self, member: &MemberFacts<'_>, now: Duration) -> bool {
+        // If the handover fails, the successor founds from its own copy under the idle record. A
+        // closed record would make it delete that copy.
+        if member.successor == Successor::CaughtUp && self.is_idling() {
+            return false;
+        }
         let Some(departure) = &mut self.departure else { return false };
         let Patience { ordinary, longest } = departure.patience;
         // The last quarter of the patience is left for the write to the anchor.
@@ -128,7 +133,9 @@ impl Protocol {
                 return false;
             }
             if member.status.working_leader() == Some(member.status.id) {
-                return member.successor != Successor::Missing;
+                // An idle node cannot resume without the anchor, and would only be in the way.
+                let is_stuck = self.is_idling() && self.has_error();
+                return member.successor != Successor::Missing && !is_stuck;
             }
         }
         // Another leader has the tree. Without any, only a recovery can pass it on.

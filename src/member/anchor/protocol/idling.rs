@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::{POLL_INTERVAL, Protocol};
 use crate::{
     config::recovery::round_up_to_seconds,
+    id::{Lineage, NodeId},
     member::{
         anchor::{
             facts::{Facts, MemberFacts, Standing, Step, Successor},
@@ -48,8 +49,16 @@ impl Protocol {
         self.idling != Idling::Serving
     }
 
-    /// Forgets the suspension of a node that has stopped.
+    /// Returns whether the node's latest status may still show its suspension.
+    pub(in crate::member) fn has_just_idled(&self, now: Duration) -> bool {
+        self.idled_at.is_some_and(|at| now < at + POLL_INTERVAL)
+    }
+
+    /// Dates the suspension, and forgets that of a node that has stopped.
     pub(super) fn follow_idling(&mut self, facts: &Facts<'_>) {
+        if self.is_idling() {
+            self.idled_at = Some(facts.now);
+        }
         if !matches!(facts.standing, Standing::Member(_)) {
             self.idling = Idling::Serving;
         }
@@ -125,4 +134,11 @@ impl Protocol {
             && reading.abandoned_for() >= with_drift(wait)
             && facts.leader_of(record.lineage()).is_none()
     }
+}
+
+/// Returns whether `record` relies on the suspension of the member `id` of the cluster `lineage`.
+/// No other member can lead without that one, so any other may restart under an idle record.
+pub(super) fn is_idle_by(record: &Record, lineage: Lineage, id: Option<NodeId>) -> bool {
+    let is_other_member = record.idle_voter.is_some() && record.idle_voter != id;
+    record.idle.is_some() && record.lineage() == Some(lineage) && !is_other_member
 }

@@ -140,7 +140,7 @@ fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
 #[test]
 fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missing() {
     let text =
-        TEXT.replace("nonce 5", "nonce 5\nidle 3") + "\nschedules AAAAAAAAAAFh ?AAAAAAAAAAJi";
+        TEXT.replace("nonce 5", "nonce 5\nidle 3 7") + "\nschedules AAAAAAAAAAFh ?AAAAAAAAAAJi";
     let record = Record::parse(&text, "orders").unwrap();
     let position = |key, is_exact, data| StoredPosition { key, is_exact, data: Bytes::from(data) };
     assert_eq!(record.idle, Some(Duration::from_secs(3)));

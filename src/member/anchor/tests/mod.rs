@@ -173,6 +173,7 @@ impl Instance {
             peers: self.peer.iter().collect(),
             restarting: self.restarting.clone(),
             has_starting_peer: self.has_starting_peer,
+            restarting_id: NodeId::new(1),
             seed_with_data: None,
             now: self.now,
         });

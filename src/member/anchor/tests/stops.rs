@@ -51,13 +51,13 @@ impl Instance {
         instance
     }
 
-    fn recovering(mut self) -> Self {
+    fn recovering(mut self, waits_for_successor: bool) -> Self {
         let anchor = Some(crate::member::AnchorSettings {
             ip: [10, 0, 0, 1].into(),
             machine: None,
             recover_after: RecoveryWait::new(RecoveryWait::MIN),
             outage: None,
-            waits_for_successor: true,
+            waits_for_successor,
         });
         self.protocol = Protocol::new(&Settings { anchor, ..settings() });
         self
@@ -70,6 +70,7 @@ fn the_wait_of_an_idle_record_covers_the_leases_and_the_time_between_two_renewal
         let mut voter = Instance::idle(ttl);
         assert_eq!(voter.record().idle, Some(seconds(wait)));
         assert_eq!(voter.record().positions, positions(1, true));
+        assert_eq!(voter.record().idle_voter, NodeId::new(1));
         let writes = voter.writes;
         voter.run(5);
         assert_eq!(voter.writes, writes + 5);
@@ -155,11 +156,13 @@ fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answe
 }
 
 #[test]
-fn a_restarted_member_ends_the_idleness_of_its_own_cluster_before_it_resumes() {
-    for (lineage, idle, is_exact) in [(OLD, None, false), (OTHER, Some(seconds(2)), true)] {
+fn a_restarted_member_ends_only_its_own_idleness_before_it_resumes() {
+    for (lineage, voter, is_exact) in [(OLD, 1, false), (OLD, 2, true), (OTHER, 1, true)] {
+        let idle = is_exact.then_some(seconds(2));
         let mut restarted =
             Instance { position: Position::Restarting, ..Instance::beside_idle_record() };
         restarted.record().lineages = vec![lineage];
+        restarted.record().idle_voter = NodeId::new(voter);
         assert_eq!(restarted.run(1), Some(Step::Resume));
         assert_eq!(restarted.record().idle, idle);
         assert_eq!(restarted.record().positions, positions(1, is_exact));
@@ -252,7 +255,7 @@ fn a_survivor_stays_only_for_an_instance_that_needs_its_data() {
         (data(9), false, false),
         (data(10), false, false),
     ] {
-        let mut survivor = Instance::new(State::Running, 600).recovering();
+        let mut survivor = Instance::new(State::Running, 600).recovering(true);
         survivor.keep_data(State::Running);
         survivor.hear(Anchored { data: peer_data, ..Anchored::default() });
         let location = Location { leaves: peer_leaves, ..Location::at("b:1") };
@@ -282,4 +285,32 @@ fn the_wait_for_a_successor_begins_when_the_cluster_has_a_leader() {
     assert_eq!(voter.run(29), None);
     assert!(voter.protocol.is_awaited(voter.now));
     assert_eq!(voter.run(2), Some(Step::Retire));
+}
+
+#[test]
+fn an_idle_voter_without_its_anchor_leaves_the_record_to_a_successor_that_has_caught_up() {
+    let mut voter = Instance::idle(0);
+    voter.member().successor = Successor::CaughtUp;
+    voter.fails_reads = true;
+    assert_eq!(voter.run(240), None);
+    assert!(!voter.protocol.is_awaited(voter.now));
+
+    let record = voter.record;
+    let mut learner = Instance { record, ..Instance::voter_with_leader(Some(2)) };
+    learner.member().status.members.clear();
+    learner.run(30);
+    assert_eq!(learner.writes, 0);
+}
+
+#[test]
+fn without_the_wait_the_last_voter_closes_once_its_node_has_applied_its_log() {
+    let mut voter = Instance::voter_with_leader(Some(1)).recovering(false);
+    voter.member().is_last_voter = true;
+    voter.member().status.release = Release::V0_8;
+    voter.member().successor = Successor::Waiting;
+    voter.protocol.leave(Patience::DEFAULT, voter.now);
+    voter.run(2);
+    assert!(!voter.protocol.is_closing() && !voter.protocol.is_awaited(voter.now));
+    voter.protocol.set_suspended(Duration::ZERO);
+    assert_eq!(voter.turn(), Some(Step::Retire));
 }

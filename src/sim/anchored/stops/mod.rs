@@ -171,6 +171,6 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
-        assert_eq!([scripts::cases().len(), phases::cases().len()], [42, 96]);
+        assert_eq!([scripts::cases().len(), phases::cases().len()], [46, 96]);
     }
 }

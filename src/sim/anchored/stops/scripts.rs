@@ -142,6 +142,26 @@ impl Deployment {
         self.settle_schedules()
     }
 
+    /// The loser of a tie returns with a tree that lacks the latest runs, and the pause.
+    fn restart_the_loser_after_the_winner_has_stopped(&mut self) -> Result<(), String> {
+        self.start_with_schedules(2)?;
+        self.ledger().borrow_mut().expect_doubt();
+        self.crash(0, Self::TIMEOUT * 10);
+        self.run_for(seconds(40))?;
+        self.settle_schedules()?;
+        self.set_paused(true)?;
+        self.stop(1);
+        self.wait_until_idle()?;
+        self.kill(1);
+        self.forget_writes(PRODUCTION);
+        self.crash(0, Duration::ZERO);
+        self.expect_ready(0, seconds(11))?;
+        self.check_origin("survivor")?;
+        self.run_for(seconds(20))?;
+        self.set_paused(false)?;
+        self.settle_schedules()
+    }
+
     fn recreate_without_the_wait(&mut self) -> Result<(), String> {
         self.waits_for_successor = false;
         self.start_with_schedules(3)?;
@@ -276,6 +296,7 @@ const SCRIPTS: &[Script] = scripts! {
     hand_the_tree_to_a_late_successor
     lose_the_anchor_while_the_successor_joins
     restart_the_idle_instance
+    restart_the_loser_after_the_winner_has_stopped
     recreate_without_the_wait
     pause_and_recreate_twice
 };

@@ -47,7 +47,16 @@ struct Contender {
     /// `None` if no instance has called the schedule in this tree.
     znodes: Option<Znodes>,
     inherited: Option<StoredPosition>,
-    has_candidates: bool,
+    presence: Presence,
+}
+
+/// Whether any instance has a schedule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Presence {
+    Gone,
+    /// Its election is empty, and the cluster has not deleted that yet, as during a shutdown.
+    JustLeft,
+    HasCandidates,
 }
 
 /// The znodes of a schedule that exists in the tree.
@@ -77,28 +86,30 @@ impl Survey {
             // A new schedule has no position until its first leader has applied `look_back`.
             if znodes.has_begun || position.is_some() {
                 let election = view.stat(&znodes.paths.election).ok().flatten();
-                let has_candidates = election.is_some_and(|stat| stat.children > 0);
+                let presence = match election {
+                    Some(stat) if stat.children > 0 => Presence::HasCandidates,
+                    Some(_) => Presence::JustLeft,
+                    None => Presence::Gone,
+                };
                 let znodes = Some(znodes);
-                contenders.push(Contender { key, znodes, inherited: position, has_candidates });
+                contenders.push(Contender { key, znodes, inherited: position, presence });
             }
         }
         // These schedules may start later, perhaps only in the next cluster.
         for (key, position) in inherited {
             let inherited = Some(position);
-            contenders.push(Contender { key, znodes: None, inherited, has_candidates: false });
+            contenders.push(Contender { key, znodes: None, inherited, presence: Presence::Gone });
         }
 
-        // In a shutdown, all schedules lose their candidates, and must not be displaced by those
-        // that have been gone for long.
         collections::sort_by_key(&mut contenders, |contender| {
             let written_at = contender.znodes.as_ref().map(|znodes| znodes.stat.mzxid);
             let has_place = placed.contains(&contender.key);
-            Reverse((contender.has_candidates, has_place, written_at, contender.key))
+            Reverse((contender.presence, has_place, written_at, contender.key))
         });
         for contender in contenders {
             if survey.positions.len() < StoredPosition::PLACES {
                 survey.positions.extend(contender.position(view));
-            } else if contender.has_candidates {
+            } else if contender.presence == Presence::HasCandidates {
                 survey.without_place += 1;
             }
         }

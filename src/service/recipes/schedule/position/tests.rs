@@ -149,9 +149,14 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
         drop(service.put(format!("{path}/last"), encode_time(NOW)));
         drop(service.put(format!("{path}/quorate-times"), ""));
     }
+    let mut has_left = false;
     let mut survey_with_candidates = |running: &[String], placed: &[String]| {
         for path in running {
             drop(service.put(format!("{path}/leader/candidate"), ""));
+        }
+        if running.len() == 1 && !std::mem::replace(&mut has_left, true) {
+            // The only candidate has just left, as in a shutdown.
+            drop(service.delete(format!("{}/leader/candidate", running[0])));
         }
         testbed.wait(service.put("/last", "")).unwrap();
         let view = testbed.wait(service.client().on_node(|node| node.view())).unwrap();
