@@ -17,7 +17,7 @@ pub(crate) struct StoredPosition {
 }
 
 impl StoredPosition {
-    /// The number of positions in a record. Each takes about 60 characters, or up to 100 if its
+    /// The number of positions in a record. Each takes about 65 characters, or up to 100 if its
     /// schedule is in every kind of trouble at once.
     #[cfg(feature = "tcp")]
     pub(crate) const PLACES: usize = 128;

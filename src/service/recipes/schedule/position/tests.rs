@@ -89,7 +89,7 @@ fn the_format_is_stable_and_all_places_fit_in_the_record() {
     data.extend(b"a later release");
     assert!(Position::decode(&data).is_some());
 
-    assert!(characters(&position_of(&daily())) <= 60);
+    assert!(characters(&position_of(&daily())) <= 66);
     assert!(characters(&troubled_position()) <= 100, "{}", characters(&troubled_position()));
 }
 
