@@ -8,7 +8,8 @@
 mod coding;
 #[cfg(feature = "tcp")]
 mod survey;
-#[cfg(all(test, feature = "tcp"))]
+#[cfg(test)]
+#[cfg(feature = "tcp")]
 mod tests;
 
 use bytes::Bytes;

@@ -249,11 +249,11 @@ impl Deployment {
         self.check_large_znodes()
     }
 
-    /// Each of two survivors would need longer than the wait of its own record.
+    /// Each of two survivors would need longer than the other leaves to better data.
     fn recover_on_slow_disks(&mut self) -> Result<(), String> {
         self.start_with_schedules(4)?;
         self.write_large_znodes()?;
-        self.slow_down_disks();
+        self.slow_down_disks(50);
         let before = self.anchor().record().map_or(0, |record| record.lineages.len());
         self.ledger().borrow_mut().expect_doubt();
         let voters = self.voters(PRODUCTION);
