@@ -71,6 +71,8 @@ fn the_wait_of_an_idle_record_covers_the_leases_and_the_time_between_two_renewal
         assert_eq!(voter.record().idle, Some(seconds(wait)));
         assert_eq!(voter.record().positions, positions(1, true));
         assert_eq!(voter.record().idle_voter, NodeId::new(1));
+        assert!(voter.protocol.has_just_idled(voter.now));
+        assert!(!voter.protocol.is_awaited(voter.now), "there is no successor");
         let writes = voter.writes;
         voter.run(5);
         assert_eq!(voter.writes, writes + 5);

@@ -40,7 +40,7 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
         let view = scene.world.cluster.machines[scene.pod].node().unwrap().view();
         let inherited = view.stat(&Path::new(StoredPosition::PARENT).unwrap()).unwrap().unwrap();
         assert_eq!(inherited.children, 0, "a position is used only once");
-        assert!(!scene.world.anchor().text().unwrap().contains("once"), "it has no path");
+        assert!(!scene.world.anchor().text().unwrap().contains("/at-"), "it has no path");
     }
 }
 

@@ -42,8 +42,8 @@ struct Times {
     checked_until: u64,
     /// Whether the present event has killed an instance that was not idle.
     is_in_doubt: bool,
-    /// Whether the present event has a pause.
-    has_pause: bool,
+    /// The time at which a pause was ordered, if the present event has one.
+    pause_ordered_at: Option<u64>,
     /// The time at which a pause was stored, while it lasts.
     paused_at: Option<u64>,
     failure: Option<String>,
@@ -57,11 +57,11 @@ impl Ledger {
         }
     }
 
-    pub(super) fn order_pause(&mut self, is_paused: bool) {
+    pub(super) fn order_pause(&mut self, is_paused: bool, now: Duration) {
         self.order = Some(is_paused);
         for times in &self.times {
             let mut times = times.lock();
-            times.has_pause = true;
+            times.pause_ordered_at.get_or_insert(WALL_MS.unsigned_abs() + now.as_millis() as u64);
             times.paused_at = None;
         }
     }
@@ -72,7 +72,7 @@ impl Ledger {
         for times in &self.times {
             let mut times = times.lock();
             times.is_in_doubt = false;
-            times.has_pause = false;
+            times.pause_ordered_at = None;
             times.checked_until = times.returned.last().copied().unwrap_or(0);
         }
     }
@@ -130,10 +130,15 @@ impl Times {
         let has_started = self.started.contains(&due);
         // A shutdown can end the only attempt, even between its record and its start.
         let is_cut_off = self.is_at_most_once && !self.returned.contains(&due);
+        let is_in_pause = self.pause_ordered_at.is_some_and(|at| due >= at);
         let is_true = match outcome {
             ScheduleOutcome::Unknown => self.is_in_doubt || (is_cut_off && has_started),
-            ScheduleOutcome::GivenUp => is_cut_off,
-            ScheduleOutcome::Paused => self.has_pause && !has_started,
+            // A leader can start a time of a pause before it learns of that pause. If a shutdown
+            // then interrupts the run, the pause skips a time that has had an attempt.
+            ScheduleOutcome::GivenUp => {
+                is_cut_off || (is_in_pause && !self.returned.contains(&due))
+            }
+            ScheduleOutcome::Paused => is_in_pause && !has_started,
             _ => false,
         };
         if !is_true {

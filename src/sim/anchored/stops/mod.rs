@@ -123,7 +123,7 @@ impl Deployment {
 
     fn set_paused(&mut self, is_paused: bool) -> Result<(), String> {
         let ledger = self.ledger();
-        ledger.borrow_mut().order_pause(is_paused);
+        ledger.borrow_mut().order_pause(is_paused, self.cluster.now);
         self.wait_until("the command is stored", |_| ledger.borrow().order.is_none())
     }
 

@@ -80,7 +80,7 @@ impl Deployment {
         self.wait_for_runs()?;
         self.run_for_up_to(seconds(8))?;
         if is_slow {
-            self.slow_down_disks(25);
+            self.slow_down_disks();
         }
         let survivor = self.pods_of(PRODUCTION)[0];
         self.lose_pods(1);
@@ -165,9 +165,9 @@ impl Deployment {
         self.run_for(seconds(1))
     }
 
-    /// Makes all present and future disks need so many seconds for a copy of the large znodes.
-    pub(super) fn slow_down_disks(&mut self, seconds_per_copy: u64) {
-        self.time_per_byte = Duration::from_micros(seconds_per_copy);
+    /// Makes all present and future disks write 40 kB in a second.
+    fn slow_down_disks(&mut self) {
+        self.time_per_byte = Duration::from_micros(25);
         for machine in &self.cluster.machines {
             machine.disk.limit_throughput(self.time_per_byte);
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Conditions, Deployment, PRODUCTION, seconds};
 use crate::{
     config::RecoveryWait,
+    member::anchor::State,
     sim::{
         anchored::{ensure, recovery::long_wait, scenarios::Script},
         runner::Runner as _,
@@ -249,16 +250,24 @@ impl Deployment {
         self.check_large_znodes()
     }
 
-    /// Each of two survivors would need longer than the other leaves to better data.
-    fn recover_on_slow_disks(&mut self) -> Result<(), String> {
+    /// The founder needs 50 s for its tree, which is longer than the other survivor leaves to
+    /// better data.
+    fn recover_on_a_slow_disk(&mut self) -> Result<(), String> {
         self.start_with_schedules(4)?;
         self.write_large_znodes()?;
-        self.slow_down_disks(50);
         let before = self.anchor().record().map_or(0, |record| record.lineages.len());
         self.ledger().borrow_mut().expect_doubt();
         let voters = self.voters(PRODUCTION);
         self.replace(&voters[..2]);
         self.forget_writes(PRODUCTION);
+        let founder = self.wait("a survivor has won", |world| {
+            let record =
+                world.anchor().record().filter(|record| record.state == State::Founding)?;
+            let ip = |at: &usize| world.cluster.machines[*at].settings().ip;
+            let is_founder = |at: &usize| record.members[0].starts_with(&format!("{}:", ip(at)));
+            world.pods_of(PRODUCTION).into_iter().find(is_founder)
+        })?;
+        self.cluster.machines[founder].disk.limit_throughput(Duration::from_micros(50));
         self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
         let after = self.anchor().record().map_or(0, |record| record.lineages.len());
         ensure(after == before + 1, "a founder was replaced")?;
@@ -306,7 +315,7 @@ const RECOVERIES: &[Script] = scripts! {
     stop_the_survivor_before_a_recovery
     stop_the_survivor_before_a_late_recovery
     start_a_successor_after_the_recovery
-    recover_on_slow_disks
+    recover_on_a_slow_disk
 };
 const FAR_CALL: Duration = Duration::from_millis(300);
 /// The syncs between the decision to found a cluster and its first commit.

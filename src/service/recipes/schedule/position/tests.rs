@@ -115,6 +115,40 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
 }
 
 #[test]
+fn a_position_keeps_the_times_that_ran_early_and_a_change_in_progress() {
+    for numbers in ["50 10 20 0 2 60 70 80 90", "50 0 0 65 0 60", "50 0 0 75 0 60 70"] {
+        let notes = format!("quorate:times {numbers}");
+        let record = Record::new(50, &Stat::default(), notes.as_bytes(), None);
+        let position = Position { record, ..position_of(&daily()) };
+        let read = Position::decode(&position.encode()).unwrap().record;
+        assert_eq!((read.notes(), read.outcomes.has_unlisted_times), (notes.into(), false));
+    }
+}
+
+#[test]
+fn a_call_restores_the_pause_and_the_attempts_and_only_exact_requests() {
+    for is_exact in [false, true] {
+        let mut position = troubled_position();
+        position.commands.request = Some(NOW);
+        let inherited = StoredPosition { key: key("/job"), is_exact, data: position.encode() };
+        let mut testbed = sole_member_with(Some(start_with(inherited)));
+        let service = Service::new(testbed.client(1));
+        let scheduler = Scheduler::new(&service, "/job", daily()).unwrap();
+        testbed.finish(scheduler.define()).unwrap();
+
+        let mut get = |name: &str| testbed.wait(service.get(format!("/job/{name}"))).unwrap();
+        assert_eq!(get("quorate-paused"), Some(Bytes::new()));
+        let has_latest = get("quorate-attempts/latest").is_some();
+        assert_eq!(Count::parse(&get(Count::NAME).unwrap(), has_latest), position.attempts);
+        assert_eq!(get("quorate-run").is_some(), is_exact);
+        assert_eq!(
+            get("quorate-rerun"),
+            position.commands.rerun.filter(|_| is_exact).map(encode_request)
+        );
+    }
+}
+
+#[test]
 fn a_damaged_position_is_refused_or_leaves_a_record_that_works() {
     let data = troubled_position().encode();
     for length in 0..data.len() {
@@ -131,6 +165,18 @@ fn a_damaged_position_is_refused_or_leaves_a_record_that_works() {
             position.record.next_due(&daily(), 0, NOW).unwrap();
             assert!(Position::decode(&position.encode()).is_some());
         }
+    }
+}
+
+fn start_with(position: StoredPosition) -> AnchoredStart {
+    AnchoredStart {
+        positions: vec![position],
+        lineage: Lineage::from_bytes([1; 16]),
+        predecessors: Arc::default(),
+        zxid: Zxid::new(1 << 40),
+        recovery: None,
+        inherited: 0,
+        downtime: None,
     }
 }
 
@@ -175,15 +221,7 @@ fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_conti
     for is_exact in [false, true] {
         let data = position_of(&daily()).encode();
         let inherited = StoredPosition { key: key("/job"), is_exact, data };
-        let mut testbed = sole_member_with(Some(AnchoredStart {
-            positions: vec![inherited.clone()],
-            lineage: Lineage::from_bytes([1; 16]),
-            predecessors: Arc::default(),
-            zxid: Zxid::new(1 << 40),
-            recovery: None,
-            inherited: 0,
-            downtime: None,
-        }));
+        let mut testbed = sole_member_with(Some(start_with(inherited.clone())));
         let service = Service::new(testbed.client(1));
         let mut survey_after = |path: &str, data: Bytes| {
             testbed.wait(service.put(path, data)).unwrap();
