@@ -190,7 +190,10 @@ impl Deployment {
             let earlier_commit = mem::replace(&mut commit, status.commit);
             // A survivor that leaves may hand over to the returning victim before it takes a write.
             let moves_on = world.is_stopping(survivor) && commit > earlier_commit;
-            if world.poll_write(survivor, bytes, &mut write) || moves_on {
+            // One that has won the tie during its shutdown is the last voter, and serves nothing.
+            let idle_voter = world.anchor().record().and_then(|record| record.idle_voter);
+            let idles = world.is_stopping(survivor) && idle_voter == Some(status.id);
+            if world.poll_write(survivor, bytes, &mut write) || moves_on || idles {
                 written_at = world.cluster.now;
             }
             if world.cluster.now > written_at + BOUND {
