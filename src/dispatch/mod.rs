@@ -6,13 +6,13 @@
 //! - `ids` identifies the owners of requests.
 //! - `sessions` numbers the writes of each session, and sends its keep-alives.
 //! - `routes` maps the tickets and watches of the endpoint to their owners.
-//! - `follows` and `recipes` run followers, contenders and observers.
+//! - `follows` and `contenders` run followers, contenders and observers.
 //! - `dispatcher` takes the calls, and delivers the outputs.
 
+mod contenders;
 mod dispatcher;
 mod follows;
 pub(crate) mod ids;
-mod recipes;
 pub(crate) mod routes;
 pub(crate) mod sessions;
 

@@ -15,7 +15,7 @@ use super::{
     Operation, Term,
     inner::Latch,
     job::{Call, Kind, check_released},
-    recipes::Request,
+    recipes::ClaimRequest,
 };
 use crate::{
     client::{Client, Completion, Error},
@@ -90,7 +90,7 @@ struct Campaign {
 
 impl Candidate {
     /// Starts to campaign. The result completes once it is known whether this instance leads.
-    pub(super) fn join(mut request: Request, path: Path) -> Completion<Self> {
+    pub(super) fn join(mut request: ClaimRequest, path: Path) -> Completion<Self> {
         let client = request.service.client().clone();
         let is_unfit = request.service.inner.fitness.lost(&path);
         let is_queued = Latch::new();

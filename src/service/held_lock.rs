@@ -5,7 +5,7 @@ use std::fmt;
 use super::{
     Term,
     job::{Call, JobGuard, Kind, check_released},
-    recipes::Request,
+    recipes::ClaimRequest,
 };
 use crate::{
     client::{Completion, Error, completion::Promise},
@@ -65,7 +65,7 @@ pub struct HeldLock {
 
 impl HeldLock {
     /// Waits for the lock that `request` describes.
-    pub(super) async fn acquire(request: Request) -> Result<Self, Error> {
+    pub(super) async fn acquire(request: ClaimRequest) -> Result<Self, Error> {
         let mut call = Call::new(request, Kind::Lock);
         let mut job = call.acquire().await?;
         job.enter_enclosing_jobs();

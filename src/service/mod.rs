@@ -59,11 +59,11 @@ mod name;
 #[doc(hidden)]
 pub mod operating;
 mod operation;
-mod recovery;
 mod registration;
 mod registry;
 mod releases;
 mod reporter;
+mod retry;
 mod session;
 mod shutdown;
 mod snapshots;

@@ -21,7 +21,7 @@ use super::{
     hidden::{deleted, found_missing, is_denied},
     inner::Inner,
     parse_path,
-    recovery::Recovery,
+    retry::Retrier,
     writes::{Origin, Plan},
 };
 use crate::{
@@ -378,20 +378,20 @@ impl Reconciler {
     /// Writes the znode whenever it is missing or has old data. Fails if the first write is refused
     /// or the service is closed, and returns `Ok` once the service has been dropped.
     async fn maintain(&mut self) -> Result<(), Error> {
-        let mut recovery = None;
+        let mut retrier = None;
         while let Some(service) = self.service.upgrade() {
             let revision = self.entry.state.lock().target().clone();
             let number = revision.number;
             match self.write(&service, revision).await {
-                Ok(()) => recovery = None,
+                Ok(()) => retrier = None,
                 // The znode was lost, and cannot be created again for now.
                 Err(error) if self.entry.state.lock().is_written(number) => {
-                    let recovery = recovery.get_or_insert_with(|| {
-                        Recovery::of_registration(&service, &self.entry.parent)
+                    let retrier = retrier.get_or_insert_with(|| {
+                        Retrier::of_registration(&service, &self.entry.parent)
                     });
                     // An update must not wait for the delay, and its data may be small enough.
                     let updated = self.entry.wait_until(EntryState::has_update);
-                    or(recovery.retry(error), updated.map(Ok)).await?;
+                    or(retrier.retry(error), updated.map(Ok)).await?;
                     continue;
                 }
                 Err(error) => {

@@ -28,8 +28,8 @@ use crate::{
         },
     },
     dispatch::{
+        contenders::Recipes,
         follows::Follows,
-        recipes::Recipes,
         routes::{Routed, Routes, Waiter, Watching},
         sessions::session_over_error,
     },

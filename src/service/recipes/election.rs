@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Request;
+use super::ClaimRequest;
 use crate::{
     client::{Completion, Error, state::followed::Scope},
     recipes::layout::{Role, sequence},
@@ -205,8 +205,8 @@ impl Service {
     }
 
     /// Returns the request to campaign at `path`, with `data` in the candidate's znode.
-    pub(super) fn candidacy(&self, path: &str, data: Bytes) -> Request {
-        Request {
+    pub(super) fn candidacy(&self, path: &str, data: Bytes) -> ClaimRequest {
+        ClaimRequest {
             data,
             role: Some(reporter::Role::Leadership),
             ..self.queue(path, Role::Candidate)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::{
-    Attempt, Claim, Recipe, Request,
+    Attempt, Claim, ClaimRequest, Recipe,
     definition::{conflict, is_marker},
 };
 use crate::{
@@ -139,8 +139,8 @@ impl Service {
     }
 
     /// Returns the request to contend at `path` in `role`.
-    pub(super) fn queue(&self, path: &str, role: Role) -> Request {
-        Request::new(self, parse_path(path).map(|path| Queue { path, role }))
+    pub(super) fn queue(&self, path: &str, role: Role) -> ClaimRequest {
+        ClaimRequest::new(self, parse_path(path).map(|path| Queue { path, role }))
     }
 }
 
@@ -159,7 +159,7 @@ impl Service {
 /// ```
 #[derive(Clone)]
 #[must_use = "it acquires nothing until `run` or `acquire` is called"]
-pub struct Lock(pub(super) Request);
+pub struct Lock(pub(super) ClaimRequest);
 
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.

@@ -57,8 +57,8 @@ use super::{
     inner::{Inner, Latch},
     job::JobGuard,
     meter::{Counted, Meter, Metric},
-    recovery::{Recovery, Wait},
     reporter,
+    retry::{Retrier, Wait},
     writes::{Origin, Plan, WithdrawOnDrop},
 };
 use crate::{
@@ -90,7 +90,7 @@ pub(super) trait Recipe: Send + Sync {
 
 /// A recipe, together with the options of one call.
 #[derive(Clone)]
-pub(super) struct Request {
+pub(super) struct ClaimRequest {
     pub(super) service: Service,
     /// The recipe, or the error in its arguments.
     recipe: Result<Arc<dyn Recipe>, Error>,
@@ -104,7 +104,7 @@ pub(super) struct Request {
     pub(super) on_blocked: Option<Latch<()>>,
 }
 
-impl Request {
+impl ClaimRequest {
     fn new(service: &Service, recipe: Result<impl Recipe + 'static, Error>) -> Self {
         let recipe = recipe.map(|recipe| Arc::new(recipe) as Arc<dyn Recipe>);
         Self {
@@ -150,7 +150,7 @@ impl Request {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
         let _waiter = self.count_as_waiter();
-        let _wait = Recovery::new(&self.service, self.role(&*recipe), recipe.path()).wait();
+        let _wait = Retrier::new(&self.service, self.role(&*recipe), recipe.path()).wait();
         service.fitness.regained(&self.job_path()?).until(service.closing.wait()).await
     }
 
@@ -163,8 +163,8 @@ impl Request {
         let _waiter = meter.as_ref().map(|meter| meter.count(&WAITERS));
         let start = service.client.now();
         let role = self.role(&*recipe);
-        let recovery = Recovery::new(&self.service, role, recipe.path());
-        let wait = Arc::new(recovery.wait());
+        let retrier = Retrier::new(&self.service, role, recipe.path());
+        let wait = Arc::new(retrier.wait());
 
         let acquire = async {
             loop {
@@ -189,7 +189,7 @@ impl Request {
                     Err(error @ Error::NotAcquired { .. }) => return Err(error),
                     Err(error) => {
                         service.check_open()?;
-                        recovery.retry(error).await?;
+                        retrier.retry(error).await?;
                     }
                 }
             }
@@ -290,7 +290,7 @@ pub(super) struct Attempt {
     timeout: Option<Timeout>,
     /// The record by which the service warns of a long wait. `None` if the recipe runs no job.
     wait: Option<Arc<Wait>>,
-    /// See [`Request::on_blocked`].
+    /// See [`ClaimRequest::on_blocked`].
     on_blocked: Option<Latch<()>>,
     /// The latest transaction that creates a claim. It has no timeout, so the transactions of
     /// cancelled calls would otherwise pile up during an outage.

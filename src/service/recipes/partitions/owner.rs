@@ -21,9 +21,9 @@ use crate::{
         job::{JobGuard, check_released},
         meter::Metric,
         operating::{FailedJob, PARTITIONS_MARKER},
-        recipes::{Attempt, Claim, Recipe, Request, definition::foreign},
-        recovery::Recovery,
+        recipes::{Attempt, Claim, ClaimRequest, Recipe, definition::foreign},
         reporter::Role,
+        retry::Retrier,
     },
     task::Until,
 };
@@ -101,7 +101,7 @@ pub(super) enum Exit<T> {
 /// The task for one partition that the plan gives this instance.
 pub(super) struct Task<'a> {
     pub(super) member: &'a GroupMember,
-    pub(super) request: Request,
+    pub(super) request: ClaimRequest,
     pub(super) partition: u32,
     /// Set when the partition is taken away.
     pub(super) revoked: Latch<()>,
@@ -118,7 +118,7 @@ impl Task<'_> {
         start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
     ) -> Result<(), Exit<T>> {
         let GroupMember { service, paths, supervisor, meter, .. } = self.member;
-        let recovery = Recovery::new(service, Role::Membership, &paths.root);
+        let retrier = Retrier::new(service, Role::Membership, &paths.root);
         let mut is_first_term = true;
         let mut streak = Streak::default();
         while let Some(mut guard) = self.acquire().await.map_err(Exit::Failed)? {
@@ -134,7 +134,7 @@ impl Task<'_> {
                 Ok(output) => output,
                 // The job could not be started.
                 Err(error) => {
-                    let retry = recovery.retry(error).until(self.revoked.wait());
+                    let retry = retrier.retry(error).until(self.revoked.wait());
                     if let Ok(Err(error)) = retry.await {
                         return Err(Exit::Failed(error));
                     }

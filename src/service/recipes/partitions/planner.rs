@@ -20,7 +20,7 @@ use crate::{
     client::Error,
     op::{Check, Guard, Op, Relation, Txn},
     service::{
-        Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, recovery::Recovery,
+        Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, retry::Retrier,
         snapshots::Znodes,
     },
     task::Until,
@@ -28,7 +28,7 @@ use crate::{
 
 pub(super) struct Planner<'a> {
     pub(super) service: &'a Service,
-    pub(super) recovery: &'a Recovery,
+    pub(super) retrier: &'a Retrier,
     pub(super) paths: &'a Paths,
     pub(super) options: &'a Partitioning,
     /// The term of the membership.
@@ -45,7 +45,7 @@ impl Planner<'_> {
     /// older ones have stalled.
     pub(super) async fn run(self) -> Result<(), Error> {
         // The first change of each is its initial value.
-        let loading = self.recovery.wait();
+        let loading = self.retrier.wait();
         self.plan.changed().await?;
         self.count.changed().await?;
         self.members.changed().await?;
@@ -64,7 +64,7 @@ impl Planner<'_> {
             let members = roster(&znodes);
             let Some(rank) = members.iter().position(|member| member.name == own.name()) else {
                 // The followed list does not show this member's own znode.
-                let _wait = self.recovery.wait();
+                let _wait = self.retrier.wait();
                 self.changed().await?;
                 continue;
             };
@@ -140,14 +140,14 @@ impl Planner<'_> {
     }
 
     async fn write(&self, txn: Txn) -> Result<(), Error> {
-        let _wait = self.recovery.wait();
+        let _wait = self.retrier.wait();
         match self.term.txn(txn).await {
             Ok(_) => Ok(()),
             // Another planner was faster, or the group was deleted. The followers will show it.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
                 self.service.sleep(RETRY_DELAY).await
             }
-            Err(error) => self.recovery.retry(error).await,
+            Err(error) => self.retrier.retry(error).await,
         }
     }
 

@@ -23,7 +23,7 @@ use crate::{
     op::{Check, CreateMode, Guard, Op, Relation, Txn},
     path::Path,
     service::{
-        Followed, Service, Term, recipes::Attempt, recovery::Recovery, snapshots::Znodes,
+        Followed, Service, Term, recipes::Attempt, retry::Retrier, snapshots::Znodes,
         writes::Origin,
     },
     task::Until,
@@ -137,7 +137,7 @@ impl Presence {
 /// this member's presence for that of a failed predecessor, but this member is still running.
 pub(super) async fn end_probations(
     service: &Service,
-    recovery: &Recovery,
+    retrier: &Retrier,
     term: &Term,
     members: Followed<Znodes>,
 ) -> Result<Infallible, Error> {
@@ -170,7 +170,7 @@ pub(super) async fn end_probations(
 
         for write in writes {
             match write.await {
-                Err(error) if !error.is_no_node() => recovery.retry(error).await?,
+                Err(error) if !error.is_no_node() => retrier.retry(error).await?,
                 // A znode that is gone belonged to a member that has left, or is proven.
                 _ => {}
             }

@@ -19,7 +19,7 @@ use self::{
     queue::{Key, Part, place_prefix},
 };
 use super::{
-    Attempt, Claim, Lock, Recipe, Request, check_range,
+    Attempt, Claim, ClaimRequest, Lock, Recipe, check_range,
     definition::{Definition, Size, conflict},
 };
 use crate::{
@@ -69,7 +69,7 @@ impl Service {
     fn permits_at(&self, path: &str, limit: u32, count: u32) -> Lock {
         let semaphore =
             parse_path(path).and_then(|path| Semaphore::new(self.layout, path, limit, count));
-        Lock(Request::new(self, semaphore))
+        Lock(ClaimRequest::new(self, semaphore))
     }
 
     /// Sets the limit of the semaphore at `path`, for current waiters and all later callers.

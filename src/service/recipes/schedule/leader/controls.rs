@@ -68,12 +68,12 @@ impl Controls {
         &self,
         scheduler: &Scheduler,
     ) -> T {
-        let Scheduler { service, recovery, .. } = scheduler;
+        let Scheduler { service, retrier, .. } = scheduler;
         let subjects = || match self.paused.latest() {
             Some(_) => vec![self.paused.subject()],
             None => Vec::new(),
         };
-        recheck(service.client(), REST_INTERVAL, subjects, |error| recovery.report(error)).await
+        recheck(service.client(), REST_INTERVAL, subjects, |error| retrier.report(error)).await
     }
 
     pub(super) async fn changed(&self) -> Result<(), Error> {

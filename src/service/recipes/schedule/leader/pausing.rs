@@ -86,14 +86,14 @@ impl Leader<'_> {
 
     /// Returns whether the znode of the pause still pauses the schedule, and notes its command.
     async fn read_pause(&mut self) -> Result<bool, Error> {
-        let Scheduler { service, paths, recovery, .. } = self.scheduler;
+        let Scheduler { service, paths, retrier, .. } = self.scheduler;
         self.pausing.resumption = None;
         let (command, stat) = match service.inner.read(paths.paused.clone()).await {
             Ok(Some(znode)) => znode,
             Ok(None) => return Ok(false),
             // The pause may be over, but running the job during a pause could do more harm.
             Err(error) if matches!(error.op_cause(), Some(OpError::NoAuth { .. })) => {
-                recovery.report(&error);
+                retrier.report(&error);
                 return Ok(true);
             }
             Err(error) => return Err(error),

@@ -134,7 +134,7 @@ impl Leader<'_> {
     /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
     /// That ends the fence of the last run, and yields the fence and the token of the next.
     pub(super) async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
-        let _wait = self.scheduler.recovery.wait();
+        let _wait = self.scheduler.retrier.wait();
         let written = loop {
             match self.guard.term().txn(txn.clone()).await {
                 // A full disk must not make the job run again and again.
@@ -156,9 +156,9 @@ impl Leader<'_> {
 
     /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
     pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
-        let Scheduler { service, recovery, .. } = self.scheduler;
+        let Scheduler { service, retrier, .. } = self.scheduler;
         let unfit = service.inner.fitness.lost(&self.scheduler.path);
-        match recovery.retry(error.clone()).until(unfit).await {
+        match retrier.retry(error.clone()).until(unfit).await {
             Ok(result) => result,
             Err(()) => Err(error),
         }

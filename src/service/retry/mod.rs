@@ -3,7 +3,7 @@
 //! **A job that is due, and that nobody else holds, runs unless it is paused or drained. Otherwise
 //! its call ends with an error, or a warning names its path and the cause.**
 //!
-//! A recipe therefore passes each error that it cannot resolve to [`Recovery::retry`], and holds a
+//! A recipe therefore passes each error that it cannot resolve to [`Retrier::retry`], and holds a
 //! [`Wait`] while it waits for a request that has no timeout. A registration that has to be created
 //! again follows the same rule.
 
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The handler for the failed requests of one retry loop.
-pub(super) struct Recovery {
+pub(super) struct Retrier {
     service: Arc<Inner>,
     job: Arc<Job>,
     /// The most lasting cause that is waited out. Any other ends the call.
@@ -76,7 +76,7 @@ enum Cause {
     NotPolled,
 }
 
-impl Recovery {
+impl Retrier {
     /// Creates the handler for a job whose claim has this `role` and `path`.
     pub(super) fn new(service: &Service, role: Role, path: &Path) -> Self {
         let is_lock = matches!(role, Role::Lock(_));
