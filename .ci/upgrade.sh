@@ -2,8 +2,8 @@
 # .ci/upgrade.sh 0.1|0.2|0.3|0.4|0.5|0.6|0.7
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
-# then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
-# clients of both releases against them. From 0.5 on, instances of both also share a schedule.
+# then rolls them back. From 0.2 on, also does so with `Member`s (tests/programs/service), and runs
+# remote clients of both releases against them. From 0.5 on, instances of both also share a schedule.
 #
 # It uses the debug build of this tree, and compiles the library of the release without optimization.
 set -euo pipefail

@@ -19,7 +19,7 @@ PRE_STOP = [
 
 
 def first_start(world):
-    """With `examples/service` itself: founders wait for each other, and a learner can leave."""
+    """With `tests/programs/service` itself: founders wait for each other; a learner can leave."""
     def start_service(pod, *arguments):
         pod.in_dns = True
         listen = f"0.0.0.0:{MEMBER_PORT}"

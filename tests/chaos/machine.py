@@ -143,7 +143,7 @@ class Machine:
     # The process
 
     def spawn(self, *command, **environment):
-        """Starts a program, with the variables that the worker and `examples/service` read."""
+        """Starts a program, with the variables that the worker and `tests/programs/service` read."""
         self._read_log()
         self._latest = {}
         self.started = now()

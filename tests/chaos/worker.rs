@@ -11,13 +11,13 @@
 //! | `FILL_MIB` | the amount of data that `fill` writes |
 //! | `TTL_MS`, `RECLAIM` | for a member, `session_ttl` and `reclaim_session` |
 //! | `LEAVE` | if set, a member leaves the cluster when it stops |
-//! | `SECRET_FILE`, `PROBES` | for a member, as in `examples/service` |
+//! | `SECRET_FILE`, `PROBES` | for a member, as in `tests/programs/service` |
 //!
 //! SIGTERM stops the worker, SIGUSR1 prints the appended values, and SIGUSR2 stops the counters.
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a program does I/O")]
 
-#[path = "../../examples/service/src/probes.rs"]
+#[path = "../programs/service/src/probes.rs"]
 mod probes;
 
 use std::{

@@ -1,4 +1,4 @@
-//! Clusters of real processes, each an `examples/member`, under load.
+//! Clusters of real processes, each a `tests/programs/member`, under load.
 //!
 //! `QUORATE_SEED=7 cargo test --workspace --all-features --test processes` repeats the choices of a
 //! run, but not its timing.

@@ -3,7 +3,7 @@
 use crate::{Finding, source::Source};
 
 /// Files in the directories of tests that may measure time, with the reason.
-const EXEMPT: [(&str, &str); 9] = [
+const EXEMPT: [(&str, &str); 11] = [
     ("anchors/tests/bucket/", "tokio's clock is paused"),
     ("examples/embedding/tests/many_hosts.rs", "tokio's clock is paused"),
     ("examples/embedding/tests/simulation.rs", "turmoil's clock is virtual"),
@@ -12,6 +12,8 @@ const EXEMPT: [(&str, &str); 9] = [
     ("tests/fixtures/bench/", "benchmarks"),
     ("tests/fixtures/restarts.rs", "it reports a time to a benchmark"),
     ("tests/platforms/", "a program"),
+    ("tests/programs/member/", "a program"),
+    ("tests/programs/service/src/", "a program"),
     ("tests/upgrade/", "a program"),
 ];
 

@@ -44,7 +44,7 @@ def free_addresses(count):
 
 
 class Cluster:
-    """Three processes of examples/service. The `with` block ends by checking their health and killing them."""
+    """Three processes of tests/programs/service. The `with` block ends by checking their health and killing them."""
 
     def __init__(self, build):
         self.first_build = build
