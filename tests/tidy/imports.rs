@@ -226,7 +226,7 @@ fn row(module: &str) -> Option<usize> {
 }
 
 /// Returns the module path of a file.
-fn place(path: &str) -> Vec<String> {
+pub(super) fn place(path: &str) -> Vec<String> {
     let inside = path.trim_start_matches("src/").trim_end_matches(".rs");
     let mut parts: Vec<String> = inside.split('/').map(str::to_owned).collect();
     if matches!(parts.last().map(String::as_str), Some("mod" | "lib")) {
@@ -268,8 +268,13 @@ fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
     found
 }
 
-/// Collects the leaves of a `use` tree.
-fn tree(file: &Source, at: &mut usize, prefix: &[String], leaves: &mut Vec<(Vec<String>, usize)>) {
+/// Collects the leaves of a `use` tree, with their lines. `at` ends behind the tree.
+pub(super) fn tree(
+    file: &Source,
+    at: &mut usize,
+    prefix: &[String],
+    leaves: &mut Vec<(Vec<String>, usize)>,
+) {
     let mut path = prefix.to_vec();
     let line = file.line(*at);
     loop {
@@ -297,7 +302,8 @@ fn tree(file: &Source, at: &mut usize, prefix: &[String], leaves: &mut Vec<(Vec<
     leaves.push((path, line));
 }
 
-fn straight(file: &Source, start: usize) -> Vec<String> {
+/// Returns the path without braces that begins at `start`, such as `a::b::C`.
+pub(super) fn straight(file: &Source, start: usize) -> Vec<String> {
     let mut path = vec![file.word(start).to_owned()];
     let is_name = |word: &str| word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let mut at = start + 1;

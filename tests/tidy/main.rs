@@ -5,6 +5,7 @@
 
 mod guarantees;
 mod habits;
+mod hidden_paths;
 mod imports;
 mod invariants;
 mod manual;
@@ -84,11 +85,14 @@ fn all_code() -> &'static [Source] {
     &CODE
 }
 
+/// Returns the pages, the scripts of CI, and the manifests and settings of the published packages.
 fn documents() -> Vec<Source> {
     let entries = fs::read_dir(root()).expect("the root can be read");
     let mut found = files("src", &[".md"]);
     found.extend(files("docs", &[".md"]));
-    found.extend(files("benches", &[".md"]));
+    for folder in ["benches", "examples", "tests", "tools"] {
+        found.extend(files(folder, &[".md"]));
+    }
     found.extend(files(".ci", &[""]));
     found.extend(files("cli", &[".md", ".toml"]));
     found.extend(files("anchors", &[".md", ".toml"]));
@@ -146,6 +150,15 @@ fn quotations_are_true() {
     let read = |path: &str| fs::read_to_string(root().join(path)).ok();
     let pages = documents().into_iter().filter(|page| page.path.ends_with(".md"));
     report(pages.flat_map(|page| quotations::untrue(&page, read)).collect());
+}
+
+#[test]
+fn examples_use_documented_paths() {
+    let hidden: Vec<_> = core().iter().flat_map(hidden_paths::declared).collect();
+    assert!(hidden.len() > 100, "the hidden paths were not found");
+    let documents = documents();
+    let examples = all_code().iter().chain(&documents).filter_map(hidden_paths::examples);
+    report(examples.flat_map(|example| hidden_paths::used(&example, &hidden)).collect());
 }
 
 #[test]
@@ -208,7 +221,7 @@ fn no_test_passes_by_skipping_itself() {
 
 #[test]
 fn programs_print_the_sentence_of_an_error() {
-    let folders = ["cli/", "examples/", "benches/", "tools/"];
+    let folders = ["cli/", "examples/", "benches/", "tests/programs/", "tools/"];
     let is_program = |file: &&Source| folders.iter().any(|folder| file.path.starts_with(folder));
     report(all_code().iter().filter(is_program).flat_map(texts::mains).collect());
 }
