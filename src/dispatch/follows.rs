@@ -1,10 +1,15 @@
 //! Keeps followed paths up to date (docs/design/service.md, "Followers").
 //!
-//! A follower is loaded only from a tree that has caught up with the leader. When its watch ends,
-//! it is loaded again before any further response is delivered.
+//! A *follower* here is the local copy behind `Service::follow` and similar calls, and not a Raft
+//! follower. Its *cell* is the state that the host shares with its handles. To *load* a follower is
+//! to give it a snapshot, and a watch whose events are then recorded in a *feed*.
 //!
-//! Each follower starts as a group of one, with its own watch and snapshot. Groups that follow the
-//! same znodes are merged when their watches have delivered the same transaction, so that later
+//! A follower is loaded only from a tree that has caught up with the leader, which a linearizable
+//! read, the *barrier*, ensures. When its watch ends, it is loaded again before any further
+//! response is delivered.
+//!
+//! Each follower starts as a *group* of one, with its own watch and snapshot. Groups that follow
+//! the same znodes are merged when their watches have delivered the same transaction, so that later
 //! changes are recorded only once.
 
 mod checks;
@@ -57,28 +62,31 @@ pub(super) struct Follows {
     barriers: BTreeMap<Ticket, Vec<u64>>,
     /// Groups whose barrier or watch failed. They are retried at the next tick.
     retries: Vec<u64>,
-    /// Groups that are to be loaded again, and when.
+    /// The groups that are to be loaded again, each with the due time.
     reloads: BTreeMap<u64, Duration>,
+    /// The schedule of the periodic checks for changes that an ACL hides.
     checks: Checks,
     /// The notifications for the changes in this batch of outputs.
     pending_wakeups: Vec<Notify>,
-    /// Whether this node has caught up with a leader since it started. Never set on remote clients.
-    caught_up: bool,
+    /// Whether this node has caught up with a leader since it started, so that its tree is not the
+    /// empty one of a joining member. Never set on remote clients, which have no tree.
+    has_caught_up: bool,
 }
 
 /// The followers that share one watch.
 struct Group {
-    /// Invariant: there is at least one.
+    /// The cells by their ids. Invariant: there is at least one.
     cells: BTreeMap<u64, Arc<FollowedCell>>,
     /// Identifies the followed znodes. Groups have the same number if they have the same path,
     /// scope and identities, and only those can be merged.
     selection: u64,
+    /// `None` until the group is loaded, and again after its watch has ended or was refused.
     watch: Option<WatchId>,
     /// The changes after the last snapshot, once there is one.
     feed: Option<Arc<Feed>>,
-    /// Whether the watch has caught up after the first snapshot. Until then, responses to a remote
-    /// client can overtake its events.
-    is_loaded: bool,
+    /// Whether the watch has caught up after its first snapshot. Until then, responses to a remote
+    /// client can overtake its events. On a member, this holds as soon as the group is loaded.
+    is_in_sync: bool,
     /// Whether a remote client has requested a new snapshot for the same watch.
     is_reloading: bool,
     check: GroupCheck,
@@ -97,11 +105,12 @@ impl Follows {
             reloads: BTreeMap::new(),
             checks: Checks::default(),
             pending_wakeups: Vec::new(),
-            caught_up: false,
+            has_caught_up: false,
         }
     }
 
-    /// Adopts new followers, and those of the previous node. Returns whether there were any.
+    /// Takes over the followers that handles have created, and those that the previous node of this
+    /// member has handed back. Returns whether there were any.
     pub(super) fn adopt(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let cells = mem::take(&mut *self.shared.followed.lock());
         if cells.is_empty() {
@@ -111,9 +120,11 @@ impl Follows {
         // The groups that may be loaded only once the endpoint has caught up.
         let mut waiting = Vec::new();
         for (id, cell) in cells.into_iter().filter(|(_, cell)| !cell.is_dropped()) {
-            let is_local = cell.freshness == Freshness::Local || Mutant::FollowsEmptyTree.active();
+            // With `Freshness::Local`, the caller accepts the tree as it is.
+            let accepts_any_tree =
+                cell.freshness == Freshness::Local || Mutant::FollowsEmptyTree.active();
             self.add_group(cell);
-            if is_local {
+            if accepts_any_tree {
                 self.arm(id, endpoint, routes);
             } else {
                 waiting.push(id);
@@ -158,13 +169,16 @@ impl Follows {
         let cell = group.any_cell();
         let has_new_acl = || changes.events.iter().any(|event| event.kind == EventKind::AclChanged);
         if cell.scope != Scope::Value && (is_readable_again || has_new_acl()) {
-            // No event reports the znodes that were deleted while they were unreadable.
+            // No event reports the znodes that were deleted while they were unreadable. A single
+            // value needs no reload, because the event itself has its data.
             self.reloads.insert(id, routes.now.saturating_add(RELOAD_DELAY));
         }
 
         let zxid = changes.zxid;
         let is_recorded = cell.record(feed, changes.into_changes(), &mut self.pending_wakeups);
-        if is_recorded && group.is_loaded && !group.is_reloading {
+        // Only a group that is exactly at this transaction can be merged. The snapshot of any other
+        // may be newer, or is about to be replaced.
+        if is_recorded && group.is_in_sync && !group.is_reloading {
             let selection = group.selection;
             self.try_merge(id, selection, zxid, endpoint, routes);
         }
@@ -207,6 +221,8 @@ impl Follows {
         let path = &group.any_cell().path;
         let has_path = znodes.iter().any(|znode| znode.path == *path);
         group.load(zxid, Some(&Snapshot::Znodes(Arc::new(znodes))));
+        // A member omits unreadable znodes, so only a check can tell whether a missing path is
+        // absent or unreadable.
         if has_path {
             group.set_denial(None);
         } else {
@@ -215,13 +231,20 @@ impl Follows {
         self.schedule_check(id, now);
     }
 
-    /// Reports that the watch of a group has caught up after its snapshot.
-    pub(super) fn set_loaded(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    /// Records that the watch of a group has caught up after its snapshot, and completes the calls
+    /// that wait for the first value.
+    pub(super) fn set_in_sync(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        if mem::replace(&mut group.is_loaded, true) {
+        if mem::replace(&mut group.is_in_sync, true) {
             return;
         }
-        // An application looks for a denial right after its call, which must wait for the answer.
+        // An application may call `Followed::error` as soon as its call completes. If the path may
+        // be unreadable, the call therefore waits for a check.
         if group.check.may_be_denied && group.any_cell().is_checked {
             group.check.delays_calls = true;
             self.start_check(id, endpoint, routes);
@@ -230,8 +253,8 @@ impl Follows {
         }
     }
 
-    /// Wakes the readers that wait for a change. If each transaction did that, the same readers
-    /// could be woken again for each transaction of a batch.
+    /// Wakes the readers that wait for a change. This runs once for each batch of outputs, so that
+    /// a reader is not woken for each transaction in it.
     pub(super) fn wake(&mut self) {
         cost::count(Unit::Change, self.pending_wakeups.len());
         for changed in self.pending_wakeups.drain(..) {
@@ -252,9 +275,10 @@ impl Follows {
         }
         for id in self.barriers.remove(&ticket).unwrap_or_default() {
             match &result {
-                Err(error) if self.shared.is_remote() => self.failed(id, error.clone()),
+                // A remote client has no tree to fall back on.
+                Err(error) if self.shared.is_remote() => self.load_failed(id, error.clone()),
                 // The tree may still be empty, so the group must not be loaded from it.
-                Err(_) if !self.caught_up => self.retries.push(id),
+                Err(_) if !self.has_caught_up => self.retries.push(id),
                 // A node that has caught up once may load from its own tree even after an error.
                 _ => self.arm(id, endpoint, routes),
             }
@@ -264,12 +288,13 @@ impl Follows {
     /// Records that this node has applied a request of its own, and so everything before it. The
     /// followers of the previous node are loaded now, because they must reflect that request.
     pub(super) fn set_caught_up(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        if self.caught_up || self.shared.is_remote() {
+        if self.has_caught_up || self.shared.is_remote() {
             return;
         }
-        self.caught_up = true;
-        let loaded = self.groups.iter().filter(|(_, group)| group.any_cell().version() > 0);
-        let ids: Vec<u64> = loaded.map(|(&id, _)| id).collect();
+        self.has_caught_up = true;
+        // A cell has a version above 0 once it has been loaded, here by the previous node.
+        let with_value = self.groups.iter().filter(|(_, group)| group.any_cell().version() > 0);
+        let ids: Vec<u64> = with_value.map(|(&id, _)| id).collect();
         for id in ids {
             self.arm(id, endpoint, routes);
         }
@@ -287,7 +312,8 @@ impl Follows {
     }
 
     /// Handles a failed load. A new follower reports the error, and others keep their last value.
-    pub(super) fn failed(&mut self, id: u64, error: Error) {
+    pub(super) fn load_failed(&mut self, id: u64, error: Error) {
+        // If a call waits for too long, the service's warning names this error as the cause.
         self.shared.retried.record(error.clone(), self.shared.clock.now());
         self.forget_watch(id);
         if matches!(error, Error::Submit(SubmitError::Overloaded { .. })) {
@@ -295,6 +321,8 @@ impl Follows {
         }
         if let Some(group) = self.groups.get(&id) {
             for cell in group.cells.values() {
+                // Only the first result counts, so this does not affect a follower that has a
+                // value.
                 cell.set_loaded(Err(error.clone()));
             }
             self.retries.push(id);
@@ -310,8 +338,9 @@ impl Follows {
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let mut retry = mem::take(&mut self.retries);
         retry.retain(|id| self.groups.contains_key(id));
-        if self.caught_up && !endpoint.has_leader() {
-            // Without a quorum, the local tree is the newest state that can be known.
+        if self.has_caught_up && !endpoint.has_leader() {
+            // Without a quorum no barrier can complete, and the local tree is the newest state that
+            // can be known.
             for id in mem::take(&mut self.barriers).into_values().flatten().chain(retry) {
                 self.arm(id, endpoint, routes);
             }
@@ -342,10 +371,12 @@ impl Follows {
     /// Adds a group that has only `cell`, and no watch yet.
     fn add_group(&mut self, cell: Arc<FollowedCell>) {
         let id = cell.id;
+        // Reuse the selection of a group that follows the same znodes, so that the two can be
+        // merged.
         let same_path = self.by_path.range((cell.path.clone(), 0)..=(cell.path.clone(), u64::MAX));
         let mut others = same_path.map(|(_, other)| &self.groups[other]);
-        let same = others.find(|other| other.any_cell().follows_same_as(&cell));
-        let selection = same.map_or(id, |same| same.selection);
+        let equivalent = others.find(|other| other.any_cell().follows_same_as(&cell));
+        let selection = equivalent.map_or(id, |other| other.selection);
 
         self.by_path.insert((cell.path.clone(), id));
         self.group_of.insert(id, id);
@@ -355,7 +386,7 @@ impl Follows {
             selection,
             watch: None,
             feed: None,
-            is_loaded: false,
+            is_in_sync: false,
             is_reloading: false,
         };
         self.groups.insert(id, group);
@@ -376,15 +407,17 @@ impl Follows {
 
     /// Moves the followers of one group to another that has recorded the same last transaction.
     fn merge(&mut self, from: u64, to: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        // The moved followers still need their pending reload.
         if let Some(&at) = self.reloads.get(&from) {
             self.reloads.entry(to).or_insert(at);
         }
         let Group { cells, check, .. } = self.remove_group(from, endpoint, routes);
         cost::count(Unit::Change, cells.len());
-        let group = self.groups.get_mut(&to).expect("a removed group is not the newest");
+        let group = self.groups.get_mut(&to).expect("a removed group is no merge target");
         group.check.merge(&check);
         let feed = group.feed.as_ref().expect("it has recorded a transaction");
         for (id, cell) in cells {
+            // Both groups are at the same transaction, so the cell needs no new snapshot.
             cell.join(feed, None);
             cell.set_denial(group.check.denial.clone());
             // The call may wait for a check of the removed group, whose answer is ignored.
@@ -397,7 +430,7 @@ impl Follows {
     /// Keeps a group from being merged at the last transaction that it has recorded.
     fn stop_merging(&mut self, id: u64) {
         let Some(group) = self.groups.get(&id) else { return };
-        if self.merge_targets.get(&group.selection).is_some_and(|(_, newest)| *newest == id) {
+        if self.merge_targets.get(&group.selection).is_some_and(|(_, target)| *target == id) {
             self.merge_targets.remove(&group.selection);
         }
     }
@@ -407,7 +440,7 @@ impl Follows {
         self.stop_merging(id);
         if let Some(group) = self.groups.get_mut(&id) {
             group.watch = None;
-            group.is_loaded = false;
+            group.is_in_sync = false;
         }
     }
 
@@ -430,7 +463,7 @@ impl Follows {
     /// A member with a service thereby finds out early that it has caught up, so that it can still
     /// start followers if it loses the quorum later.
     fn needs_first_barrier(&self, endpoint: &dyn Endpoint) -> bool {
-        !self.caught_up
+        !self.has_caught_up
             && !self.shared.is_remote()
             && self.barriers.is_empty()
             && !self.shared.services.is_empty()
@@ -440,6 +473,7 @@ impl Follows {
     /// Sends a linearizable read, after which the groups `ids` are loaded.
     fn start_barrier(&mut self, ids: Vec<u64>, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let consistency = Consistency::Linearizable;
+        // A barrier reads no znode, so it needs no identities.
         match endpoint.read(Read { caller: Caller::world(), op: ReadOp::Barrier, consistency }) {
             Ok(ticket) => {
                 routes.expect(ticket, None, Waiter::Barrier);
@@ -447,9 +481,10 @@ impl Follows {
             }
             Err(error) if self.shared.is_remote() => {
                 for id in ids {
-                    self.failed(id, error.clone().into());
+                    self.load_failed(id, error.clone().into());
                 }
             }
+            // A member does not fail the calls, but tries again at the next tick.
             Err(_) => self.retries.extend(ids),
         }
     }
@@ -459,7 +494,8 @@ impl Follows {
         let Some(group @ Group { watch: None, .. }) = self.groups.get_mut(&id) else {
             return;
         };
-        match endpoint.arm(group.any_cell().watch(), true) {
+        let with_content = true;
+        match endpoint.arm(group.any_cell().watch(), with_content) {
             Ok((watch, view)) => {
                 group.watch = Some(watch);
                 routes.watch(watch, Watching::Follower(id));
@@ -470,7 +506,7 @@ impl Follows {
                     self.schedule_check(id, routes.now);
                 }
             }
-            Err(error) => self.failed(id, error.into()),
+            Err(error) => self.load_failed(id, error.into()),
         }
     }
 }
@@ -494,11 +530,12 @@ impl Group {
             let snapshot = cell.snapshot_of(view);
             self.load(zxid, Some(&snapshot));
         }
-        self.is_loaded = true;
+        self.is_in_sync = true;
         self.complete_calls();
     }
 
-    /// Starts a new feed for the changes after `zxid`.
+    /// Starts a new feed for the changes after `zxid`. Without a snapshot, the cells keep their
+    /// values.
     fn load(&mut self, zxid: Zxid, snapshot: Option<&Snapshot>) {
         let feed = Arc::new(Feed::after(zxid));
         cost::count(Unit::Change, self.cells.len());

@@ -6,9 +6,9 @@ use crate::{flow::Source, request::WatchId};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct ConnectionId {
     pub(crate) protocol: Protocol,
-    /// The id of its gateway, or of its transport's queue.
+    /// The id of the event queue through which the client's gateway or transport reaches the host.
     pub(crate) queue: u64,
-    /// The number that the gateway or the transport has assigned.
+    /// The number of the client among those of that gateway or transport.
     pub(crate) number: u64,
 }
 
@@ -34,17 +34,23 @@ impl ConnectionId {
     /// session. Each client of a gateway opens only one session, so all its clients count as one
     /// source.
     pub(crate) fn source(self) -> Source {
+        // `u64::MAX` is the number that all clients of a gateway share.
         let number = if self.protocol == Protocol::Remote { self.number } else { u64::MAX };
         Source::Connection { queue: self.queue, number }
     }
 }
 
-/// The kind of request whose response a recipe waits for.
+/// The kind of request whose response a runner waits for. A *runner* drives one state machine of
+/// `crate::recipes`, such as the contender for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RecipeRequest {
+pub(crate) enum RequestKind {
+    /// A transaction that creates or deletes a contender's znode.
     Submit,
+    /// A page of the children of a lock or an election.
     List,
+    /// The data and stat of one znode.
     Get,
-    /// A sweep's check of the znode that this watch observes.
+    /// The periodic check that the znode under this watch has not changed without an event
+    /// (`contenders/sweep.rs`).
     Exists(WatchId),
 }

@@ -1,12 +1,16 @@
 //! The dispatcher, which runs the calls of handles on an `Endpoint`: a node, or the link of a
 //! remote client. It does no IO, and both kinds of host run it in their turns.
 //!
+//! A *handle* is a value through which the application calls the host, such as a `Client` or a
+//! `Session`. A *connection* is a client in another process that this member serves.
+//!
 //! Each file imports only those that are listed before it:
 //!
 //! - `ids` identifies the owners of requests.
 //! - `sessions` numbers the writes of each session, and sends its keep-alives.
 //! - `routes` maps the tickets and watches of the endpoint to their owners.
-//! - `follows` and `contenders` run followers, contenders and observers.
+//! - `follows` keeps the local copies of followed paths up to date.
+//! - `contenders` runs the contenders for locks and elections, and the observers of elections.
 //! - `dispatcher` takes the calls, and delivers the outputs.
 
 mod contenders;

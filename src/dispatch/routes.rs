@@ -1,4 +1,12 @@
 //! The routing tables from an endpoint's tickets and watches to their owners.
+//!
+//! The endpoint identifies each request by a *ticket*. The owner of a request or a watch is one of
+//! these:
+//!
+//! - a *handle* of the application in this process, which waits for a `Promise`;
+//! - a *runner*, which drives a contender or an observer (`contenders`);
+//! - a *group of followers*, which are local copies of the same path (`follows`);
+//! - a *connection*, which is a client in another process. The host's server takes its outputs.
 
 use std::{
     cell::Cell,
@@ -22,7 +30,7 @@ use crate::{
     },
     collections,
     dispatch::{
-        ids::{ConnectionId, RecipeRequest},
+        ids::{ConnectionId, RequestKind},
         sessions::{SessionWrite, Sessions},
     },
     id::{LeaseId, Secret, SessionId, Zxid},
@@ -49,7 +57,8 @@ pub(crate) struct Routes {
     /// The start of the current turn.
     pub(crate) now: Duration,
     /// A lower bound for the submission time of the requests that have not timed out.
-    oldest_request: Duration,
+    oldest_request_at: Duration,
+    /// The counts of submitted requests, which tests read.
     #[cfg(test)]
     pub(super) submitted: crate::client::state::test_hooks::RequestCounts,
 }
@@ -64,18 +73,18 @@ struct PendingRequest {
 
 /// The recipient of a response.
 pub(crate) enum Waiter {
-    /// A caller that takes the output as it is. The other kinds change the state of the dispatcher.
+    /// A handle's call that receives the output unchanged, with no effect on the dispatcher.
     Reply(Reply),
-    /// The write queue of a service.
+    /// A write from the write queue of a service.
     Queued(QueuedWrite),
-    /// Followers that wait for the tree to catch up.
+    /// The followers that wait for a linearizable read, which shows that the tree is current.
     Barrier,
-    /// The check of the group of followers with this id.
+    /// The periodic check for hidden changes of the group of followers with this id.
     Check(u64),
     /// A call that opens a session.
     Opened(Promise<Session>, Secret, Identities),
     /// A call that attaches a session.
-    Session(Promise<Session>, Secret, Identities),
+    Attached(Promise<Session>, Secret, Identities),
     /// A call that closes a session.
     Closed(Promise<()>),
     /// A lease grant, with the time at which it was requested.
@@ -84,34 +93,40 @@ pub(crate) enum Waiter {
     KeptLease(Promise<Lease>, Session),
     /// A watch that waits for its starting zxid to be applied.
     Watch(Box<Watch>, Promise<Watcher>),
-    /// The recipe with this id.
-    Recipe(u64, RecipeRequest),
-    /// A client in another process, with its number of the request if it has one.
+    /// The runner with this id.
+    Runner(u64, RequestKind),
+    /// A client in another process, with the number that a remote client has given the request. The
+    /// number is 0 for the client of a gateway.
     Connection(ConnectionId, u64),
 }
 
 /// The owner of a watch.
 #[derive(Debug)]
 pub(crate) enum Watching {
-    /// A handle, with the credit that it has yet to return.
+    /// A `Watcher`, with the credit for delivered events that it has yet to return. Only a debug
+    /// assertion reads that count.
     Handle(Arc<Stream<Delivery>>, Cell<u64>),
-    /// A handle that waits for the watch to be armed, with the size of its buffer.
+    /// A call of a remote client that waits for its member to confirm the watch, with the size of
+    /// the buffer for its events.
     Arming(Promise<Watcher>, u32),
-    /// The recipe with this id.
-    Recipe(u64),
-    /// A group of followers.
+    /// The runner with this id.
+    Runner(u64),
+    /// The group of followers with this id.
     Follower(u64),
-    /// A remote client with its number of the watch, or a whole gateway.
+    /// A remote client, with the number that it has given the watch, or a gateway, which has one
+    /// watch for all its clients.
     Connection(ConnectionId, u64),
 }
 
-/// An output for a client in another process. Numbers are the client's own.
+/// An output for a client in another process. A leading `u64` is the number that the client has
+/// given the request, watch or claim.
 #[derive(Debug)]
 pub(crate) enum Routed {
     Answer(u64, Output),
+    /// A request that the endpoint had accepted, and has then refused without any effect.
     Refused(u64, SubmitError),
-    /// The session is renewed for `ttl`, which covers the keep-alives that the node had accepted by
-    /// the time `asked`.
+    /// The session is renewed for `ttl`, and lasts `until` on this member's clock. The renewal
+    /// covers the keep-alives that the node had accepted by the time `asked`.
     Renewed {
         session: SessionId,
         until: Duration,
@@ -131,9 +146,12 @@ pub(crate) enum Routed {
         session: SessionId,
         cause: Detach,
     },
+    /// The events of one transaction for a watch.
     Changes(u64, Delivery),
+    /// A watch has had all its events up to this zxid.
     Progress(u64, Zxid),
     WatchEnded(u64, WatchEnd),
+    /// The new status of the znode through which the client holds or awaits a lock.
     Claim(u64, ClaimStatus),
 }
 
@@ -144,7 +162,7 @@ impl Routes {
         {
             self.submitted.all += 1;
             self.submitted.writes += u64::from(
-                write.is_some() || matches!(waiter, Waiter::Opened(..) | Waiter::Session(..)),
+                write.is_some() || matches!(waiter, Waiter::Opened(..) | Waiter::Attached(..)),
             );
         }
         let before =
@@ -152,7 +170,7 @@ impl Routes {
         debug_assert!(before.is_none(), "{ticket:?} has two recipients");
     }
 
-    /// Submits a handle's read, and registers its waiter.
+    /// Submits a handle's read, and registers its waiter. Fails `promise` if the read is refused.
     pub(super) fn read<T>(
         &mut self,
         read: Read,
@@ -160,6 +178,8 @@ impl Routes {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
+        // A read in a session waits behind that session's requests, so it is subject to the limit
+        // on their backlog.
         if let Some(session) = read.caller.session() {
             if let Err(error) = endpoint.check_backlog(session) {
                 promise.fill(Err(error.into()));
@@ -175,17 +195,17 @@ impl Routes {
     /// Times out the waiters of requests made before `cutoff`. The requests stay in flight.
     pub(super) fn give_up(&mut self, cutoff: Duration) {
         // Most calls find nothing to do, and need not visit every request.
-        if self.oldest_request >= cutoff {
+        if self.oldest_request_at >= cutoff {
             return;
         }
 
-        self.oldest_request = self.now;
+        self.oldest_request_at = self.now;
         let mut tickets = Vec::new();
         for (&ticket, pending) in &self.requests {
             if pending.requested_at < cutoff {
                 tickets.push(ticket);
             } else {
-                self.oldest_request = self.oldest_request.min(pending.requested_at);
+                self.oldest_request_at = self.oldest_request_at.min(pending.requested_at);
             }
         }
 
@@ -211,12 +231,13 @@ impl Routes {
 
     /// Takes the recipient of a response, and the time that it has waited. If the request was a
     /// session's write, the session's later commands acknowledge this response.
-    pub(super) fn answered(
+    pub(super) fn take_answered(
         &mut self,
         ticket: Ticket,
         output: &Output,
     ) -> Option<(Waiter, Duration)> {
         let PendingRequest { waiter, write, requested_at } = self.requests.remove(&ticket)?;
+        // The server counts the load of each connection separately.
         if !matches!(waiter, Waiter::Connection(..)) {
             self.local_load.count_response(output);
         }
@@ -228,14 +249,19 @@ impl Routes {
                 Output::Reply { result: Err(RequestError::Unknown(Unknown::TimedOut)), .. } => {
                     self.sessions.timed_out(write);
                 }
+                // Errors and replies without an outcome take no room worth counting.
                 _ => self.sessions.replied(write, 0, self.now),
             }
         }
         Some((waiter, self.now.saturating_sub(requested_at)))
     }
 
-    /// Takes the recipient of a late refusal, and the sequence number of the write.
-    pub(super) fn refused(&mut self, ticket: Ticket) -> Option<(Waiter, Option<SessionWrite>)> {
+    /// Takes the recipient of a request that the endpoint has refused after accepting it, and the
+    /// sequence number if the request was a session's write.
+    pub(super) fn take_refused(
+        &mut self,
+        ticket: Ticket,
+    ) -> Option<(Waiter, Option<SessionWrite>)> {
         let PendingRequest { waiter, write, .. } = self.requests.remove(&ticket)?;
         Some((waiter, write))
     }
@@ -256,12 +282,12 @@ impl Routes {
         debug_assert!(before.is_none(), "{watch:?} has two owners");
     }
 
-    pub(super) fn watching(&self, watch: WatchId) -> Option<&Watching> {
+    pub(super) fn watch_owner(&self, watch: WatchId) -> Option<&Watching> {
         self.watches.get(&watch)
     }
 
-    /// Removes a watch that has ended, and returns its owner.
-    pub(super) fn watch_ended(&mut self, watch: WatchId) -> Option<Watching> {
+    /// Removes a watch from the table without cancelling it, and returns its owner.
+    pub(super) fn take_watch_owner(&mut self, watch: WatchId) -> Option<Watching> {
         self.watches.remove(&watch)
     }
 
@@ -273,6 +299,7 @@ impl Routes {
 
     /// Fails the requests and watches of handles, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
+        // The sorts make the order of the failures independent of the hash maps.
         let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
         collections::sort_by_key(&mut requests, |(ticket, _)| *ticket);
         for (_, pending) in requests {
@@ -283,9 +310,13 @@ impl Routes {
         collections::sort_by_key(&mut watches, |(watch, _)| *watch);
         for (_, watching) in watches {
             match watching {
-                Watching::Handle(stream, _) => stream.end(gone.error(false)),
+                Watching::Handle(stream, _) => {
+                    let was_submitted = false;
+                    stream.end(gone.error(was_submitted));
+                }
                 Watching::Arming(promise, _) => promise.fail(Failure::Gone(gone)),
-                Watching::Follower(_) | Watching::Recipe(_) | Watching::Connection(..) => {}
+                // These owners are ended by their own modules, or by the server.
+                Watching::Follower(_) | Watching::Runner(_) | Watching::Connection(..) => {}
             }
         }
         self.sessions.end(gone);
@@ -295,37 +326,43 @@ impl Routes {
 impl Waiter {
     /// Fails the caller with a timeout, if it has one. The response is then discarded.
     fn give_up(&mut self) {
-        let discard = match self {
-            // These wait indefinitely by design, or handle timeouts themselves.
+        let replacement = match self {
+            // A write queue and a connection have their own deadlines. Runners and followers wait
+            // for as long as it takes.
             Self::Queued(_)
-            | Self::Recipe(..)
+            | Self::Runner(..)
             | Self::Connection(..)
             | Self::Barrier
             | Self::Check(_) => return,
             // The waiter keeps its kind, because a stopping host still waits for the session to
             // close.
             Self::Closed(_) => Self::Closed(Promise::default()),
+            // An empty reply has no caller, so it discards the response.
             _ => Self::Reply(Reply::default()),
         };
-        mem::replace(self, discard).fail(Failure::TimedOut);
+        mem::replace(self, replacement).fail(Failure::TimedOut);
     }
 
-    /// Fails the caller, if the waiter is one.
+    /// Reports `failure` to the handle or the write queue that waits. Does nothing for other
+    /// waiters.
     pub(super) fn fail(self, failure: Failure<'_>) {
         match self {
             Self::Reply(reply) => reply.fail(failure),
             Self::Queued(write) => {
                 let mut wakers = Vec::new();
-                write.respond(Err(failure.into_error(true).0), &mut wakers);
+                // The write is in flight, so a timeout or a stop leaves its outcome unknown.
+                let was_submitted = true;
+                let (error, _) = failure.into_error(was_submitted);
+                write.respond(Err(error), &mut wakers);
                 for waker in wakers {
                     wake(waker);
                 }
             }
-            Self::Opened(promise, ..) | Self::Session(promise, ..) => promise.fail(failure),
+            Self::Opened(promise, ..) | Self::Attached(promise, ..) => promise.fail(failure),
             Self::Closed(promise) => promise.fail(failure),
             Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.fail(failure),
             Self::Watch(_, promise) => promise.fail(failure),
-            Self::Recipe(..) | Self::Connection(..) | Self::Barrier | Self::Check(_) => {}
+            Self::Runner(..) | Self::Connection(..) | Self::Barrier | Self::Check(_) => {}
         }
     }
 

@@ -1,5 +1,12 @@
 //! The sessions that are attached through this host: their owners, the sequence numbers of their
 //! writes, and their keep-alives (docs/design/sessions.md, "Sequence numbers").
+//!
+//! A session is owned by a *handle* in this process, whose *cell* is the state that it shares with
+//! the host, or by a *connection*, which is a client in another process.
+//!
+//! The cluster caches the reply to each write, so that a retry is not applied twice. Each later
+//! command *acknowledges* the replies that have arrived, which removes them from the session's
+//! *window* of cached replies. A session whose window is full cannot write.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -29,26 +36,30 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     attached: HashMap<SessionId, AttachedSession, FixedState>,
-    /// The due time of the next keep-alive of each session and lease that has a handle. A session
-    /// of a connection has an entry only to retry a keep-alive that was refused.
+    /// The due time of the next keep-alive of each session and lease that has a handle. The lease
+    /// is `None` for the session itself. A session of a connection has an entry only to retry a
+    /// keep-alive that was refused.
     keep_alives: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
 }
 
 #[derive(Debug)]
 struct AttachedSession {
     id: SessionId,
+    /// The number of this attachment. Outputs with another epoch are for an earlier owner.
     epoch: u64,
     ttl: Duration,
     /// The sequence number of the last write that the endpoint accepted.
     last_seq: u64,
-    /// Every reply up to this number has reached its client.
+    /// The sequence number that the next command acknowledges. Every write up to it has been
+    /// answered or has timed out.
     acked: u64,
     /// The total size of the replies that arrived after the writes in flight were sent. Those
     /// writes cannot acknowledge them.
     unacknowledged_bytes: u64,
-    /// The number of writes that have timed out since the last reply, and for whose reply no early
-    /// keep-alive has been sent.
-    late_replies: u8,
+    /// The number of writes that have timed out since the last reply, less the keep-alives that
+    /// were sent since. While it is above zero, keep-alives are sent early (see
+    /// [`Sessions::timed_out`]).
+    timed_out_writes: u8,
     /// The due time of its entry in `Sessions::keep_alives`, if it has one.
     keep_alive_at: Option<Duration>,
     owner: Owner,
@@ -66,7 +77,8 @@ pub(super) enum Owner {
 #[derive(Debug)]
 pub(super) struct HandleSession {
     pub(super) cell: Arc<SessionCell>,
-    /// Whether a write was refused and no result for the application reports that yet.
+    /// Whether a refusal has left a gap in the order of the writes, and no result for the
+    /// application reports that yet.
     has_unreported_gap: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
     /// Set while the session has a longer TTL than it has asked for.
@@ -113,15 +125,15 @@ impl Sessions {
         let keep_alive_at = first_keep_alive(attachment.until, cell.ttl());
         let leases = BTreeMap::new();
         let handle = HandleSession { cell, has_unreported_gap: false, leases, shortening: None };
-        let before = self.attach(attachment, Owner::Handle(handle));
+        let previous_owner = self.attach(attachment, Owner::Handle(handle));
         self.schedule_keep_alive(attachment.session, Some(keep_alive_at));
-        before
+        previous_owner
     }
 
     /// Registers an attached session. Returns the previous local owner.
     pub(super) fn attach(&mut self, attachment: &Attachment, owner: Owner) -> Option<Owner> {
         let &Attachment { session: id, epoch, ttl, last_seq, .. } = attachment;
-        let before = self.remove(id);
+        let previous_owner = self.remove(id);
         let session = AttachedSession {
             id,
             epoch,
@@ -129,12 +141,12 @@ impl Sessions {
             last_seq,
             acked: last_seq,
             unacknowledged_bytes: 0,
-            late_replies: 0,
+            timed_out_writes: 0,
             keep_alive_at: None,
             owner,
         };
         self.attached.insert(id, session);
-        before
+        previous_owner
     }
 
     /// Removes a session, and returns its owner.
@@ -145,7 +157,7 @@ impl Sessions {
     }
 
     /// Removes a session if it is attached with `epoch`, and returns its owner.
-    pub(super) fn detached(&mut self, id: SessionId, epoch: u64) -> Option<Owner> {
+    pub(super) fn remove_attachment(&mut self, id: SessionId, epoch: u64) -> Option<Owner> {
         self.owner(id, epoch)?;
         self.remove(id)
     }
@@ -179,6 +191,7 @@ impl Sessions {
         id: SessionId,
         request: impl FnOnce(Seq) -> Request,
     ) -> Result<(Ticket, SessionWrite), SubmitError> {
+        // A session that is not attached has no epoch, so the error has a placeholder.
         let session =
             self.attached.get_mut(&id).ok_or(SubmitError::NotAttached { session: id, epoch: 0 })?;
         session.submit(endpoint, request)
@@ -207,7 +220,7 @@ impl Sessions {
         if !self.is_owned_by(cell) {
             return Err(session_over_error(cell));
         }
-        // Stop the keep-alives whether or not the close succeeds.
+        // Stop the keep-alives first, so that the session expires if the close fails.
         self.attached[&cell.id].forget_keep_alives(&mut self.keep_alives);
         Ok(self.submit(endpoint, cell.id, |seq| Request::CloseSession { seq })?)
     }
@@ -223,7 +236,7 @@ impl Sessions {
 
     /// Withholds further writes until the application has read the result of `write`, if that is
     /// the first of the application's writes to be taken back. The write that the member refused
-    /// may have been a recipe's, whose result the application never sees.
+    /// may have been a contender's, whose result the application never sees.
     pub(super) fn report_gap(&mut self, write: SessionWrite) -> Option<UnreadRefusal> {
         let handle = self.attached.get_mut(&write.session)?.handle_mut()?;
         if !handle.has_unreported_gap {
@@ -239,8 +252,8 @@ impl Sessions {
     /// window. Nothing reports that here, so one keep-alive is sent early to acknowledge the reply.
     pub(super) fn timed_out(&mut self, write: SessionWrite) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
-        session.acked = session.acked.max(write.seq.min(session.last_seq));
-        session.late_replies = session.late_replies.saturating_add(1);
+        session.acknowledge(write);
+        session.timed_out_writes = session.timed_out_writes.saturating_add(1);
     }
 
     /// Records that the reply to a write has reached its client. The reply has `bytes` of results.
@@ -250,8 +263,9 @@ impl Sessions {
     /// keep-alive is sent once enough has accumulated.
     pub(super) fn replied(&mut self, write: SessionWrite, bytes: u64, now: Duration) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
-        session.acked = session.acked.max(write.seq.min(session.last_seq));
-        session.late_replies = 0;
+        session.acknowledge(write);
+        // Writes are applied in order, so no earlier write can still be applied after this one.
+        session.timed_out_writes = 0;
 
         // With no write in flight, the next write acknowledges everything. A client in another
         // process sends its own keep-alives.
@@ -269,8 +283,8 @@ impl Sessions {
     /// Submits a session's keep-alive, and schedules its retry or, for a handle, the next one.
     pub(crate) fn keep_alive(&mut self, endpoint: &mut dyn Endpoint, id: SessionId, now: Duration) {
         let Some(session) = self.attached.get_mut(&id) else { return };
-        let &mut AttachedSession { epoch, ttl, acked, late_replies, .. } = session;
-        session.late_replies = late_replies.saturating_sub(1);
+        let &mut AttachedSession { epoch, ttl, acked, timed_out_writes, .. } = session;
+        session.timed_out_writes = timed_out_writes.saturating_sub(1);
         let submitted = endpoint.submit(Request::KeepAlive { session: id, epoch, acked });
 
         let next = if let Some(retry) = retry_at(&submitted, now, ttl) {
@@ -278,7 +292,8 @@ impl Sessions {
         } else if session.handle().is_none() {
             // A client in another process asks for each keep-alive itself.
             None
-        } else if late_replies > 0 {
+        } else if timed_out_writes > 0 {
+            // A write that has timed out may still be applied, and its reply must be acknowledged.
             Some(next_keep_alive(now, ttl).min(now.saturating_add(LATE_REPLY_INTERVAL)))
         } else {
             Some(next_keep_alive(now, ttl))
@@ -287,6 +302,7 @@ impl Sessions {
     }
 
     /// Makes a handle's session ask for a TTL below the cluster's minimum, with each keep-alive.
+    /// The option `fast_takeover` of a service uses this.
     pub(super) fn shorten(
         &mut self,
         endpoint: &mut dyn Endpoint,
@@ -308,7 +324,7 @@ impl Sessions {
 
     /// Checks whether a renewal has granted the shorter TTL that a handle's session has asked for.
     /// Adopts that TTL, or warns if the cluster keeps ignoring the request.
-    pub(super) fn renewed(
+    pub(super) fn check_shortening(
         &mut self,
         endpoint: &dyn Endpoint,
         id: SessionId,
@@ -334,6 +350,7 @@ impl Sessions {
 
     /// Makes the next keep-alive of a session due now, unless it is being closed.
     fn hasten_keep_alive(&mut self, id: SessionId, now: Duration) {
+        // A session that is being closed still has a due time, but no entry in `keep_alives`.
         let due_at = self.attached.get(&id).and_then(|session| session.keep_alive_at);
         if due_at.is_some_and(|at| self.keep_alives.contains(&(at, id, None))) {
             self.schedule_keep_alive(id, Some(now));
@@ -343,23 +360,23 @@ impl Sessions {
     /// Replaces the due time of a session's next keep-alive. `None` cancels it.
     fn schedule_keep_alive(&mut self, id: SessionId, at: Option<Duration>) {
         let Some(session) = self.attached.get_mut(&id) else { return };
-        if let Some(before) = mem::replace(&mut session.keep_alive_at, at) {
-            self.keep_alives.remove(&(before, id, None));
+        if let Some(previous) = mem::replace(&mut session.keep_alive_at, at) {
+            self.keep_alives.remove(&(previous, id, None));
         }
         if let Some(at) = at {
             self.keep_alives.insert((at, id, None));
         }
     }
 
-    /// Sends keep-alives for a lease from `first` on, while it has handles.
-    pub(super) fn keep_lease(&mut self, cell: &Arc<LeaseCell>, id: SessionId, first: Duration) {
+    /// Sends keep-alives for a lease from the time `first_at` on, while it has handles.
+    pub(super) fn keep_lease(&mut self, cell: &Arc<LeaseCell>, id: SessionId, first_at: Duration) {
         let Some(session) = self.attached.get_mut(&id) else { return };
         let Some(handle) = session.handle_mut() else { return };
-        let kept = KeptLease { cell: Arc::downgrade(cell), keep_alive_at: first };
-        if let Some(before) = handle.leases.insert(cell.id, kept) {
-            self.keep_alives.remove(&(before.keep_alive_at, id, Some(cell.id)));
+        let kept = KeptLease { cell: Arc::downgrade(cell), keep_alive_at: first_at };
+        if let Some(previous) = handle.leases.insert(cell.id, kept) {
+            self.keep_alives.remove(&(previous.keep_alive_at, id, Some(cell.id)));
         }
-        self.keep_alives.insert((first, id, Some(cell.id)));
+        self.keep_alives.insert((first_at, id, Some(cell.id)));
     }
 
     /// Returns the lease if it has handles here.
@@ -409,7 +426,9 @@ impl Sessions {
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.keep_alives.clear();
         let mut sessions: Vec<_> = self.attached.drain().collect();
+        // The order in which handles are woken must not depend on the hash map.
         collections::sort_by_key(&mut sessions, |(id, _)| *id);
+        // If the host has stopped for good, the handles find that out from the host itself.
         if !matches!(gone, NodeGone::Replaced) {
             return;
         }
@@ -439,6 +458,14 @@ impl AttachedSession {
         }
     }
 
+    /// Lets later commands acknowledge `write` and all earlier writes.
+    fn acknowledge(&mut self, write: SessionWrite) {
+        // A number above `last_seq` has been taken back, and will be used for another write.
+        let seq = write.seq.min(self.last_seq);
+        self.acked = self.acked.max(seq);
+    }
+
+    /// Submits a write with the next sequence number.
     fn submit(
         &mut self,
         endpoint: &mut dyn Endpoint,
@@ -478,19 +505,23 @@ impl AttachedSession {
     }
 
     /// Cancels the keep-alives of the session and its leases.
-    fn forget_keep_alives(&self, due: &mut BTreeSet<(Duration, SessionId, Option<LeaseId>)>) {
+    fn forget_keep_alives(
+        &self,
+        keep_alives: &mut BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
+    ) {
         if let Some(at) = self.keep_alive_at {
-            due.remove(&(at, self.id, None));
+            keep_alives.remove(&(at, self.id, None));
         }
         if let Some(handle) = self.handle() {
             for (&lease, kept) in &handle.leases {
-                due.remove(&(kept.keep_alive_at, self.id, Some(lease)));
+                keep_alives.remove(&(kept.keep_alive_at, self.id, Some(lease)));
             }
         }
     }
 }
 
-/// Returns the error for a write of a session that is not attached here.
+/// Returns the error for a write of a session that is not attached here. If the cell has not
+/// recorded why, another owner has attached the session.
 pub(super) fn session_over_error(cell: &SessionCell) -> Error {
     cell.over_error().unwrap_or(Error::SessionOver { session: cell.id, cause: Detach::Moved })
 }
@@ -506,12 +537,12 @@ fn retry_at(
     if submitted.is_ok() || Mutant::DropsKeepAlive.active() {
         return None;
     }
-    Some(now.saturating_add(ttl / 30))
+    Some(now.saturating_add(ttl / (10 * KEEP_ALIVES_PER_TTL)))
 }
 
-/// Returns the time of the next keep-alive, which is a third of the TTL away to tolerate losses.
+/// Returns the time of the next regular keep-alive.
 fn next_keep_alive(now: Duration, ttl: Duration) -> Duration {
-    now.saturating_add(ttl / 3)
+    now.saturating_add(ttl / KEEP_ALIVES_PER_TTL)
 }
 
 /// Returns the time of the first keep-alive for a lease that lasts `until`. The TTL counts from the
@@ -520,12 +551,15 @@ pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
     next_keep_alive(until.saturating_sub(ttl), ttl)
 }
 
+/// The regular keep-alives within one TTL. With three, a lease survives the loss of one.
+const KEEP_ALIVES_PER_TTL: u32 = 3;
 /// The size of unacknowledged replies at which a keep-alive is sent early. It is well below the
 /// part of `Limits::window_bytes_max` that a session can fill without a pause.
 const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
 /// The delay of the first warning that a short TTL is not granted. A cluster that has just started
 /// needs up to this long to allow and grant one.
 const SHORTENING_WARNING_DELAY: Duration = Duration::from_secs(3);
+/// The time between two further warnings.
 const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The time between keep-alives that acknowledge late replies.
+/// The time between the keep-alives that acknowledge the replies to writes that have timed out.
 const LATE_REPLY_INTERVAL: Duration = Duration::from_millis(500);

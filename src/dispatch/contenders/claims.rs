@@ -1,10 +1,13 @@
 //! Lets the endpoint track each contender's own znode, so that the holder learns of its removal
 //! before any later renewal (docs/design/claims.md).
 //!
+//! That znode is the contender's *claim*. A watch cannot protect it, because a watch can be refused
+//! or delayed, and an ACL can hide its event.
+//!
 //! A contender asks for an ordinary watch on its znode. This file turns that request into a tracked
 //! claim, whose status arrives under a [`WatchId`] too.
 
-use super::{ArmedWatch, Recipe, Recipes, refusals::Refusal};
+use super::{ArmedWatch, Runner, Runners, refusals::Refusal};
 use crate::{
     client::ownership::Standing,
     dispatch::routes::{Routes, Watching},
@@ -13,24 +16,25 @@ use crate::{
     request::{Claim, ClaimStatus, Endpoint, WatchId},
 };
 
-impl Recipes {
-    /// Handles a change in the status of the claim that the recipe `id` tracks as `watch`.
+impl Runners {
+    /// Handles a change in the status of the claim that the runner `id` tracks as `watch`.
     pub(in crate::dispatch) fn claim_updated(
         &mut self,
         id: u64,
         watch: WatchId,
         status: ClaimStatus,
     ) {
-        if let Some(recipe) = self.running.get_mut(&id) {
-            recipe.claim_updated(watch, status);
+        if let Some(runner) = self.running.get_mut(&id) {
+            runner.claim_updated(watch, status);
             self.dirty.insert(id);
         }
     }
 }
 
-impl Recipe {
-    /// Returns the claim if `filter` watches the znode of this recipe's contender.
-    pub(super) fn claim_of(&mut self, filter: &Filter, from: Zxid) -> Option<Claim> {
+impl Runner {
+    /// Returns the claim to track in place of a watch, if `filter` selects the znode of this
+    /// runner's own contender.
+    pub(super) fn own_claim(&mut self, filter: &Filter, from: Zxid) -> Option<Claim> {
         let contention = self.contention()?;
         if !contention.contender.is_own(filter) {
             return None;
@@ -52,7 +56,7 @@ impl Recipe {
             Err(error) => return self.watch_refused(filter, from, error),
         };
         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
-        routes.watch(id, Watching::Recipe(self.id));
+        routes.watch(id, Watching::Runner(self.id));
         // A node knows the status at once. A remote client receives it later.
         if let Some(status) = status {
             self.claim_updated(id, status);
@@ -69,14 +73,16 @@ impl Recipe {
     fn claim_updated(&mut self, id: WatchId, status: ClaimStatus) {
         let Some(watch) = self.watches.iter_mut().find(|watch| watch.id == id) else { return };
         watch.is_present_claim = status == ClaimStatus::Present;
-        // The end of a detached session is reported separately, with its cause.
+        // Only a removal needs action here. If the claim has ended because its session was
+        // detached, the dispatcher reports that separately, with the cause.
         if status != ClaimStatus::Removed {
             return;
         }
         if let Some(contention) = self.contention() {
             contention.contender.own_znode_deleted();
             // A renewal may be the very next output. Other threads must not see its deadline
-            // while the claim still looks held, so this cannot wait for `settle`.
+            // while the claim still looks held, so this cannot wait for the next `pump`, which
+            // publishes all other changes.
             contention.ownership.publish(Standing::Lost);
         }
     }

@@ -1,9 +1,10 @@
 //! Limits the contenders of a session that are creating their znodes (docs/design/service.md,
 //! "Cancelled calls").
 //!
-//! A write that has been submitted cannot be taken back. Without this limit, every caller during an
-//! outage would leave one behind. A contender that still waits here has sent nothing, so it is
-//! simply forgotten when its caller leaves.
+//! A contender *joins* the queue of a lock by creating its znode, and a write that has been
+//! submitted cannot be taken back. Without this limit, every call that is cancelled during an
+//! outage would leave such a write behind. A contender that still waits here has sent nothing, so
+//! it is simply forgotten when its caller leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,19 +17,22 @@ pub(super) struct Joins(BTreeMap<SessionId, SessionJoins>);
 
 #[derive(Debug, Default)]
 struct SessionJoins {
+    /// The number of contenders that may send their creation. It is at most [`ADMITTED_MAX`].
     admitted: usize,
-    /// The ids of the contenders that wait. They grow in the order of the calls.
+    /// The ids of the contenders that wait for admission. Ids grow in the order of the calls, so
+    /// the first is the oldest.
     waiting: BTreeSet<u64>,
 }
 
-/// The progress of a recipe towards its znode.
+/// The progress of a contender towards its znode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum JoinStage {
     /// The contender must send nothing until it is admitted.
     Waiting,
     /// The contender creates its znode, or finds out whether it has done so.
     Admitted,
-    /// The recipe has its znode, has given up, or needs no znode.
+    /// The contender has its znode or has given up. Observers and shared queues, which need no
+    /// znode, start in this stage.
     Done,
 }
 
@@ -45,12 +49,14 @@ impl Joins {
         JoinStage::Admitted
     }
 
-    /// Removes the contender `id`. Returns the contender that is admitted in its place.
+    /// Removes the contender `id`, which must have entered. Returns the contender that is admitted
+    /// in its place.
     pub(super) fn leave(&mut self, session: SessionId, id: u64) -> Option<u64> {
         let joins = self.0.get_mut(&session).expect("the contender has entered");
         if joins.waiting.remove(&id) {
             return None;
         }
+        // The contender was admitted. Its slot passes to the oldest waiter, if there is one.
         if let Some(next) = joins.waiting.pop_first() {
             return Some(next);
         }
@@ -62,7 +68,8 @@ impl Joins {
     }
 }
 
-/// It leaves half of the requests that contenders may have in flight to listings and releases.
+/// The most contenders of a session that create their znodes at a time. The other half of the
+/// requests that contenders may have in flight is left to listings and releases.
 const ADMITTED_MAX: usize = super::IN_FLIGHT_MAX / 2;
 
 #[cfg(test)]

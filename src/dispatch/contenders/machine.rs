@@ -1,8 +1,12 @@
-//! The state machine of a recipe, and what differs between its kinds.
+//! The kinds of state machine that a [`Runner`](super::Runner) can drive, and the requests in which
+//! they differ.
+//!
+//! A *contender* is one position in the queue of a lock or an election. It watches its own znode
+//! and that of its predecessor.
 
 use std::sync::Arc;
 
-use super::{CREDIT, WAITER_PROGRESS_TICKS, contention::Contention};
+use super::{WAITER_PROGRESS_TICKS, WATCH_CREDIT, contention::Contention};
 use crate::{
     client::state::stream::Stream,
     id::{SessionId, Zxid},
@@ -11,37 +15,46 @@ use crate::{
     request::{Caller, Watch},
 };
 
-/// The kinds of recipe.
+/// A sans-IO state machine of `crate::recipes`, with the handles that it reports to.
 #[derive(Debug)]
 pub(super) enum Machine {
-    /// A place in the queue of a lock or an election.
+    /// A contender that a call waits for, or that holds its lock.
     Contender(Box<Contention>),
-    /// An election observer, with the identities of its client.
+    /// An observer of an election, with the identities of its client and the stream on which it
+    /// reports the leader.
     Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
     /// The copy of a queue that several contenders share, with their identities.
     Queue(Box<SharedQueue>, Identities),
-    /// A contender whose znode could not be deleted. It does not keep its session open.
+    /// A contender whose calls have ended, but whose znode could not be deleted yet. It has only
+    /// the id of its session, and so does not keep that session open.
     Orphan(Box<Contender>, SessionId),
 }
 
 impl Machine {
-    /// Returns the watch that this kind of recipe needs for `filter`.
+    /// Returns the watch that this kind of machine needs for the changes of `filter` after `from`.
     pub(super) fn watch(&self, filter: Filter, from: Zxid) -> Watch {
-        let watch = Watch { caller: self.caller(), from: Some(from), ..Watch::of(filter, CREDIT) };
+        let watch =
+            Watch { caller: self.caller(), from: Some(from), ..Watch::of(filter, WATCH_CREDIT) };
         match self {
-            // A watch that outlived its znode would read the rest of the history, so a burst of
-            // short claims would take quadratic time.
+            // A contender needs only the deletion of the znode. If its watch went on after that
+            // event, it would read the rest of the history, and a burst of short claims would take
+            // quadratic time.
             Self::Contender(_) | Self::Orphan(..) => {
-                let is_remote =
-                    matches!(self, Self::Contender(own) if own.session.client().is_remote());
+                // Progress notifications let a remote client resume its watch on another member.
+                let is_remote = match self {
+                    Self::Contender(contention) => contention.session.client().is_remote(),
+                    _ => false,
+                };
                 let progress_ticks = if is_remote { WAITER_PROGRESS_TICKS } else { None };
                 Watch { kinds: vec![EventKind::Deleted], once: true, progress_ticks, ..watch }
             }
             Self::Observer(..) => watch,
+            // A copy that waited for credit would fall behind, and hold up all its contenders.
             Self::Queue(..) => Watch { credit: u32::MAX, ..watch },
         }
     }
 
+    /// Takes the next request or change of a watch that the machine asks for.
     pub(super) fn action(&mut self) -> Option<Action> {
         match self {
             Self::Contender(contention) => contention.contender.action(),
@@ -54,12 +67,14 @@ impl Machine {
     /// Returns the session of a contender that has yet to get its znode.
     pub(super) fn joining_in(&self) -> Option<SessionId> {
         match self {
-            Self::Contender(own) if own.contender.is_joining() => Some(own.session.id()),
+            Self::Contender(contention) if contention.contender.is_joining() => {
+                Some(contention.session.id())
+            }
             _ => None,
         }
     }
 
-    /// Returns the caller of the recipe's reads and watches.
+    /// Returns the caller of the machine's reads and watches.
     pub(super) fn caller(&self) -> Caller {
         match self {
             // Use the session, so that a read is ordered after its earlier writes.
@@ -71,7 +86,7 @@ impl Machine {
         }
     }
 
-    /// Returns the session in which the recipe writes.
+    /// Returns the session in which the machine writes. Only contenders and orphans have one.
     pub(super) fn session(&self) -> Option<SessionId> {
         self.caller().session()
     }

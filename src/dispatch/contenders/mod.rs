@@ -1,10 +1,20 @@
-//! Runs the recipes of handles: feeds them responses and events, and performs their actions.
+//! Runs the contenders for locks and elections, and the observers of elections.
 //!
-//! A recipe here is one of the sans-IO state machines of `crate::recipes`, such as the contender
-//! for a lock. An input only marks its recipe as dirty. [`Recipes::pump`] then takes the recipe's
-//! actions, submits them to the endpoint, and publishes the new state to the recipe's handles.
+//! These are sans-IO state machines of `crate::recipes`. A [`Runner`] drives one of them: it feeds
+//! the machine responses and events, and performs the machine's actions on the endpoint. There are
+//! four kinds of [`Machine`]:
 //!
-//! A refusal by the endpoint is handled at the next tick, so that no recipe spins.
+//! - A *contender* is one position in the queue of a lock or an election.
+//! - An *orphan* is a contender whose calls have ended, but whose znode is not deleted yet.
+//! - An *observer* reports the leader of an election.
+//! - A *shared queue* is a copy of a lock's queue, from which several contenders get their
+//!   positions.
+//!
+//! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,
+//! submits them to the endpoint, and publishes the new state to the runner's handles.
+//!
+//! A refusal by the endpoint is handled at the next tick, so that no runner spins. A periodic
+//! *sweep* finds the changes that an ACL has hidden.
 
 mod claims;
 mod contention;
@@ -38,7 +48,7 @@ use crate::{
     },
     collections,
     dispatch::{
-        ids::RecipeRequest,
+        ids::RequestKind,
         routes::{Routes, Waiter, Watching},
         sessions::session_over_error,
     },
@@ -53,39 +63,45 @@ use crate::{
     },
 };
 
-/// All recipes of one host, by their ids.
+/// All runners of one host, by their ids.
 #[derive(Debug, Default)]
-pub(super) struct Recipes {
-    running: HashMap<u64, Recipe, FixedState>,
-    /// The ids of the contenders of each session.
+pub(super) struct Runners {
+    running: HashMap<u64, Runner, FixedState>,
+    /// The ids of the contenders and orphans of each session.
     by_session: BTreeSet<(SessionId, u64)>,
+    /// The limit on the contenders that are creating their znodes.
     joins: Joins,
+    /// The contenders of each path, and their shared queue.
     queues: Queues,
     sweep: Sweep,
-    /// The recipes that have had an input, and that the next [`pump`](Self::pump) visits.
+    /// The runners that have had an input, and that the next [`pump`](Self::pump) visits.
     dirty: BTreeSet<u64>,
     /// The contenders and orphans that have a request in flight.
     in_flight: HashSet<u64, FixedState>,
     /// The requests that wait for room in `in_flight`, oldest first.
     backlog: VecDeque<(u64, Action)>,
     /// The refusals to handle at the next tick.
-    deferred: Vec<(u64, Refusal)>,
-    /// Recipes to run at the next tick: they wait for a renewal, or for the rate limit.
-    suspended: BTreeSet<u64>,
-    /// The start time and recipe id of each awaited release, oldest first.
+    refusals: Vec<(u64, Refusal)>,
+    /// The runners that become dirty at the next tick. They wait for a renewal of their session, or
+    /// for the rate limit to allow a watch.
+    due_at_tick: BTreeSet<u64>,
+    /// The start time and runner id of each release that a caller awaits, oldest first. An entry
+    /// stays until its timeout, even if the release has completed.
     releasing: VecDeque<(Duration, u64)>,
 }
 
 /// One state machine, with the watches that it has on the endpoint.
 #[derive(Debug)]
-struct Recipe {
+struct Runner {
     id: u64,
     machine: Machine,
+    /// The progress of a contender towards its znode.
     join: JoinStage,
     watches: Vec<ArmedWatch>,
     /// The watches that the rate limit refused, each with its starting zxid.
-    unarmed: Vec<(Filter, Zxid)>,
-    /// The inputs that make an orphan repeat actions that were refused permanently.
+    rate_limited: Vec<(Filter, Zxid)>,
+    /// The failures of an orphan's actions that were refused permanently. The next sweep feeds them
+    /// to the orphan, which then repeats those actions.
     at_next_sweep: Vec<Input>,
 }
 
@@ -94,25 +110,26 @@ struct Recipe {
 struct ArmedWatch {
     id: WatchId,
     filter: Filter,
+    /// The zxid after which the watch has started. It starts there again after a late refusal.
     from: Zxid,
     /// Whether this tracks the contender's own znode, and the endpoint has found that znode.
     is_present_claim: bool,
 }
 
-/// The state of a recipe after it has handled all inputs.
-enum RecipeStatus {
+/// The state of a runner after it has handled all inputs.
+enum RunnerStatus {
     Running,
     /// The contender is first in its queue, but the lock is not granted until the session is
     /// renewed.
-    Suspended,
-    /// The contender's handles are done with it, but its znode remains.
+    AwaitsRenewal,
+    /// The contender's calls have ended, but its znode remains.
     Orphaned,
-    /// The recipe has ended, and can be removed.
+    /// The runner has ended, and can be removed.
     Over,
 }
 
-impl Recipes {
-    /// Starts a contender. One that has yet to join can get its position from a shared queue.
+impl Runners {
+    /// Starts a contender, and fills `grant` when it holds the lock.
     pub(super) fn contend(
         &mut self,
         contender: Contender,
@@ -121,8 +138,9 @@ impl Recipes {
         grant: Promise<()>,
     ) {
         let id = ownership.id;
+        // A contender that starts as a holder, with an adopted znode, needs no position.
         let shares_queue = contender.held().is_none()
-            && self.queues.join(contender.path(), session.client().identities());
+            && self.queues.add_contender(contender.path(), session.client().identities());
         let contention = Contention {
             contender,
             session,
@@ -130,10 +148,10 @@ impl Recipes {
             grant: Some(grant),
             released: Promise::default(),
             shares_queue,
-            lists_next: false,
+            must_list_itself: false,
             skipped_sweeps: 0,
         };
-        self.run(id, Machine::Contender(Box::new(contention)));
+        self.start(id, Machine::Contender(Box::new(contention)));
     }
 
     /// Starts observing an election.
@@ -144,17 +162,19 @@ impl Recipes {
         identities: Identities,
         stream: Arc<Stream<Leadership>>,
     ) {
-        self.run(id, Machine::Observer(Box::new(observer), identities, stream));
+        self.start(id, Machine::Observer(Box::new(observer), identities, stream));
     }
 
     /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
     pub(super) fn release(&mut self, id: u64, promise: Promise<()>, now: Duration) {
-        let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) else {
+        let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) else {
             // The contender and its znode are already gone.
             promise.fill(Ok(()));
             return;
         };
+        // A call that still waits for the lock has been cancelled.
         contention.grant = None;
+        // The release of a dropped guard has no caller that could be answered or timed out.
         if promise.has_completion() {
             debug_assert!(!contention.released.has_completion(), "a position is released once");
             contention.released = promise;
@@ -171,29 +191,29 @@ impl Recipes {
                 break;
             }
             self.releasing.pop_front();
-            if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
+            if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
                 mem::take(&mut contention.released).fill(Err(Error::timed_out()));
             }
         }
     }
 
-    /// Returns whether a release is in progress.
+    /// Returns whether a contender has left its queue, and is still deleting its znode.
     pub(super) fn is_releasing(&self) -> bool {
-        self.running.values().any(|recipe| match &recipe.machine {
+        self.running.values().any(|runner| match &runner.machine {
             Machine::Contender(contention) => !contention.contender.contends(),
             _ => false,
         })
     }
 
-    /// Ends the recipe `id`, and cancels its watches.
+    /// Ends the runner `id`, and cancels its watches.
     pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.take(id, endpoint, routes);
     }
 
-    /// Feeds a recipe the response to its request.
-    pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
-        // This is the check of a sweep, which the state machine has not asked for.
-        if let RecipeRequest::Exists(watch) = recipe_request {
+    /// Feeds a runner the response to its request.
+    pub(super) fn answer(&mut self, id: u64, kind: RequestKind, output: Output) {
+        // The sweep has made this request, so the state machine does not expect a response.
+        if let RequestKind::Exists(watch) = kind {
             self.watched_znode_read(id, watch, &output);
             return;
         }
@@ -201,19 +221,19 @@ impl Recipes {
         // The member leaves most names out of a contender's listing, and counts those that are
         // ahead (docs/design/service.md, "Long queues").
         if let Output::Read { result: Ok(ReadOutcome::Listed(page)), .. } = &output {
-            if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
+            if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
                 contention.contender.handle_omitted(page.count.unwrap_or(0));
             }
         }
-        if let Some(input) = to_input(recipe_request, output) {
+        if let Some(input) = to_input(kind, output) {
             self.feed(id, input);
         }
     }
 
-    /// Handles the late refusal of a request.
-    pub(super) fn refused(&mut self, id: u64, recipe_request: RecipeRequest, error: SubmitError) {
-        if let Some(refusal) = Refusal::of_request(recipe_request, error) {
-            self.deferred.push((id, refusal));
+    /// Handles a request that the endpoint has refused after accepting it.
+    pub(super) fn refused(&mut self, id: u64, kind: RequestKind, error: SubmitError) {
+        if let Some(refusal) = Refusal::of_request(kind, error) {
+            self.refusals.push((id, refusal));
             self.in_flight.remove(&id);
         }
     }
@@ -225,24 +245,26 @@ impl Recipes {
         }
     }
 
-    /// Handles the end of a recipe's watch.
+    /// Handles the end of a runner's watch.
     pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId, cause: WatchEnd) {
-        let Some(recipe) = self.running.get_mut(&id) else { return };
-        let Some(ArmedWatch { filter, .. }) = recipe.take_watch(watch) else { return };
-        // A watch that has fired has missed nothing.
+        let Some(runner) = self.running.get_mut(&id) else { return };
+        let Some(ArmedWatch { filter, .. }) = runner.take_watch(watch) else { return };
+        // A one-time watch that has fired has delivered its event. After any other end, the machine
+        // may have missed events, and must read again.
         if cause != WatchEnd::Fired {
             self.feed(id, Input::WatchEnded(filter));
         }
     }
 
-    /// Handles the late refusal of a recipe's watch.
+    /// Handles a watch that the endpoint has refused after accepting it.
     pub(super) fn watch_refused(&mut self, id: u64, watch: WatchId, error: SubmitError) {
-        let Some(recipe) = self.running.get_mut(&id) else { return };
-        let Some(ArmedWatch { filter, from, .. }) = recipe.take_watch(watch) else { return };
-        match recipe.watch_refused(filter, from, error) {
-            Some(refusal) => self.deferred.push((id, refusal)),
+        let Some(runner) = self.running.get_mut(&id) else { return };
+        let Some(ArmedWatch { filter, from, .. }) = runner.take_watch(watch) else { return };
+        match runner.watch_refused(filter, from, error) {
+            Some(refusal) => self.refusals.push((id, refusal)),
+            // The rate limit has refused the watch, which is requested again at the next tick.
             None => {
-                self.suspended.insert(id);
+                self.due_at_tick.insert(id);
             }
         }
     }
@@ -266,35 +288,35 @@ impl Recipes {
         }
     }
 
-    /// Returns whether any recipe has work for the next tick.
+    /// Returns whether any runner has work for the next tick.
     pub(super) fn waits_for_a_tick(&self) -> bool {
-        !(self.deferred.is_empty() && self.suspended.is_empty()) || self.queues.has_waiting()
+        !(self.refusals.is_empty() && self.due_at_tick.is_empty()) || self.queues.has_waiting()
     }
 
-    /// Runs the periodic checks, and handles the deferred refusals.
+    /// Runs the periodic checks, and handles the refusals since the last tick.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.sweep(endpoint, routes);
-        self.dirty.append(&mut self.suspended);
+        self.dirty.append(&mut self.due_at_tick);
         self.bypass_stalled_queues();
-        for (id, refusal) in mem::take(&mut self.deferred) {
+        for (id, refusal) in mem::take(&mut self.refusals) {
             self.handle_refusal(id, refusal, endpoint, routes);
         }
     }
 
-    /// Performs the actions of the recipes. Returns whether any request was submitted.
+    /// Performs the actions of the runners. Returns whether any request was submitted.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let mut requested_any = false;
         while let Some(id) = self.dirty.pop_first() {
             requested_any |= self.perform_actions(id, endpoint, routes);
             self.answer_from_queue(id);
-            self.retry_unarmed_watches(id, endpoint, routes);
+            self.retry_rate_limited_watches(id, endpoint, routes);
             self.settle(id, endpoint, routes);
         }
         let sent_backlog = self.send_backlog(endpoint, routes);
         requested_any || sent_backlog
     }
 
-    /// Performs or queues all pending actions of one recipe. Returns whether any request was
+    /// Performs or queues all pending actions of one runner. Returns whether any request was
     /// submitted.
     fn perform_actions(
         &mut self,
@@ -303,76 +325,83 @@ impl Recipes {
         routes: &mut Routes,
     ) -> bool {
         let mut requested_any = false;
-        while let Some(action) = self.running.get_mut(&id).and_then(Recipe::action) {
+        while let Some(action) = self.running.get_mut(&id).and_then(Runner::action) {
             if self.query_shared_queue(id, &action) {
                 continue;
             }
-            let Some(recipe) = self.running.get_mut(&id) else { break };
+            let Some(runner) = self.running.get_mut(&id) else { break };
 
             // Requests in a session pass through the backlog, so that a burst of contenders cannot
-            // fill the session's window.
-            let has_answer = action.has_answer();
-            if has_answer && recipe.machine.session().is_some() {
+            // use up the session's limit on requests in flight. The other actions only change
+            // watches.
+            let is_request = action.has_answer();
+            if is_request && runner.machine.session().is_some() {
                 self.backlog.push_back((id, action));
                 continue;
             }
 
-            match recipe.perform(action, endpoint, routes) {
-                Some(refusal) => self.deferred.push((id, refusal)),
-                None => requested_any |= has_answer,
+            match runner.perform(action, endpoint, routes) {
+                Some(refusal) => self.refusals.push((id, refusal)),
+                None => requested_any |= is_request,
             }
         }
         requested_any
     }
 
-    /// Asks again for the watches of one recipe that the rate limit has refused. Those that it
+    /// Asks again for the watches of one runner that the rate limit has refused. Those that it
     /// refuses again wait for the next tick.
-    fn retry_unarmed_watches(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let Some(recipe) = self.running.get_mut(&id) else { return };
-        for (filter, from) in mem::take(&mut recipe.unarmed) {
-            if let Some(refusal) = recipe.perform(Action::Watch { filter, from }, endpoint, routes)
+    fn retry_rate_limited_watches(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) {
+        let Some(runner) = self.running.get_mut(&id) else { return };
+        for (filter, from) in mem::take(&mut runner.rate_limited) {
+            if let Some(refusal) = runner.perform(Action::Watch { filter, from }, endpoint, routes)
             {
-                self.deferred.push((id, refusal));
+                self.refusals.push((id, refusal));
             }
         }
-        if !recipe.unarmed.is_empty() {
-            self.suspended.insert(id);
+        if !runner.rate_limited.is_empty() {
+            self.due_at_tick.insert(id);
         }
     }
 
-    /// Publishes the state of one recipe to its handles, and removes the recipe if it has ended.
+    /// Publishes the state of one runner to its handles, and removes the runner if it has ended.
     fn settle(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let Some(recipe) = self.running.get_mut(&id) else { return };
-        self.sweep.update(id, &recipe.machine);
-        let status = recipe.settle();
-        if recipe.join != JoinStage::Done && recipe.machine.joining_in().is_none() {
+        let Some(runner) = self.running.get_mut(&id) else { return };
+        self.sweep.update(id, &runner.machine);
+        let status = runner.settle();
+        // The contender has got its znode or has given up, so another may create its contention.
+        if runner.join != JoinStage::Done && runner.machine.joining_in().is_none() {
             self.finish_join(id);
         }
         match status {
-            RecipeStatus::Over => self.remove(id, endpoint, routes),
+            RunnerStatus::Over => self.remove(id, endpoint, routes),
             // The znode blocks all later contenders, so each sweep tries to delete it again.
-            RecipeStatus::Orphaned => {
+            RunnerStatus::Orphaned => {
                 if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                     let Contention { contender, session, .. } = *contention;
-                    self.run(id, Machine::Orphan(Box::new(contender), session.id()));
+                    self.start(id, Machine::Orphan(Box::new(contender), session.id()));
                 }
             }
-            RecipeStatus::Suspended => {
-                self.suspended.insert(id);
+            RunnerStatus::AwaitsRenewal => {
+                self.due_at_tick.insert(id);
             }
-            RecipeStatus::Running => {}
+            RunnerStatus::Running => {}
         }
     }
 
-    /// Removes the recipe `id` from the [`Joins`], and starts the contender that takes its place.
+    /// Removes the runner `id` from the [`Joins`], and starts the contender that takes its place.
     fn finish_join(&mut self, id: u64) {
-        let Some(recipe) = self.running.get_mut(&id) else { return };
-        if mem::replace(&mut recipe.join, JoinStage::Done) == JoinStage::Done {
+        let Some(runner) = self.running.get_mut(&id) else { return };
+        if mem::replace(&mut runner.join, JoinStage::Done) == JoinStage::Done {
             return;
         }
-        let session = recipe.machine.session().expect("only contenders join");
+        let session = runner.machine.session().expect("only contenders join");
         if let Some(next) = self.joins.leave(session, id) {
-            let admitted = self.running.get_mut(&next).expect("an ended recipe does not wait");
+            let admitted = self.running.get_mut(&next).expect("an ended runner does not wait");
             admitted.join = JoinStage::Admitted;
             self.dirty.insert(next);
         }
@@ -380,39 +409,41 @@ impl Recipes {
 
     /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.
     fn send_backlog(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
-        let before = self.in_flight.len();
+        let in_flight_before = self.in_flight.len();
         while self.in_flight.len() < IN_FLIGHT_MAX {
             let Some((id, action)) = self.backlog.pop_front() else { break };
-            let Some(recipe) = self.running.get_mut(&id) else { continue };
-            match recipe.perform(action, endpoint, routes) {
-                Some(refusal) => self.deferred.push((id, refusal)),
+            let Some(runner) = self.running.get_mut(&id) else { continue };
+            match runner.perform(action, endpoint, routes) {
+                Some(refusal) => self.refusals.push((id, refusal)),
                 None => {
                     self.in_flight.insert(id);
                 }
             }
         }
-        debug_assert!(self.in_flight.len() <= self.running.len(), "an ended recipe holds a slot");
-        debug_assert!(self.by_session.len() <= self.running.len(), "an ended recipe has a session");
-        self.in_flight.len() > before
+        debug_assert!(self.in_flight.len() <= self.running.len(), "an ended runner holds a slot");
+        debug_assert!(self.by_session.len() <= self.running.len(), "an ended runner has a session");
+        self.in_flight.len() > in_flight_before
     }
 
-    /// Fails all recipes, because the endpoint has stopped.
+    /// Fails all runners, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
-        self.deferred.clear();
+        self.refusals.clear();
         self.dirty.clear();
         self.in_flight.clear();
         self.backlog.clear();
         self.by_session.clear();
-        self.sweep.recipes.clear();
+        self.sweep.runners.clear();
         self.joins = Joins::default();
         self.queues = Queues::default();
 
         // Callers are woken in the order of their calls, and not in that of the hash map.
-        let mut recipes: Vec<_> = mem::take(&mut self.running).into_values().collect();
-        collections::sort_by_key(&mut recipes, |recipe| recipe.id);
-        for recipe in recipes {
-            let error = gone.error(true);
-            match recipe.machine {
+        let mut runners: Vec<_> = mem::take(&mut self.running).into_values().collect();
+        collections::sort_by_key(&mut runners, |runner| runner.id);
+        for runner in runners {
+            // A write of the runner may be in flight, so its outcome is unknown.
+            let was_submitted = true;
+            let error = gone.error(was_submitted);
+            match runner.machine {
                 Machine::Observer(_, _, stream) => stream.end(error),
                 Machine::Queue(..) | Machine::Orphan(..) => {}
                 Machine::Contender(contention) => {
@@ -422,8 +453,8 @@ impl Recipes {
         }
     }
 
-    /// Adds a recipe, whose first actions the next [`pump`](Self::pump) performs.
-    fn run(&mut self, id: u64, machine: Machine) {
+    /// Adds a runner, whose first actions the next [`pump`](Self::pump) performs.
+    fn start(&mut self, id: u64, machine: Machine) {
         if let Some(session) = machine.session() {
             self.by_session.insert((session, id));
         }
@@ -431,19 +462,19 @@ impl Recipes {
             Some(session) => self.joins.enter(session, id),
             None => JoinStage::Done,
         };
-        let recipe = Recipe {
+        let runner = Runner {
             id,
             machine,
             join,
             watches: Vec::new(),
-            unarmed: Vec::new(),
+            rate_limited: Vec::new(),
             at_next_sweep: Vec::new(),
         };
-        self.running.insert(id, recipe);
+        self.running.insert(id, runner);
         self.dirty.insert(id);
     }
 
-    /// Removes a recipe and cancels its watches. Returns its state machine.
+    /// Removes a runner and cancels its watches. Returns its state machine.
     fn take(
         &mut self,
         id: u64,
@@ -451,34 +482,35 @@ impl Recipes {
         routes: &mut Routes,
     ) -> Option<Machine> {
         self.finish_join(id);
-        let recipe = self.running.remove(&id)?;
+        let runner = self.running.remove(&id)?;
         self.in_flight.remove(&id);
-        self.sweep.recipes.remove(&id);
-        recipe.unwatch(endpoint, routes);
-        if let Some(session) = recipe.machine.session() {
+        self.sweep.runners.remove(&id);
+        runner.unwatch(endpoint, routes);
+        if let Some(session) = runner.machine.session() {
             self.by_session.remove(&(session, id));
         }
 
         // A shared queue ends with its last contender.
-        if let Machine::Contender(contention) = &recipe.machine {
+        if let Machine::Contender(contention) = &runner.machine {
             if contention.shares_queue {
-                if let Some(unused) = self.queues.leave(contention.contender.path()) {
+                if let Some(unused) = self.queues.remove_contender(contention.contender.path()) {
                     self.remove(unused, endpoint, routes);
                 }
             }
         }
-        Some(recipe.machine)
+        Some(runner.machine)
     }
 
-    /// Passes an input to a recipe, unless that has ended.
+    /// Passes an input to a runner, unless that has ended.
     fn feed(&mut self, id: u64, input: Input) {
-        let Some(recipe) = self.running.get_mut(&id) else {
+        let Some(runner) = self.running.get_mut(&id) else {
             return;
         };
-        match &mut recipe.machine {
+        match &mut runner.machine {
             Machine::Contender(contention) => {
-                // The shared queue's zxid may be too old to watch from.
-                contention.lists_next |= matches!(input, Input::WatchEnded(_));
+                // After a watch has ended, the contender needs a recent zxid from which to watch
+                // again. That of the shared queue may be too old for the history.
+                contention.must_list_itself |= matches!(input, Input::WatchEnded(_));
                 contention.contender.handle(input);
             }
             Machine::Queue(queue, _) => queue.handle(input),
@@ -493,7 +525,8 @@ impl Recipes {
     }
 }
 
-impl Recipe {
+impl Runner {
+    /// Takes the next action of the machine. A contender that has not been admitted has none.
     fn action(&mut self) -> Option<Action> {
         if self.join == JoinStage::Waiting { None } else { self.machine.action() }
     }
@@ -527,40 +560,43 @@ impl Recipe {
                     .submit(endpoint, session, |seq| Request::SessionTxn { seq, txn });
                 match submitted {
                     Ok((ticket, write)) => {
-                        let waiter = Waiter::Recipe(self.id, RecipeRequest::Submit);
+                        let waiter = Waiter::Runner(self.id, RequestKind::Submit);
                         routes.expect(ticket, Some(write), waiter);
                         None
                     }
-                    Err(error) => Refusal::of_request(RecipeRequest::Submit, error),
+                    Err(error) => Refusal::of_request(RequestKind::Submit, error),
                 }
             }
             Action::List { path, after, at_least } => {
                 let mut list = List { after, ..List::of(path) };
                 // A contender needs only its own name and its predecessor's from a long queue.
-                let own = self.contention().and_then(|contention| contention.contender.seeking());
-                if let Some(own) = own {
-                    list = list.for_contender(own.path.name());
+                // `seeking` returns its znode while it is looking for its position.
+                let own_znode =
+                    self.contention().and_then(|contention| contention.contender.seeking());
+                if let Some(own_znode) = own_znode {
+                    list = list.for_contender(own_znode.path.name());
                 }
-                self.read(ReadOp::List(list), at_least, RecipeRequest::List, endpoint, routes)
+                self.read(ReadOp::List(list), at_least, RequestKind::List, endpoint, routes)
             }
             Action::Get { path, at_least } => {
-                self.read(ReadOp::Get(path), at_least, RecipeRequest::Get, endpoint, routes)
+                self.read(ReadOp::Get(path), at_least, RequestKind::Get, endpoint, routes)
             }
             Action::Watch { filter, from } => {
-                if let Some(claim) = self.claim_of(&filter, from) {
+                // A contender's own znode is tracked as a claim instead (see `claims`).
+                if let Some(claim) = self.own_claim(&filter, from) {
                     return self.track_claim(claim, endpoint, routes);
                 }
                 match endpoint.watch(self.machine.watch(filter.clone(), from)) {
                     Ok(id) => {
                         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
-                        routes.watch(id, Watching::Recipe(self.id));
+                        routes.watch(id, Watching::Runner(self.id));
                         None
                     }
                     Err(error) => self.watch_refused(filter, from, error),
                 }
             }
             Action::Unwatch(filter) => {
-                self.unarmed.retain(|(unarmed, _)| *unarmed != filter);
+                self.rate_limited.retain(|(refused, _)| *refused != filter);
                 if let Some(index) = self.watches.iter().position(|watch| watch.filter == filter) {
                     routes.unwatch(self.watches.swap_remove(index).id, endpoint);
                 }
@@ -575,28 +611,30 @@ impl Recipe {
         &self,
         op: ReadOp,
         at_least: Zxid,
-        recipe_request: RecipeRequest,
+        kind: RequestKind,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) -> Option<Refusal> {
         let caller = match &self.machine {
-            // `at_least` covers this contender's create. In the session, the listing would also
-            // wait for the writes of all other contenders, which costs a busy service one more
-            // commit for each lock. A remote client keeps the session, whose share of the
-            // connection protects the listing from a backlog of other reads.
-            Machine::Contender(own)
-                if own.contender.seeking().is_some() && !own.session.client().is_remote() =>
+            // On a member, a contender lists its queue outside its session. `at_least` already
+            // covers its own create. In the session, the listing would also wait for the writes of
+            // all other contenders, which costs a busy service one more commit for each lock. A
+            // remote client keeps the session, whose share of the connection protects the listing
+            // from a backlog of other reads.
+            Machine::Contender(contention)
+                if contention.contender.seeking().is_some()
+                    && !contention.session.client().is_remote() =>
             {
-                Caller::Plain(own.session.client().identities().clone())
+                Caller::Plain(contention.session.client().identities().clone())
             }
             machine => machine.caller(),
         };
         match endpoint.read(Read { caller, op, consistency: Consistency::AtLeast(at_least) }) {
             Ok(ticket) => {
-                routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));
+                routes.expect(ticket, None, Waiter::Runner(self.id, kind));
                 None
             }
-            Err(error) => Refusal::of_request(recipe_request, error),
+            Err(error) => Refusal::of_request(kind, error),
         }
     }
 
@@ -607,58 +645,62 @@ impl Recipe {
     }
 
     fn take_watch(&mut self, id: WatchId) -> Option<ArmedWatch> {
-        let at = self.watches.iter().position(|watch| watch.id == id)?;
-        Some(self.watches.swap_remove(at))
+        let index = self.watches.iter().position(|watch| watch.id == id)?;
+        Some(self.watches.swap_remove(index))
     }
 
     /// Returns the refusal of a watch, unless the watch is armed again at the next tick.
     fn watch_refused(&mut self, filter: Filter, from: Zxid, error: SubmitError) -> Option<Refusal> {
-        // A recipe whose watch has ended reads again first. That read would use up the next request
-        // that the rate limit allows, and the watch would be refused again.
+        // An ordinary refusal makes the machine read again before it watches. That read would use
+        // up the next request that the rate limit allows, and the watch would be refused again.
         if matches!(error, SubmitError::RateLimited { .. }) {
-            self.unarmed.push((filter, from));
+            self.rate_limited.push((filter, from));
             return None;
         }
         Some(Refusal::of_watch(filter, error))
     }
 
-    /// Publishes the recipe's state to its handle.
-    fn settle(&mut self) -> RecipeStatus {
+    /// Publishes the runner's state to its handle.
+    fn settle(&mut self) -> RunnerStatus {
         let has_present_claim = self.has_present_claim();
         match &mut self.machine {
             Machine::Contender(contention) => contention.settle(has_present_claim),
-            Machine::Queue(queue, _) if queue.has_failed() => RecipeStatus::Over,
-            Machine::Orphan(contender, _) if !contender.has_znode() => RecipeStatus::Over,
-            Machine::Queue(..) | Machine::Orphan(..) => RecipeStatus::Running,
+            // The next contender that needs a position starts a new shared queue.
+            Machine::Queue(queue, _) if queue.has_failed() => RunnerStatus::Over,
+            Machine::Orphan(contender, _) if !contender.has_znode() => RunnerStatus::Over,
+            Machine::Queue(..) | Machine::Orphan(..) => RunnerStatus::Running,
             Machine::Observer(observer, _, stream) => match observer.failure() {
-                None => RecipeStatus::Running,
+                None => RunnerStatus::Running,
                 Some(error) => {
                     stream.end(RequestError::Op(error.clone()).into());
-                    RecipeStatus::Over
+                    RunnerStatus::Over
                 }
             },
         }
     }
 }
 
-/// Converts a response to the input for the recipe that made the request.
-fn to_input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
-    Some(match (recipe_request, output) {
+/// Converts a response to the input for the machine that made the request. Returns `None` for a
+/// response that does not fit the request, which only a faulty member sends.
+fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
+    Some(match (kind, output) {
         (_, Output::Reply { zxid, result, .. }) => Input::Replied {
             zxid,
             result: match result {
                 Ok(outcome) => Ok(outcome?),
-                // The recipe's next read is in the same session, so it waits for the write.
+                // The contender finds out with a read whether the write was applied. That read is
+                // in the same session, so it waits for the write.
                 Err(error) if error.outcome_unknown() => Err(Failure::Unknown),
                 Err(error) => Err(error.into()),
             },
         },
-        (RecipeRequest::List, Output::Read { zxid, result, .. }) => Input::Listed {
+        (RequestKind::List, Output::Read { zxid, result, .. }) => Input::Listed {
             zxid,
             result: match result {
                 Ok(ReadOutcome::Listed(page)) => {
                     let names = page.children.into_iter().map(|child| child.name);
-                    Ok((names.collect(), page.resume.is_some()))
+                    let has_more_pages = page.resume.is_some();
+                    Ok((names.collect(), has_more_pages))
                 }
                 Ok(_) => return None,
                 Err(error) => Err(error.into()),
@@ -679,8 +721,10 @@ fn to_input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
 /// The most requests that contenders have in flight. A burst of them must leave room in a session's
 /// default limits for its writes and for closing it.
 const IN_FLIGHT_MAX: usize = 1024;
-/// The credit of a recipe's watch.
-const CREDIT: u32 = 16;
-/// The ticks between two progress notifications of a remote waiter. It needs fewer than a link asks
-/// for, because it only has to list the queue again if its watch cannot be resumed.
+/// The number of events that the watch of a contender or an observer may deliver before it needs
+/// more credit. The dispatcher returns the credit with each delivery, so a small number is enough.
+const WATCH_CREDIT: u32 = 16;
+/// The ticks between two progress notifications for the watch of a remote contender. They are rarer
+/// than for the other watches of a remote client, because a contender whose watch cannot be resumed
+/// only has to list its queue again.
 const WAITER_PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(600);

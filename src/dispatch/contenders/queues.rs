@@ -1,5 +1,10 @@
 //! Answers the listings of contenders from a [`SharedQueue`], where several wait for one lock.
 //!
+//! A contender finds its position by listing the children of its lock, which takes time in
+//! proportion to their number. The contenders of one host therefore share a copy of those children,
+//! which a watch keeps current. Like each contender, that copy is a state machine that a [`Runner`]
+//! drives.
+//!
 //! The shared queue is only a cache. A contender lists the queue itself if the cache has failed,
 //! has stalled or does not contain its znode.
 
@@ -10,7 +15,7 @@ use std::{
 
 use foldhash::fast::RandomState;
 
-use super::{Machine, Recipe, Recipes};
+use super::{Machine, Runner, Runners};
 use crate::{
     id::Zxid,
     op::Identities,
@@ -21,10 +26,12 @@ use crate::{
 /// The contenders of one host, grouped by the path of their lock or election.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// It is never iterated, so its random order cannot affect a run.
+    /// The map is never iterated, so its random order cannot affect a simulation. The random seed
+    /// protects it from paths that were chosen to collide.
     groups: HashMap<Path, Group, RandomState>,
-    /// The groups that have had unanswered requests. Each has the zxid of its shared queue at the
-    /// last tick, which shows whether the queue has stalled.
+    /// The paths of the groups that may have unanswered requests. Each has the zxid of its shared
+    /// queue at the last tick, which shows whether the queue has stalled, or `None` if it had none
+    /// yet.
     waiting: BTreeMap<Path, Option<Zxid>>,
 }
 
@@ -32,8 +39,8 @@ pub(super) struct Queues {
 #[derive(Debug)]
 struct Group {
     identities: Identities,
-    contenders: usize,
-    /// The recipe id of the shared queue.
+    contender_count: usize,
+    /// The runner id of the shared queue, once a contender has needed one.
     queue: Option<u64>,
     /// The requests that wait for the shared queue to catch up, lowest zxid first.
     requests: BTreeSet<PositionRequest>,
@@ -43,38 +50,39 @@ struct Group {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct PositionRequest {
     at_least: Zxid,
+    /// The runner id of the contender.
     contender: u64,
 }
 
 impl Queues {
     /// Adds a contender to the group of its path. Returns `false` if the group has other
     /// identities, which may be allowed to see other znodes.
-    pub(super) fn join(&mut self, path: &Path, identities: &Identities) -> bool {
+    pub(super) fn add_contender(&mut self, path: &Path, identities: &Identities) -> bool {
         let group = self.groups.entry(path.clone()).or_insert_with(|| Group {
             identities: identities.clone(),
-            contenders: 0,
+            contender_count: 0,
             queue: None,
             requests: BTreeSet::new(),
         });
         if group.identities != *identities {
             return false;
         }
-        group.contenders += 1;
+        group.contender_count += 1;
         true
     }
 
     /// Removes a contender. Returns the id of the shared queue if that is now unused.
-    pub(super) fn leave(&mut self, path: &Path) -> Option<u64> {
+    pub(super) fn remove_contender(&mut self, path: &Path) -> Option<u64> {
         let group = self.groups.get_mut(path)?;
-        group.contenders -= 1;
-        if group.contenders > 0 {
+        group.contender_count -= 1;
+        if group.contender_count > 0 {
             return None;
         }
         self.waiting.remove(path);
         self.groups.remove(path)?.queue
     }
 
-    /// Returns the recipe id of the shared queue of `path`.
+    /// Returns the runner id of the shared queue of `path`.
     pub(super) fn queue_of(&self, path: &Path) -> Option<u64> {
         self.groups.get(path)?.queue
     }
@@ -84,21 +92,25 @@ impl Queues {
     }
 }
 
-impl Recipes {
+impl Runners {
     /// Passes `action` to the shared queue if it is a listing that the queue can answer. Returns
     /// `false` if the caller must perform the action itself.
     pub(super) fn query_shared_queue(&mut self, id: u64, action: &Action) -> bool {
+        // A request for a later page belongs to a listing that the contender has started itself.
         let Action::List { path, after: None, at_least } = action else { return false };
-        let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) else {
+        let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) else {
             return false;
         };
-        let lists_itself = mem::take(&mut contention.lists_next) || !contention.shares_queue;
-        if lists_itself || contention.contender.seeking().is_none() {
+        let lists_itself = mem::take(&mut contention.must_list_itself) || !contention.shares_queue;
+        // The shared queue only tells the position of a known znode. A contender also lists the
+        // queue to find out whether its creation was applied.
+        let seeks_position = contention.contender.seeking().is_some();
+        if lists_itself || !seeks_position {
             return false;
         }
         let Some(group) = self.queues.groups.get_mut(path) else { return false };
         // A lone contender has no other with which to share the copy of the queue.
-        if group.contenders <= 1 {
+        if group.contender_count <= 1 {
             return false;
         }
 
@@ -110,14 +122,14 @@ impl Recipes {
             let queue_id = *group.queue.insert(contention.session.client().next_id());
             let queue = Box::new(SharedQueue::new(path.clone(), *at_least));
             let machine = Machine::Queue(queue, group.identities.clone());
-            self.run(queue_id, machine);
+            self.start(queue_id, machine);
         }
         true
     }
 
-    /// If the recipe `id` is a shared queue, answers the requests that it has caught up with.
+    /// If the runner `id` is a shared queue, answers the requests that it has caught up with.
     pub(super) fn answer_from_queue(&mut self, id: u64) {
-        while let Some(queue) = self.running.get(&id).and_then(Recipe::queue) {
+        while let Some(queue) = self.running.get(&id).and_then(Runner::queue) {
             let Some(group) = self.queues.groups.get_mut(queue.path()) else { return };
             // The next request starts a new shared queue. The pending ones are still resolved
             // below.
@@ -128,30 +140,35 @@ impl Recipes {
                 self.queues.waiting.remove(queue.path());
                 return;
             };
-            if queue.zxid() < Some(request.at_least) && !queue.has_failed() {
+            // A queue that is still being listed has no zxid.
+            let has_caught_up = queue.zxid().is_some_and(|zxid| zxid >= request.at_least);
+            if !has_caught_up && !queue.has_failed() {
                 return;
             }
 
             group.requests.remove(&request);
-            let machine = self.running.get(&request.contender).map(|recipe| &recipe.machine);
+            let machine = self.running.get(&request.contender).map(|runner| &runner.machine);
             let position = match machine {
                 Some(Machine::Contender(contention)) => {
                     contention.contender.seeking().and_then(|own| queue.position(own.path.name()))
                 }
                 _ => None,
             };
-            let contention = self.running.get_mut(&request.contender).and_then(Recipe::contention);
+            let contention = self.running.get_mut(&request.contender).and_then(Runner::contention);
             match (contention, position) {
                 (Some(contention), Some(position)) => {
                     contention.contender.handle_position(position);
                     self.dirty.insert(request.contender);
                 }
+                // The shared queue has failed or lacks the contender's znode, or the contender has
+                // ended.
                 _ => self.bypass_queue(request.contender),
             }
         }
     }
 
-    /// Lets contenders list a queue that has not advanced for a tick. An ACL may hide its events.
+    /// Makes contenders list their queue themselves if the shared queue has not advanced for a
+    /// tick. An ACL may hide the events that it waits for.
     pub(super) fn bypass_stalled_queues(&mut self) {
         let mut stalled = Vec::new();
         self.queues.waiting.retain(|path, last_zxid| {
@@ -171,8 +188,8 @@ impl Recipes {
     /// Makes the contender `id` list the queue itself, by failing the listing that it has asked
     /// for.
     fn bypass_queue(&mut self, id: u64) {
-        if let Some(contention) = self.running.get_mut(&id).and_then(Recipe::contention) {
-            contention.lists_next = true;
+        if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
+            contention.must_list_itself = true;
             self.feed(id, Input::Listed { zxid: Zxid::ZERO, result: Err(Failure::NotDone) });
         }
     }

@@ -1,34 +1,40 @@
 //! The handling of actions that the endpoint refuses, by the refusal's [`Disposition`].
+//!
+//! A *runner* drives one state machine of `crate::recipes`, such as the contender for a lock. The
+//! machine sees a refusal as a failed action, and tries again. If that cannot help, the calls that
+//! wait for the machine end with the error.
 
-use super::{Machine, Recipes};
+use super::{Machine, Runners};
 use crate::{
     client::Error,
-    dispatch::{ids::RecipeRequest, routes::Routes},
+    dispatch::{ids::RequestKind, routes::Routes},
     id::Zxid,
     op::{Filter, OpError},
     recipes::{Failure, Input},
     request::{Disposition, Endpoint, RequestError, SubmitError},
 };
 
-/// An action that had no effect.
+/// An action that the endpoint has refused, and that has therefore had no effect.
 #[derive(Debug)]
 pub(super) struct Refusal {
-    /// The input that makes the recipe try again.
+    /// The input that tells the machine of the failure, and so makes it try again.
     retry: Input,
     error: SubmitError,
-    /// Whether the recipe cannot succeed by trying again.
+    /// Whether the runner cannot succeed by trying again.
     is_fatal: bool,
 }
 
 impl Refusal {
-    /// Describes a refused request. Returns `None` for one that the next sweep repeats.
-    pub(super) fn of_request(request: RecipeRequest, error: SubmitError) -> Option<Self> {
+    /// Describes a refused request. Returns `None` for a periodic check (see `sweep`), which is
+    /// repeated anyway.
+    pub(super) fn of_request(request: RequestKind, error: SubmitError) -> Option<Self> {
+        // A refusal says nothing about the tree, so it has no zxid.
         let zxid = Zxid::ZERO;
         let retry = match request {
-            RecipeRequest::Submit => Input::Replied { zxid, result: Err(Failure::NotDone) },
-            RecipeRequest::List => Input::Listed { zxid, result: Err(Failure::NotDone) },
-            RecipeRequest::Get => Input::Read { zxid, result: Err(Failure::NotDone) },
-            RecipeRequest::Exists(_) => return None,
+            RequestKind::Submit => Input::Replied { zxid, result: Err(Failure::NotDone) },
+            RequestKind::List => Input::Listed { zxid, result: Err(Failure::NotDone) },
+            RequestKind::Get => Input::Read { zxid, result: Err(Failure::NotDone) },
+            RequestKind::Exists(_) => return None,
         };
         Some(Self::new(retry, error))
     }
@@ -36,7 +42,8 @@ impl Refusal {
     /// Describes a refused watch.
     pub(super) fn of_watch(filter: Filter, error: SubmitError) -> Self {
         let retry = Input::WatchEnded(filter);
-        // The recipe does not repeat such a watch: it reads again, and watches from there.
+        // The history no longer has the start of this watch. That is permanent for the watch, but
+        // not for the machine, which reads again and watches from there.
         if matches!(error, SubmitError::Compacted { .. }) {
             return Self { retry, error, is_fatal: false };
         }
@@ -52,8 +59,8 @@ impl Refusal {
     }
 }
 
-impl Recipes {
-    /// Lets the recipe `id` try again, or ends the calls that wait for it.
+impl Runners {
+    /// Lets the runner `id` try again, or ends the calls that wait for it.
     pub(super) fn handle_refusal(
         &mut self,
         id: u64,
@@ -61,40 +68,43 @@ impl Recipes {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        let Some(recipe) = self.running.get_mut(&id) else { return };
+        let Some(runner) = self.running.get_mut(&id) else { return };
         let error = caller_error(error);
         if !is_fatal {
-            // The call sees no error, so keep this one for the warning about a job that cannot run.
-            if let Machine::Contender(contention) = &recipe.machine {
+            // The call sees no error, so record this one. If the call waits for too long, the
+            // service's warning names it as the cause.
+            if let Machine::Contender(contention) = &runner.machine {
                 contention.session.client().shared().retried.record(error, routes.now);
             }
             self.feed(id, retry);
             return;
         }
-        match &recipe.machine {
-            // Giving up would hand the lock over under a running job.
+        match &runner.machine {
+            // A holder keeps trying. Giving up would delete its znode, and so hand the lock over
+            // while its job runs.
             Machine::Contender(contention) if contention.is_granted() => self.feed(id, retry),
-            // The call fails. The contender may already have a znode, which it deletes as an
-            // orphan.
+            // The call fails. The contender may already have a znode, so it goes on without its
+            // call, as an orphan, until it has deleted that znode.
             Machine::Contender(_) => {
                 if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                     let session = contention.session.id();
-                    let mut contender = contention.end(&error, Err(error.clone()));
+                    let released = Err(error.clone());
+                    let mut contender = contention.end(&error, released);
                     contender.handle(retry);
                     contender.leave();
-                    self.run(id, Machine::Orphan(Box::new(contender), session));
+                    self.start(id, Machine::Orphan(Box::new(contender), session));
                 }
             }
             Machine::Observer(..) => self.end_observer(id, error, endpoint, routes),
-            // A shared queue fails on any refusal, and its contenders then list the queue
+            // A shared copy of a queue fails on any refusal, and its contenders then list the queue
             // themselves.
             Machine::Queue(..) => self.feed(id, retry),
-            // The same request would be refused again at once, so wait for the next sweep.
-            Machine::Orphan(..) => recipe.at_next_sweep.push(retry),
+            // The same request would be refused again at once, so wait for the next periodic sweep.
+            Machine::Orphan(..) => runner.at_next_sweep.push(retry),
         }
     }
 
-    /// Ends the recipe `id` with `error`, if it is an observer.
+    /// Ends the runner `id` with `error`, if it is an observer.
     pub(in crate::dispatch) fn end_observer(
         &mut self,
         id: u64,
@@ -102,7 +112,7 @@ impl Recipes {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        let machine = self.running.get(&id).map(|recipe| &recipe.machine);
+        let machine = self.running.get(&id).map(|runner| &runner.machine);
         if let Some(Machine::Observer(_, _, stream)) = machine {
             stream.end(error);
             self.remove(id, endpoint, routes);
@@ -110,8 +120,8 @@ impl Recipes {
     }
 }
 
-/// Returns the error for the caller. An exceeded limit gives the same error whether the member or
-/// the state machine has enforced it.
+/// Returns the error for the caller. An exceeded limit gives the same error whether the member has
+/// enforced it at the submission, or the replicated state machine when it applied the write.
 fn caller_error(error: SubmitError) -> Error {
     if let SubmitError::Limit { limit, value, max } = error {
         return RequestError::Op(OpError::Limit { limit, value, max }).into();

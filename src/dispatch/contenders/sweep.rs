@@ -2,15 +2,17 @@
 //!
 //! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
 //! whether it still exists. Observers check the znode that they watch in the same way. A contender
-//! whose delete was denied or refused tries it again.
+//! whose delete was denied or refused, which is called an *orphan*, tries it again.
+//!
+//! A *sweep* is one pass over all of these. Each is a state machine that a *runner* drives.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{ArmedWatch, Machine, Recipes, contention::Contention};
+use super::{ArmedWatch, Machine, Runners, contention::Contention};
 use crate::{
     cost::{self, Unit},
     dispatch::{
-        ids::RecipeRequest,
+        ids::RequestKind,
         routes::{Routes, Waiter},
     },
     op::Identities,
@@ -18,20 +20,21 @@ use crate::{
     request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
 };
 
-/// The progress of the periodic pass over all recipes that need a check. One pass can take several
+/// The progress of the periodic pass over all runners that need a check. One pass can take several
 /// ticks.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
+    /// The earliest time at which the next sweep starts.
     next_start: Duration,
-    /// The recipe id at which the current sweep continues.
+    /// The runner id at which the current sweep continues, or `None` between two sweeps.
     cursor: Option<u64>,
     /// The contenders that wait for a predecessor, the orphans and the observers. Holders need no
     /// check.
-    pub(super) recipes: BTreeSet<u64>,
+    pub(super) runners: BTreeSet<u64>,
 }
 
 impl Sweep {
-    /// Adds or removes a recipe that has handled its inputs.
+    /// Adds the runner `id` to the sweeps or removes it, according to the state of its machine.
     pub(super) fn update(&mut self, id: u64, machine: &Machine) {
         let needs_checks = match machine {
             Machine::Contender(contention) => contention.contender.predecessor().is_some(),
@@ -39,14 +42,14 @@ impl Sweep {
             Machine::Queue(..) => false,
         };
         if needs_checks {
-            self.recipes.insert(id);
+            self.runners.insert(id);
         } else {
-            self.recipes.remove(&id);
+            self.runners.remove(&id);
         }
     }
 }
 
-impl Recipes {
+impl Runners {
     /// Starts or continues a sweep, with a bounded number of requests.
     pub(super) fn sweep(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         if self.sweep.cursor.is_none() && routes.now >= self.sweep.next_start {
@@ -56,28 +59,30 @@ impl Recipes {
         let Some(first) = self.sweep.cursor.take() else { return };
 
         let mut requests = 0;
-        for &id in self.sweep.recipes.range(first..) {
+        for &id in self.sweep.runners.range(first..) {
             cost::count(Unit::Visit, 1);
-            let recipe = self.running.get_mut(&id).expect("an ended recipe leaves the sweep");
+            let runner = self.running.get_mut(&id).expect("an ended runner leaves the sweep");
             if requests == REQUESTS_PER_TICK {
                 self.sweep.cursor = Some(id);
                 return;
             }
-            match &mut recipe.machine {
+            match &mut runner.machine {
                 Machine::Contender(contention) => {
-                    if !check_predecessor(id, contention, &recipe.watches, endpoint, routes) {
+                    if !check_predecessor(id, contention, &runner.watches, endpoint, routes) {
                         continue;
                     }
                 }
                 Machine::Orphan(contender, _) => {
-                    for input in recipe.at_next_sweep.drain(..) {
+                    for input in runner.at_next_sweep.drain(..) {
                         contender.handle(input);
                     }
+                    // This makes the orphan submit its delete again.
                     contender.leave();
                     self.dirty.insert(id);
                 }
                 Machine::Observer(_, identities, _) => {
-                    let Some(watch) = recipe.watches.first() else { continue };
+                    // An observer watches one znode at a time, and none while it is reading.
+                    let Some(watch) = runner.watches.first() else { continue };
                     read_watched(id, watch, identities, endpoint, routes);
                 }
                 Machine::Queue(..) => continue,
@@ -86,23 +91,27 @@ impl Recipes {
         }
     }
 
-    /// Makes a recipe list its queue again if the znode of `watch` has changed without an event.
+    /// Handles the response to a check. Makes the runner `id` list its queue again if the znode of
+    /// `watch` has changed without an event.
     pub(super) fn watched_znode_read(&mut self, id: u64, watch: WatchId, output: &Output) {
+        // After an error, the next sweep asks again.
         let Output::Read { zxid, result: Ok(ReadOutcome::Exists(stat)), .. } = output else {
             return;
         };
-        let Some(recipe) = self.running.get_mut(&id) else { return };
-        let Some(armed) = recipe.watches.iter().find(|armed| armed.id == watch) else {
+        let Some(runner) = self.running.get_mut(&id) else { return };
+        // If the watch has ended since the check was sent, the response is obsolete.
+        let Some(armed) = runner.watches.iter().find(|armed| armed.id == watch) else {
             return;
         };
-        match &mut recipe.machine {
+        match &mut runner.machine {
             Machine::Observer(observer, ..) => {
                 observer.check_watched(*zxid, stat.as_ref());
                 self.dirty.insert(id);
             }
             Machine::Contender(contention) if stat.is_none() => {
+                // The predecessor is gone. A machine lists its queue again when its watch ends.
                 let ended = Input::WatchEnded(armed.filter.clone());
-                // The shared queue has missed the deletion, too.
+                // The copy of the queue that the contenders share has missed the deletion, too.
                 if let Some(queue) = self.queues.queue_of(contention.contender.path()) {
                     self.feed(queue, ended.clone());
                 }
@@ -127,8 +136,9 @@ fn check_predecessor(
         return false;
     };
 
-    // In a long queue that moves, the checks would cost more than the handovers.
-    let skips = contention.contender.ahead().unwrap_or(0) / PLACES_PER_SKIP;
+    // A waiter that is far back gets its first check later. In a long queue that moves, the checks
+    // would otherwise cost more than the handovers.
+    let skips = contention.contender.ahead().unwrap_or(0) / CONTENDERS_AHEAD_PER_SKIP;
     if contention.skipped_sweeps < skips.min(SKIPS_MAX) {
         contention.skipped_sweeps += 1;
         return false;
@@ -138,7 +148,7 @@ fn check_predecessor(
     true
 }
 
-/// Asks for the stat of the znode that the recipe `id` watches.
+/// Asks for the stat of the znode that the runner `id` watches.
 fn read_watched(
     id: u64,
     watch: &ArmedWatch,
@@ -153,14 +163,16 @@ fn read_watched(
     };
     // If this is refused, the next sweep asks again.
     if let Ok(ticket) = endpoint.read(read) {
-        routes.expect(ticket, None, Waiter::Recipe(id, RecipeRequest::Exists(watch.id)));
+        routes.expect(ticket, None, Waiter::Runner(id, RequestKind::Exists(watch.id)));
     }
 }
 
 /// The time from the start of one sweep to the start of the next.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The most checks that start in one tick, so that a sweep of many waiters does not crowd out other
+/// requests.
 const REQUESTS_PER_TICK: usize = 64;
 /// The number of contenders ahead for which a waiter's first check comes one sweep later.
-const PLACES_PER_SKIP: usize = 32;
+const CONTENDERS_AHEAD_PER_SKIP: usize = 32;
 /// The most sweeps that a waiter skips, so that its first check comes within a minute.
 const SKIPS_MAX: usize = 11;

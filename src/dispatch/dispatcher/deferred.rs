@@ -1,6 +1,9 @@
 //! Handles results that a node returns at once, but that a remote client receives later, such as
 //! the refusal of a request or the confirmation of a watch. The host of a remote client calls these
 //! methods.
+//!
+//! The owners of requests and watches are described in `routes`. A *gap* is a write of a session
+//! that the member has refused, together with the later writes that were taken back with it.
 
 use crate::{
     client::{Error, completion::Failure, state::gate::UnreadRefusal},
@@ -18,11 +21,12 @@ use crate::{
 impl Dispatcher {
     /// Fails a write that was not sent because an earlier write of its session was refused.
     pub(crate) fn withheld(&mut self, ticket: Ticket) {
-        let Some((waiter, write)) = self.routes.refused(ticket) else { return };
+        let Some((waiter, write)) = self.routes.take_refused(ticket) else { return };
         match waiter {
-            Waiter::Recipe(id, recipe_request) => {
-                // A recipe repeats its request after any refusal that is transient, as this one is.
-                self.recipes.refused(id, recipe_request, SubmitError::NoLeader);
+            Waiter::Runner(id, kind) => {
+                // The runner only has to repeat its request. Any transient refusal makes it do
+                // that, so `NoLeader` stands in for the real cause.
+                self.runners.refused(id, kind, SubmitError::NoLeader);
             }
             waiter => {
                 let unread = self.report_gap(&waiter, write);
@@ -34,16 +38,17 @@ impl Dispatcher {
     /// Completes the call that waits for a watch to be armed.
     pub(crate) fn armed(&mut self, watch: WatchId, zxid: Zxid, lineage: Lineage) {
         // Look before removing the entry, because a watch with any other owner must keep it.
-        if let Some(Watching::Arming(..)) = self.routes.watching(watch) {
-            if let Some(Watching::Arming(promise, buffer)) = self.routes.watch_ended(watch) {
-                self.watcher(watch, View::absent(lineage, zxid), promise, buffer);
+        if let Some(Watching::Arming(..)) = self.routes.watch_owner(watch) {
+            if let Some(Watching::Arming(promise, buffer)) = self.routes.take_watch_owner(watch) {
+                // A remote client has no tree, so its view has only a position.
+                self.complete_watch_call(watch, View::absent(lineage, zxid), promise, buffer);
             }
         }
     }
 
     /// Loads the initial content of a followed path.
     pub(crate) fn content(&mut self, watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry>) {
-        if let Some(&Watching::Follower(group)) = self.routes.watching(watch) {
+        if let Some(&Watching::Follower(group)) = self.routes.watch_owner(watch) {
             self.follows.load_znodes(group, zxid, nodes, self.now);
         }
     }
@@ -55,8 +60,9 @@ impl Dispatcher {
         error: SubmitError,
         endpoint: &mut dyn Endpoint,
     ) {
-        let Some((waiter, write)) = self.routes.refused(ticket) else { return };
+        let Some((waiter, write)) = self.routes.take_refused(ticket) else { return };
         if let Some(write) = write {
+            // The refused write has not used up its sequence number, so the next write gets it.
             self.routes.sessions.take_back(write);
         }
         let unread = self.report_gap(&waiter, write);
@@ -65,7 +71,7 @@ impl Dispatcher {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
             }
             Waiter::Check(group) => self.follows.check_done(group, None, self.now),
-            Waiter::Recipe(id, recipe_request) => self.recipes.refused(id, recipe_request, error),
+            Waiter::Runner(id, kind) => self.runners.refused(id, kind, error),
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Refused(number, error));
             }
@@ -75,26 +81,27 @@ impl Dispatcher {
 
     /// Removes a watch that could not be armed, and reports the error to its owner.
     pub(crate) fn unarmed(&mut self, watch: WatchId, error: SubmitError) {
-        match self.routes.watch_ended(watch) {
+        match self.routes.take_watch_owner(watch) {
             Some(Watching::Arming(promise, _)) => promise.fill(Err(error.into())),
-            Some(Watching::Recipe(id)) => self.recipes.watch_refused(id, watch, error),
-            Some(Watching::Follower(group)) => self.follows.failed(group, error.into()),
+            Some(Watching::Runner(id)) => self.runners.watch_refused(id, watch, error),
+            Some(Watching::Follower(group)) => self.follows.load_failed(group, error.into()),
+            // The owner has cancelled the watch in the meantime.
             _ => {}
         }
     }
 
-    /// Reports that a watch cannot go on for now, if it is that of a follower. The owners of other
-    /// watches learn of the cause from their calls, which fail meanwhile.
+    /// Reports that the member has no room for a watch for now, if the watch is that of a follower.
+    /// The owners of other watches learn of the cause from their calls, which fail meanwhile.
     pub(crate) fn lacks_room(&mut self, watch: WatchId, error: SubmitError) {
-        if let Some(&Watching::Follower(group)) = self.routes.watching(watch) {
+        if let Some(&Watching::Follower(group)) = self.routes.watch_owner(watch) {
             self.follows.report_lack_of_room(group, error.into(), self.now);
         }
     }
 
-    /// Makes the result of a failed `write` report that its session's writes were taken back. Later
-    /// writes are withheld until the application has read that result.
+    /// Makes the result of a failed `write` report a gap in its session's writes. Later writes are
+    /// withheld until the application has read that result, which drops the returned value.
     ///
-    /// A result that the application never reads, such as that of a recipe, cannot report this.
+    /// A result that the application never reads, such as that of a contender, cannot report a gap.
     fn report_gap(
         &mut self,
         waiter: &Waiter,

@@ -1,5 +1,9 @@
 //! Translates the calls of handles into endpoint requests, and endpoint outputs into their results.
 //!
+//! A *handle* is a value through which the application calls the host, such as a `Client` or a
+//! `Session`. Each call has a *promise*, which receives its result. *Runners* drive contenders and
+//! observers, and *followers* are local copies of paths.
+//!
 //! Invariants: every promise is filled, by an output or when the endpoint ends. Waiters are woken
 //! only after a whole batch of promises is filled. Otherwise each response would cost two thread
 //! switches.
@@ -28,7 +32,7 @@ use crate::{
         },
     },
     dispatch::{
-        contenders::Recipes,
+        contenders::Runners,
         follows::Follows,
         routes::{Routed, Routes, Waiter, Watching},
         sessions::session_over_error,
@@ -45,14 +49,16 @@ use crate::{
 /// to [`deliver`](Self::deliver). It calls [`wake`](Self::wake) after each batch of outputs.
 pub(crate) struct Dispatcher {
     pub(super) shared: Arc<Shared>,
+    /// The source of the secrets of sessions, and of the ids in the names of contenders.
     entropy: Entropy,
     pub(crate) routes: Routes,
-    pub(super) recipes: Recipes,
+    pub(super) runners: Runners,
     pub(super) follows: Follows,
     /// The wakers of the promises that were filled in this batch.
     wakers: Vec<Waker>,
-    /// The number of shared events that followers have copied in this turn.
-    followed_events: usize,
+    /// The number of events that followers have copied in this turn from lists that several watches
+    /// share. A limit on it bounds the length of a turn.
+    copied_shared_events: usize,
     /// The start of the current turn, a lower bound for the time of any new request.
     now: Duration,
 }
@@ -77,9 +83,9 @@ impl Dispatcher {
             shared,
             entropy,
             routes: Routes::default(),
-            recipes: Recipes::default(),
+            runners: Runners::default(),
             wakers: Vec::new(),
-            followed_events: 0,
+            copied_shared_events: 0,
             now: Duration::ZERO,
         }
     }
@@ -90,6 +96,7 @@ impl Dispatcher {
             Call::Submit { request, reply } => {
                 self.submit(request, reply, Waiter::Reply, endpoint);
             }
+            // `seen` counts the refusals that the caller had read when it made the write.
             Call::SessionTxn { session, seen, txn, reply } => {
                 self.write(&session, seen, txn, reply, Waiter::Reply, endpoint);
             }
@@ -121,17 +128,18 @@ impl Dispatcher {
             Call::Contend { session, start, ownership, promise } => {
                 self.contend(start, session, ownership, promise)
             }
-            Call::Release { id, promise } => self.recipes.release(id, promise, self.now),
+            Call::Release { id, promise } => self.runners.release(id, promise, self.now),
             Call::Observe { id, who: identities, path, cell } => {
-                self.recipes.observe(id, Observer::new(path), identities, cell);
+                self.runners.observe(id, Observer::new(path), identities, cell);
             }
-            Call::Unobserve(id) => self.recipes.remove(id, endpoint, &mut self.routes),
-            // The host of a member handles all other calls itself.
+            Call::Unobserve(id) => self.runners.remove(id, endpoint, &mut self.routes),
+            // The other calls need a member in this process. A member's host handles them itself,
+            // so only a remote client gets here.
             call => call.fail(Error::from(NO_MEMBER).into()),
         }
     }
 
-    /// Advances the write queues that the host has accepted. Returns the number of writes sent.
+    /// Submits the writes that are ready in the write queues of services. Returns their number.
     pub(crate) fn send_writes(
         &mut self,
         queues: Vec<Arc<dyn WriteQueue>>,
@@ -141,7 +149,7 @@ impl Dispatcher {
             return 0;
         }
         // Submit the deletes of earlier releases first, so that later writes do not overtake them.
-        self.recipes.pump(endpoint, &mut self.routes);
+        self.runners.pump(endpoint, &mut self.routes);
 
         let mut sent = 0;
         let mut submit = |session: &Arc<SessionCell>, txn, queued| {
@@ -176,21 +184,22 @@ impl Dispatcher {
             }
             Output::LeaseEnded { session, epoch, lease } => self.lease_ended(session, epoch, lease),
             Output::Detached { session, epoch, cause } => {
-                let owner = self.routes.sessions.detached(session, epoch);
-                self.detached(session, owner, cause, endpoint);
+                let owner = self.routes.sessions.remove_attachment(session, epoch);
+                self.report_detached(session, owner, cause, endpoint);
             }
             Output::Events { watch, zxid, events } => {
                 // An empty list stands for events that several watches share, which the endpoint
                 // hands over separately.
                 let is_shared = events.is_empty();
                 let events = if is_shared { endpoint.take_shared_events() } else { events.into() };
+                // Tests drop events here, to imitate a watch that misses them.
                 #[cfg(test)]
                 if *self.shared.withholds_events.lock() {
                     return;
                 }
-                self.events(watch, Delivery { zxid, events }, endpoint);
+                self.route_events(watch, Delivery { zxid, events }, endpoint);
             }
-            Output::Progress { watch, zxid } => self.progress(watch, zxid, endpoint),
+            Output::Progress { watch, zxid } => self.route_progress(watch, zxid, endpoint),
             Output::WatchEnded { watch, cause } => self.watch_ended(watch, cause, endpoint),
         }
     }
@@ -198,17 +207,17 @@ impl Dispatcher {
     /// Routes the changes in the status of claims to their holders.
     pub(crate) fn deliver_claim_updates(&mut self, endpoint: &mut dyn Endpoint) {
         while let Some((watch, status)) = endpoint.next_claim_update() {
-            match self.routes.watching(watch) {
-                Some(&Watching::Recipe(id)) => self.recipes.claim_updated(id, watch, status),
+            match self.routes.watch_owner(watch) {
+                Some(&Watching::Runner(id)) => self.runners.claim_updated(id, watch, status),
                 Some(&Watching::Connection(client, number)) => {
                     self.routes.route(client, Routed::Claim(number, status));
                 }
                 // The holder has released the claim in the meantime.
                 _ => {}
             }
-            // The endpoint no longer tracks this claim.
+            // Any other status is final, so the endpoint no longer tracks this claim.
             if status != ClaimStatus::Present {
-                self.routes.watch_ended(watch);
+                self.routes.take_watch_owner(watch);
             }
         }
     }
@@ -229,19 +238,19 @@ impl Dispatcher {
     pub(crate) fn begin_turn(&mut self, now: Duration) {
         self.now = now;
         self.routes.now = now;
-        self.followed_events = 0;
+        self.copied_shared_events = 0;
     }
 
-    /// Runs the timers of recipes, followers and sessions.
+    /// Runs the timers of runners, followers and sessions.
     pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
-        self.recipes.tick(endpoint, &mut self.routes);
+        self.runners.tick(endpoint, &mut self.routes);
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
     }
 
     /// Returns whether any work is deferred to the next tick.
     pub(crate) fn waits_for_a_tick(&self) -> bool {
-        self.recipes.waits_for_a_tick() || self.follows.waits_for_a_tick()
+        self.runners.waits_for_a_tick() || self.follows.waits_for_a_tick()
     }
 
     /// Returns the time at which the next keep-alive of a handle is due.
@@ -249,10 +258,10 @@ impl Dispatcher {
         self.routes.sessions.next_keep_alive()
     }
 
-    /// Submits the pending requests of recipes and followers. Returns whether this gave the
+    /// Submits the pending requests of runners and followers. Returns whether this gave the
     /// endpoint work.
     pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
-        let has_requests = self.recipes.pump(endpoint, &mut self.routes);
+        let has_requests = self.runners.pump(endpoint, &mut self.routes);
         let has_new_followers = self.follows.adopt(endpoint, &mut self.routes);
         has_requests || has_new_followers
     }
@@ -261,18 +270,18 @@ impl Dispatcher {
     /// but those pass only while its clock advances.
     pub(crate) fn give_up(&mut self, cutoff: Duration) {
         self.routes.give_up(cutoff);
-        self.recipes.give_up(cutoff);
+        self.runners.give_up(cutoff);
     }
 
     /// Returns whether the release of a guard or the closing of a session is in flight.
     pub(crate) fn is_releasing(&self) -> bool {
-        self.recipes.is_releasing() || self.routes.is_closing_session()
+        self.runners.is_releasing() || self.routes.is_closing_session()
     }
 
     /// Fails all pending calls, because the endpoint has stopped.
     pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);
-        self.recipes.end(gone);
+        self.runners.end(gone);
         self.follows.end();
     }
 
@@ -307,7 +316,8 @@ impl Dispatcher {
         }
     }
 
-    /// Submits a transaction of a session's handle, unless it would overtake a refused one.
+    /// Submits a transaction of a session's handle, unless it would overtake a refused write that
+    /// the caller had not `seen` yet.
     fn write<T>(
         &mut self,
         session: &Arc<SessionCell>,
@@ -317,6 +327,7 @@ impl Dispatcher {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
+        // If the handle has lost its session, the submission below reports that instead.
         if session.withholds(seen) && self.routes.sessions.is_owned_by(session) {
             promise.fill(Err(Error::Withheld));
             return;
@@ -326,13 +337,14 @@ impl Dispatcher {
                 promise.submitted();
                 self.routes.expect(ticket, Some(write), waiter(promise));
             }
+            // No later write of this handle can succeed, so none needs to be withheld.
             Err(error @ Error::SessionOver { .. }) => promise.fill(Err(error)),
             // Withhold later writes until the application has read this refusal.
             Err(error) => promise.fail(Failure::Refused(error, Some(session.host_gate.refuse()))),
         }
     }
 
-    /// Starts a contender.
+    /// Starts a contender, and fills `grant` when it holds the lock.
     fn contend(
         &mut self,
         start: Start,
@@ -345,8 +357,11 @@ impl Dispatcher {
             return;
         }
         let contender = match start {
+            // A transaction has already created the znode, as for a permit or a partition.
             Start::Adopt(znode) => Contender::holding(znode),
             Start::Join { layout, role, path, data } => {
+                // The random id lets the contender recognize its znode if the response to its
+                // creation is lost.
                 let id = match self.entropy.random_bytes() {
                     Ok(id) => id,
                     Err(error) => return grant.fill(Err(error)),
@@ -356,12 +371,12 @@ impl Dispatcher {
                 contender
             }
         };
-        self.recipes.contend(contender, session, ownership, grant);
+        self.runners.contend(contender, session, ownership, grant);
     }
 
     /// Passes the response to a request on to the request's waiter.
     fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {
-        let Some((waiter, waited)) = self.routes.answered(ticket, &output) else {
+        let Some((waiter, latency)) = self.routes.take_answered(ticket, &output) else {
             return;
         };
         // A write that has succeeded measures the latency of writes. It also shows that the
@@ -370,20 +385,23 @@ impl Dispatcher {
             output,
             Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
         ) {
-            self.shared.write_latency.record(waited, self.now);
+            self.shared.write_latency.record(latency, self.now);
             self.follows.set_caught_up(endpoint, &mut self.routes);
         }
 
         let wakers = &mut self.wakers;
         match waiter {
+            // `found`, `written` and `done` convert an output to the result of a read, of a write
+            // and of a request without an outcome.
             Waiter::Barrier => {
                 let result = found(Ok(output)).map(drop);
                 self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
             }
             Waiter::Check(group) => self.follows.check_done(group, Some(output), self.now),
             Waiter::Queued(write) => write.respond(written(Ok(output)), wakers),
+            // Its caller is woken with the rest of the batch.
             Waiter::Reply(reply) => reply.fill_quietly(Ok(output), wakers),
-            Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
+            Waiter::Runner(id, kind) => self.runners.answer(id, kind, output),
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Answer(number, output));
             }
@@ -391,7 +409,7 @@ impl Dispatcher {
             Waiter::Opened(promise, secret, identities) => {
                 self.session_opened(output, secret, identities, promise, endpoint);
             }
-            Waiter::Session(promise, secret, identities) => {
+            Waiter::Attached(promise, secret, identities) => {
                 promise.fill(self.session_attached(output, secret, identities, endpoint));
             }
             // The endpoint has now applied the zxid at which the watch starts.

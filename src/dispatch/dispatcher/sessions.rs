@@ -3,6 +3,10 @@
 //!
 //! An attached session belongs either to a handle in this process, whose cell is updated here, or
 //! to a connection, to which the output is routed. `dispatch/sessions.rs` has the table of owners.
+//!
+//! A *cell* is the state that a handle shares with the host. A *connection* is a client in another
+//! process. Each attachment of a session has a higher *epoch* than the last, so an output with
+//! another epoch than that in the table is for an earlier owner, and is ignored.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,6 +34,9 @@ use crate::{
 
 impl Dispatcher {
     /// Asks for a new session, with the caller's `secret` or a random one.
+    ///
+    /// `is_reopening` is set if a service replaces a session that it has closed for being unused. A
+    /// full disk does not prevent that.
     pub(super) fn open_session(
         &mut self,
         secret: Option<Secret>,
@@ -58,7 +65,9 @@ impl Dispatcher {
             Waiter::Opened(promise, secret, identities)
         });
 
-        // A retry may replace a generated secret, but not one that the caller has chosen.
+        // The cluster recognizes a repeated request to open a session by its secret. The endpoint
+        // may retry with a new secret in place of a generated one, but not of one that the caller
+        // has chosen.
         if is_generated {
             if let Some(ticket) = ticket {
                 endpoint.may_draw_again(ticket);
@@ -79,7 +88,7 @@ impl Dispatcher {
         self.submit(
             request,
             promise,
-            |promise| Waiter::Session(promise, secret, identities),
+            |promise| Waiter::Attached(promise, secret, identities),
             endpoint,
         );
     }
@@ -103,12 +112,13 @@ impl Dispatcher {
     /// Stops serving the session of a handle without closing it. The session then expires, unless
     /// it is attached again.
     pub(super) fn leave_session(&mut self, cell: &Arc<SessionCell>, endpoint: &mut dyn Endpoint) {
+        // `Moved` also stands for a session that was detached in order to move.
         cell.end(Detach::Moved);
         // If another owner has attached the session since, that attachment must stay.
         if self.routes.sessions.is_owned_by(cell) {
             let owner = self.routes.sessions.remove(cell.id);
             endpoint.leave_session(cell.id);
-            self.detached(cell.id, owner, Detach::Moved, endpoint);
+            self.report_detached(cell.id, owner, Detach::Moved, endpoint);
         }
     }
 
@@ -142,6 +152,7 @@ impl Dispatcher {
     ) -> Result<Session, Error> {
         let attachment = match response {
             Output::Session { result, .. } => result?,
+            // Only a faulty member answers with another kind of output.
             _ => return Err(Error::session_ended()),
         };
 
@@ -149,8 +160,8 @@ impl Dispatcher {
         let secret = endpoint.session_secret(attachment.session).unwrap_or(secret);
         let key = SessionKey::new(attachment.session, secret, attachment.epoch);
         let cell = Arc::new(SessionCell::new(key, attachment.ttl, attachment.until));
-        let before = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
-        self.detached(attachment.session, before, Detach::Moved, endpoint);
+        let previous_owner = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
+        self.report_detached(attachment.session, previous_owner, Detach::Moved, endpoint);
         Ok(Session::new(cell, Client::new(Arc::clone(&self.shared), identities)))
     }
 
@@ -161,10 +172,11 @@ impl Dispatcher {
         attachment: &Attachment,
         endpoint: &mut dyn Endpoint,
     ) {
-        // A client that reattaches has ended its previous attachment itself.
+        // If this client already owns the session, forget that first. It would otherwise be told
+        // that its session has moved.
         self.routes.sessions.release(attachment.session, client);
-        let before = self.routes.sessions.attach(attachment, Owner::Connection(client));
-        self.detached(attachment.session, before, Detach::Moved, endpoint);
+        let previous_owner = self.routes.sessions.attach(attachment, Owner::Connection(client));
+        self.report_detached(attachment.session, previous_owner, Detach::Moved, endpoint);
     }
 
     /// Tells the owner of a session that its lease now lasts `until`.
@@ -178,12 +190,18 @@ impl Dispatcher {
         match self.routes.sessions.owner(session, epoch) {
             Some(Owner::Handle(handle)) => {
                 handle.cell.expiry.renew(until, &self.shared.clock);
-                self.routes.sessions.renewed(endpoint, session, self.now, || self.shared.logger());
+                self.routes
+                    .sessions
+                    .check_shortening(endpoint, session, self.now, || self.shared.logger());
             }
             Some(&Owner::Connection(client)) => {
                 // A session that has ended since is about to be detached.
                 let Some(ttl) = endpoint.session_ttl(session) else { return };
-                let asked = until.saturating_sub(endpoint.earliest_end(Duration::ZERO, ttl));
+                // `until` is the time of the keep-alive plus the part of the TTL that a holder may
+                // rely on. A remote client has another clock, so it needs to know which keep-alive
+                // that was.
+                let reliable_ttl = endpoint.earliest_end(Duration::ZERO, ttl);
+                let asked = until.saturating_sub(reliable_ttl);
                 self.routes.route(client, Routed::Renewed { session, until, asked, ttl });
             }
             None => {}
@@ -191,7 +209,7 @@ impl Dispatcher {
     }
 
     /// Notifies the local owner, if any, that its attachment has ended.
-    pub(super) fn detached(
+    pub(super) fn report_detached(
         &mut self,
         session: SessionId,
         owner: Option<Owner>,
@@ -201,7 +219,7 @@ impl Dispatcher {
         match owner {
             Some(Owner::Handle(handle)) => {
                 handle.cell.end(cause);
-                self.recipes.session_over(session, endpoint, &mut self.routes);
+                self.runners.session_over(session, endpoint, &mut self.routes);
             }
             Some(Owner::Connection(client)) => {
                 self.routes.route(client, Routed::Detached { session, cause });
@@ -241,8 +259,10 @@ impl Dispatcher {
         endpoint: &dyn Endpoint,
     ) -> Result<Lease, Error> {
         let Outcome::Granted { lease, ttl } = written(Ok(response))?.outcome else {
-            return Err(Error::unexpected_response(true));
+            let was_submitted = true;
+            return Err(Error::unexpected_response(was_submitted));
         };
+        // The lease may have started at any time after the request, so count from then.
         let until = endpoint.earliest_end(requested_at, ttl);
         let cell = LeaseCell::new(lease, ttl, session, until);
         Ok(self.start_keep_alives(cell, first_keep_alive(until, ttl)))
@@ -273,7 +293,9 @@ impl Dispatcher {
         session: Session,
     ) -> Result<Lease, Error> {
         let ReadOutcome::Lease(stat) = found(Ok(response))?.outcome else {
-            return Err(Error::unexpected_response(false));
+            // A read has no effect that could be unknown.
+            let was_submitted = false;
+            return Err(Error::unexpected_response(was_submitted));
         };
         // The lease is not guaranteed until a keep-alive commits, so send one now.
         let until = Duration::ZERO;
@@ -310,12 +332,12 @@ impl Dispatcher {
         self.routes.sessions.lease_ended(session, epoch, lease);
     }
 
-    /// Returns the handle of a lease. Its keep-alives are sent from the time `first` on, for as
+    /// Returns the handle of a lease. Its keep-alives are sent from the time `first_at` on, for as
     /// long as the handle or a clone of it exists.
-    fn start_keep_alives(&mut self, cell: LeaseCell, first: Duration) -> Lease {
+    fn start_keep_alives(&mut self, cell: LeaseCell, first_at: Duration) -> Lease {
         let cell = Arc::new(cell);
         let lease = Lease::new(Arc::clone(&cell));
-        self.routes.sessions.keep_lease(&cell, lease.session().id(), first);
+        self.routes.sessions.keep_lease(&cell, lease.session().id(), first_at);
         lease
     }
 }

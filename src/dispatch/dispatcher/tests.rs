@@ -311,7 +311,7 @@ fn the_claim_of_a_connection_is_routed_until_it_is_removed() {
         host.tell(watch.0, ServerPayload::ClaimChecked(status));
         let routed = host.dispatcher.routes.next_routed();
         assert!(matches!(routed, Some((_, Routed::Claim(5, actual))) if actual == status));
-        assert_eq!(host.dispatcher.routes.watching(watch).is_some(), is_tracked);
+        assert_eq!(host.dispatcher.routes.watch_owner(watch).is_some(), is_tracked);
     }
 }
 

@@ -1,4 +1,8 @@
 //! Arms the watches of handles, and routes the events of all watches to their owners.
+//!
+//! A watch is *armed* once the member has registered it. It delivers events only while it has
+//! *credit*: each event uses one, and the owner returns it when it has room for another. `routes`
+//! describes the kinds of owner.
 
 use std::{cell::Cell, sync::Arc};
 
@@ -28,7 +32,9 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         let buffer = watch.credit;
-        match endpoint.arm(watch.clone(), false) {
+        // Only a follower needs the initial znodes.
+        let with_content = false;
+        match endpoint.arm(watch.clone(), with_content) {
             // The member has not applied the starting zxid yet. Wait for that with a read, and then
             // try again.
             Err(SubmitError::Behind { from, .. }) => {
@@ -41,12 +47,12 @@ impl Dispatcher {
             Err(error) => promise.fill(Err(error.into())),
             // A remote client learns later that its member has armed the watch.
             Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),
-            Ok((id, Some(view))) => self.watcher(id, view, promise, buffer),
+            Ok((id, Some(view))) => self.complete_watch_call(id, view, promise, buffer),
         }
     }
 
-    /// Completes `promise` with a `Watcher` for an armed watch.
-    pub(in crate::dispatch) fn watcher(
+    /// Completes `promise` with a `Watcher` for an armed watch, which can buffer `buffer` events.
+    pub(in crate::dispatch) fn complete_watch_call(
         &mut self,
         id: WatchId,
         view: View,
@@ -60,51 +66,54 @@ impl Dispatcher {
     }
 
     /// Passes the events of one transaction on to the owner of their watch.
-    pub(super) fn events(
+    pub(super) fn route_events(
         &mut self,
         watch: WatchId,
         changes: Delivery,
         endpoint: &mut dyn Endpoint,
     ) {
         // The events of a connection do not count as load of this process.
-        if !matches!(self.routes.watching(watch), None | Some(Watching::Connection(..))) {
+        if !matches!(self.routes.watch_owner(watch), None | Some(Watching::Connection(..))) {
             self.routes.local_load.events += changes.events.len() as u64;
         }
-        let Some(watching) = self.routes.watching(watch) else {
+        let Some(owner) = self.routes.watch_owner(watch) else {
             return;
         };
 
         let event_count = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
+        // The node shares one list among several watches, so its own budget for a turn does not
+        // bound the work of copying that list for each follower.
         let is_shared = matches!(changes.events, EventList::Shared(_));
-        match *watching {
+        match *owner {
             // The reader of the stream returns the credit.
             Watching::Handle(ref stream, ref owed) => {
                 // A progress notification has no events, but costs one credit.
                 owed.set(owed.get() + u64::from(event_count.max(1)));
                 stream.push(changes);
             }
-            Watching::Recipe(id) => {
+            Watching::Runner(id) => {
                 endpoint.credit(watch, event_count);
-                self.recipes.events(id, changes.events.into_vec());
+                self.runners.events(id, changes.events.into_vec());
             }
             // Copying more events would make this turn too long, so the group is loaded again
             // instead. That takes only a view of the tree, which each reader walks on its own
             // thread.
             Watching::Follower(group)
-                if is_shared && self.followed_events >= FOLLOWED_EVENTS_MAX =>
+                if is_shared && self.copied_shared_events >= COPIED_SHARED_EVENTS_MAX =>
             {
                 self.routes.unwatch(watch, endpoint);
                 self.follows.watch_ended(group, endpoint, &mut self.routes);
             }
             Watching::Follower(group) => {
                 if is_shared {
-                    self.followed_events += changes.events.len();
+                    self.copied_shared_events += changes.events.len();
                 }
                 endpoint.credit(watch, event_count);
                 self.follows.record(group, changes, endpoint, &mut self.routes);
             }
             Watching::Connection(client, number) => {
-                // A remote client returns the credit itself.
+                // A remote client returns the credit itself. The clients of a gateway have no
+                // credit in their protocol.
                 if client.protocol == Protocol::Gateway {
                     endpoint.credit(watch, event_count);
                 }
@@ -116,16 +125,24 @@ impl Dispatcher {
     }
 
     /// Tells the owner of a watch that it has had all events up to `zxid`.
-    pub(super) fn progress(&mut self, watch: WatchId, zxid: Zxid, endpoint: &mut dyn Endpoint) {
-        match self.routes.watching(watch) {
+    pub(super) fn route_progress(
+        &mut self,
+        watch: WatchId,
+        zxid: Zxid,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match self.routes.watch_owner(watch) {
+            // A `Watcher` reports progress as a delivery without events.
             Some(Watching::Handle(..)) => {
-                self.events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
+                self.route_events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
             }
             Some(&Watching::Follower(group)) => {
-                self.follows.set_loaded(group, endpoint, &mut self.routes);
+                // The first notification after a snapshot shows that the watch has caught up.
+                self.follows.set_in_sync(group, endpoint, &mut self.routes);
             }
-            // Without credit, a waiter would not learn that its predecessor has left.
-            Some(Watching::Recipe(_)) => endpoint.credit(watch, 1),
+            // The notification has cost one credit. If that were not returned, the watch of a
+            // contender would run out, and never report that its predecessor has left.
+            Some(Watching::Runner(_)) => endpoint.credit(watch, 1),
             Some(&Watching::Connection(client, number)) => {
                 self.routes.route(client, Routed::Progress(number, zxid));
             }
@@ -135,7 +152,7 @@ impl Dispatcher {
 
     /// Passes on the credit that a handle has returned.
     pub(super) fn credit(&mut self, watch: WatchId, events: u32, endpoint: &mut dyn Endpoint) {
-        if let Some(Watching::Handle(_, owed)) = self.routes.watching(watch) {
+        if let Some(Watching::Handle(_, owed)) = self.routes.watch_owner(watch) {
             debug_assert!(u64::from(events) <= owed.get(), "{watch:?} returns credit twice");
             owed.set(owed.get().saturating_sub(events.into()));
         }
@@ -149,14 +166,17 @@ impl Dispatcher {
         cause: WatchEnd,
         endpoint: &mut dyn Endpoint,
     ) {
-        match self.routes.watch_ended(watch) {
+        match self.routes.take_watch_owner(watch) {
+            // A one-time watch that has delivered its event ends without an error.
             Some(Watching::Handle(stream, _)) if cause == WatchEnd::Fired => stream.finish(),
             Some(Watching::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
-            Some(Watching::Recipe(id)) => {
-                self.recipes.watch_ended(id, watch, cause);
+            Some(Watching::Runner(id)) => {
+                self.runners.watch_ended(id, watch, cause);
+                // The cluster has lost changes that an observer may have reported, so its
+                // application must learn of that. A contender ends with its session instead.
                 if cause == WatchEnd::RolledBack {
                     let error = Error::WatchEnded(cause);
-                    self.recipes.end_observer(id, error, endpoint, &mut self.routes);
+                    self.runners.end_observer(id, error, endpoint, &mut self.routes);
                 }
             }
             Some(Watching::Follower(group)) => {
@@ -173,4 +193,4 @@ impl Dispatcher {
 
 /// The most shared events that followers copy in one turn. Further followers are loaded again
 /// instead.
-const FOLLOWED_EVENTS_MAX: usize = 1 << 16;
+const COPIED_SHARED_EVENTS_MAX: usize = 1 << 16;

@@ -1,6 +1,11 @@
 //! Finds the changes that an ACL hides from the followers of the application
 //! (docs/design/service.md, "Hidden changes").
 //!
+//! A *follower* is a local copy of a path, a *cell* is the state that it shares with its handles,
+//! and a *group* is a set of followers that share one watch. A *denial* is the error that keeps a
+//! group from following its path. Only cells with `is_checked` are checked here, because recipes
+//! check their own.
+//!
 //! No event reports that a znode has become unreadable, or that an unreadable znode was deleted.
 //! Each group therefore counts the znodes that its copy may have, and periodically asks for their
 //! number in the tree. The read is denied if the path is unreadable. If the tree has fewer znodes,
@@ -32,7 +37,7 @@ use crate::{
 pub(super) struct Checks {
     /// The time of each group's next check. A group whose check is in flight has no entry.
     due: BTreeSet<(Duration, u64)>,
-    /// The paths that were named within [`WARNING_INTERVAL`], each with the time.
+    /// The paths that a warning has named within [`WARNING_INTERVAL`], each with the time.
     warned: Vec<(Path, Duration)>,
 }
 
@@ -40,13 +45,15 @@ pub(super) struct Checks {
 pub(super) struct GroupCheck {
     /// The error with which an ACL or a limit denies following the path. Each cell has a copy.
     pub(super) denial: Option<Error>,
-    /// Whether a member has sent a snapshot without the path, which is thus absent or unreadable.
+    /// Whether the member of a remote client has sent a snapshot without the path, and no check has
+    /// shown yet whether the path is absent or unreadable.
     pub(super) may_be_denied: bool,
     /// Whether the calls that wait for the first value also wait for the check in flight.
     pub(super) delays_calls: bool,
-    /// The number of znodes in the snapshot, plus the creations and minus the deletions since. The
-    /// host does not walk a large snapshot, so the first check provides its number.
-    znodes: Option<u64>,
+    /// The number of znodes in the snapshot, plus the creations and minus the deletions since. It
+    /// is `None` for a large snapshot, which the host does not walk, until the first check provides
+    /// it.
+    znode_count: Option<u64>,
     /// The zxid of the snapshot, or of the last transaction after it.
     zxid: Zxid,
     /// The time of the group's entry in [`Checks::due`].
@@ -74,19 +81,23 @@ impl Follows {
         let group = self.groups.get_mut(&id).expect("a removed group has no check");
         self.checks.forget(id, &group.check);
         group.check.due_at = None;
-        // The next load schedules another check.
+        // A group without a watch is about to be loaded again, and that schedules another check.
         if group.watch.is_none() {
             return;
         }
 
         let cell = group.any_cell();
         let path = cell.path.clone();
-        // An empty copy has no znode that could be gone, so only the permission matters.
-        let op = if cell.scope == Scope::Value || group.check.znodes == Some(0) {
+        // For a single value, existence is the whole count. An empty copy has no znode that could
+        // be gone, so only the permission matters.
+        let op = if cell.scope == Scope::Value || group.check.znode_count == Some(0) {
             ReadOp::Exists(path)
         } else {
             // Further znodes would not change the result, so the member need not visit them.
-            ReadOp::Descendants { path, max: group.check.znodes.unwrap_or(ReadOp::DESCENDANTS_MAX) }
+            ReadOp::Descendants {
+                path,
+                max: group.check.znode_count.unwrap_or(ReadOp::DESCENDANTS_MAX),
+            }
         };
         match endpoint.read(Read { caller: cell.caller(), op, consistency: Consistency::Local }) {
             Ok(ticket) => routes.expect(ticket, None, Waiter::Check(id)),
@@ -94,7 +105,7 @@ impl Follows {
         }
     }
 
-    /// Handles the response to a check, or its refusal, and schedules the next check.
+    /// Handles the response to a check, or with `None` its refusal, and schedules the next check.
     pub(in crate::dispatch) fn check_done(
         &mut self,
         id: u64,
@@ -104,14 +115,14 @@ impl Follows {
         let Some(group) = self.groups.get_mut(&id) else { return };
         if let Some(Output::Read { zxid, result, .. }) = output {
             // An answer from before the latest events could undo what those have shown.
-            let is_current = group.is_loaded && !group.is_reloading && zxid >= group.check.zxid;
-            if is_current && group.compare(result) {
+            let is_current = group.is_in_sync && !group.is_reloading && zxid >= group.check.zxid;
+            if is_current && group.record_check(result) {
                 self.reloads.insert(id, now);
             }
         }
         group.check.may_be_denied = false;
-        // Without a watch, the calls wait for the next load.
-        if mem::take(&mut group.check.delays_calls) && group.is_loaded {
+        // If the group has lost its watch since the check began, the calls wait for the next load.
+        if mem::take(&mut group.check.delays_calls) && group.is_in_sync {
             group.complete_calls();
         }
         self.warn_of_denial(id, now);
@@ -124,10 +135,11 @@ impl Follows {
         if !group.any_cell().is_checked {
             return;
         }
-        // A watch that has yet to catch up makes that check when it has. A second one would double
-        // the requests of a client that starts many followers.
-        let awaits_denial = group.check.may_be_denied && group.is_loaded;
-        let is_urgent = awaits_denial || group.check.znodes.is_none();
+        // A possible denial is checked at once, but only if the watch has caught up. Otherwise
+        // `set_in_sync` starts that check, and a second one would double the requests of a client
+        // that starts many followers.
+        let must_check_denial = group.check.may_be_denied && group.is_in_sync;
+        let is_urgent = must_check_denial || group.check.znode_count.is_none();
         let at = if is_urgent { now } else { now.saturating_add(INTERVAL) };
         self.set_due(id, at);
     }
@@ -143,7 +155,7 @@ impl Follows {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let cell = group.any_cell();
         let path = cell.path.clone();
-        // Only a check or its load would clear the error again.
+        // Only checked cells ever have their denial cleared, so any other would keep it for ever.
         if cell.is_checked {
             group.set_denial(Some(error.clone()));
         }
@@ -158,8 +170,8 @@ impl Follows {
         }
     }
 
-    /// Logs that `path` cannot be followed, unless that was logged recently of this path or of many
-    /// others.
+    /// Logs that `path` cannot be followed, unless a recent warning has named this path, or
+    /// [`WARNED_PATHS_MAX`] others.
     fn warn(&mut self, path: Path, why: &Error, now: Duration) {
         let warned = &mut self.checks.warned;
         warned.retain(|(_, at)| now.saturating_sub(*at) < WARNING_INTERVAL);
@@ -175,6 +187,7 @@ impl Follows {
         warned.push((path, now));
     }
 
+    /// Replaces the time of the next check of the group `id`.
     fn set_due(&mut self, id: u64, at: Duration) {
         let check = &mut self.groups.get_mut(&id).expect("the caller has found it").check;
         self.checks.forget(id, check);
@@ -199,7 +212,7 @@ impl GroupCheck {
             denial: cell.denial(),
             may_be_denied: false,
             delays_calls: false,
-            znodes: None,
+            znode_count: None,
             zxid: Zxid::ZERO,
             due_at: None,
         }
@@ -209,16 +222,17 @@ impl GroupCheck {
     pub(super) fn load(&mut self, zxid: Zxid, snapshot: Option<&Snapshot>) {
         self.zxid = zxid;
         self.may_be_denied = false;
-        self.znodes = match snapshot {
+        self.znode_count = match snapshot {
             Some(Snapshot::Znodes(znodes)) => Some(znodes.len() as u64),
             Some(Snapshot::View(_)) => None,
             None => Some(1),
         };
     }
 
-    /// Takes over the followers of another group, whose copies may have more outdated znodes.
+    /// Takes over the followers of another group. Their copies may have more outdated znodes, so
+    /// the higher count applies.
     pub(super) fn merge(&mut self, other: &Self) {
-        self.znodes = self.znodes.max(other.znodes);
+        self.znode_count = self.znode_count.max(other.znode_count);
     }
 }
 
@@ -226,25 +240,27 @@ impl Group {
     /// Counts the znodes that a transaction creates and deletes. Returns whether it ends a denial.
     pub(super) fn count_changes(&mut self, changes: &Delivery) -> bool {
         let cell = self.any_cell();
-        // The snapshot already reflects an older transaction.
+        // The count already includes a transaction up to `check.zxid`.
         if !cell.is_checked || changes.zxid <= self.check.zxid {
             return false;
         }
 
-        let mut znodes = self.check.znodes;
+        let mut znode_count = self.check.znode_count;
         let mut ends_denial = false;
         for event in changes.events.iter() {
-            // Only a readable znode has events.
+            // Only a readable znode has events, so an event for the path shows that it is readable
+            // again.
             ends_denial |= self.check.denial.is_some() && event.path == cell.path;
-            znodes = match event.kind {
-                EventKind::Deleted => znodes.map(|count| count.saturating_sub(1)),
+            znode_count = match event.kind {
+                EventKind::Deleted => znode_count.map(|count| count.saturating_sub(1)),
+                // Any other event shows that the single followed znode exists.
                 _ if cell.scope == Scope::Value => Some(1),
-                EventKind::Created => znodes.map(|count| count + 1),
-                _ => znodes,
+                EventKind::Created => znode_count.map(|count| count + 1),
+                _ => znode_count,
             };
         }
 
-        self.check.znodes = znodes;
+        self.check.znode_count = znode_count;
         self.check.zxid = changes.zxid;
         if ends_denial {
             self.set_denial(None);
@@ -276,9 +292,10 @@ impl Group {
     }
 
     /// Records the result of a check. Returns whether the copy has a znode that is gone.
-    fn compare(&mut self, result: Result<ReadOutcome, RequestError>) -> bool {
+    fn record_check(&mut self, result: Result<ReadOutcome, RequestError>) -> bool {
         let (found, has_more) = match result {
             Ok(ReadOutcome::Exists(stat)) => (u64::from(stat.is_some()), false),
+            // The copy's count includes the path itself.
             Ok(ReadOutcome::Descendants { nodes, more }) => (nodes + 1, more),
             Err(RequestError::Op(OpError::NoNode { .. })) => (0, false),
             Err(denial @ RequestError::Op(OpError::NoAuth { .. })) => {
@@ -289,7 +306,9 @@ impl Group {
             Ok(_) | Err(_) => return false,
         };
         self.set_denial(None);
-        let counted = *self.check.znodes.get_or_insert(found);
+        // The first check of a large snapshot only provides the count. With `has_more`, the member
+        // has stopped counting early, so `found` proves nothing.
+        let counted = *self.check.znode_count.get_or_insert(found);
         found < counted && !has_more
     }
 }

@@ -27,7 +27,7 @@ impl Pair {
             pair.follows.add_group(Arc::new(cell));
             pair.follows.arm(id, &mut pair.link, &mut pair.routes);
             pair.load(id, 1);
-            pair.follows.set_loaded(id, &mut pair.link, &mut pair.routes);
+            pair.follows.set_in_sync(id, &mut pair.link, &mut pair.routes);
         }
         pair
     }
@@ -79,7 +79,7 @@ fn a_watch_that_has_ended_is_not_shared_until_its_successor_has_caught_up() {
     assert_eq!(pair.follows.groups.len(), 2);
     pair.load(1, 3);
     assert!(!pair.merges_at(4));
-    pair.follows.set_loaded(1, &mut pair.link, &mut pair.routes);
+    pair.follows.set_in_sync(1, &mut pair.link, &mut pair.routes);
     assert!(pair.merges_at(5));
 }
 
@@ -95,7 +95,7 @@ fn a_watch_is_shared_only_after_its_reload() {
 #[test]
 fn a_follower_whose_load_has_failed_tries_again_at_the_next_tick() {
     let mut pair = Pair::new();
-    pair.follows.failed(1, crate::node::RequestError::NoLeader.into());
+    pair.follows.load_failed(1, crate::node::RequestError::NoLeader.into());
     assert!(pair.follows.waits_for_a_tick());
     pair.follows.tick(&mut pair.link, &mut pair.routes);
     let awaits_barrier = pair.follows.barriers.values().any(|ids| ids.contains(&1));
