@@ -1,4 +1,7 @@
 //! Leader election, and the lookup of the leader.
+//!
+//! An election is a lock whose holder is the leader. Each *candidate* has a sequential ephemeral
+//! znode below the path, whose data is the value that it publishes.
 
 use bytes::Bytes;
 
@@ -50,8 +53,7 @@ impl Service {
     /// retried, with a warning in the log if they last for 10 s.
     ///
     /// ```no_run
-    /// # async fn example(service: quorate::service::Service)
-    /// # -> Result<(), quorate::client::Error> {
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// # async fn poll_the_queue(term: quorate::service::Term) {}
     /// service.lead("/leader", |term| poll_the_queue(term)).await?;
     /// # Ok(())
@@ -63,6 +65,8 @@ impl Service {
         F: FnMut(Term) -> J,
         J: Future,
     {
+        // The last argument starts the job for one term. It gets the job in an `Option`, because a
+        // lock takes its job out, whereas an election keeps it for the next term.
         WhileHeld::new(
             self.candidacy(path.as_ref(), Bytes::new()),
             Kind::Leadership,
@@ -83,7 +87,7 @@ impl Service {
     /// Fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
-    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
+    /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// # fn poll_the_queue() {}
     /// service.lead_blocking("/leader", |term| {
     ///     while term.is_held() {
@@ -152,6 +156,7 @@ impl Service {
     ) -> Result<T, Error> {
         let mut call = Call::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership);
         loop {
+            // A term that was lost before the job returned has no output, so campaign again.
             if let Some(output) = call.run_blocking(&mut job)? {
                 return Ok(output);
             }
@@ -200,6 +205,7 @@ impl Service {
     #[doc(alias = "getLeader", alias = "observe", alias = "current_leader")]
     pub fn follow_leader(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
         with_path(path, |path| {
+            // The host checks such a follower for changes that an ACL hides.
             Followed::checked(self.client(), path, Scope::EphemeralChildren, leader_value)
         })
     }
@@ -208,8 +214,8 @@ impl Service {
     pub(super) fn candidacy(&self, path: &str, data: Bytes) -> ClaimRequest {
         ClaimRequest {
             data,
-            role: Some(reporter::Role::Leadership),
-            ..self.queue(path, Role::Candidate)
+            report_role: Some(reporter::Role::Leadership),
+            ..self.contender_request(path, Role::Candidate)
         }
     }
 }

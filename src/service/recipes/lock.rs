@@ -1,4 +1,8 @@
 //! The fair lock and the read-write lock, and the options that all locks share.
+//!
+//! A *contender* for a lock creates a sequential ephemeral znode below the lock's path, and waits
+//! until no earlier znode is in its way. The host runs that protocol (`crate::recipes`). The same
+//! recipe serves elections.
 
 use std::{fmt, time::Duration};
 
@@ -29,8 +33,7 @@ impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
     /// Waits for the lock without a timeout; drop the future to cancel. If many calls contend, set
-    /// a
-    /// [`Lock::timeout`]: if all waiters of an overloaded lock are dropped after the same time,
+    /// a [`Lock::timeout`]: if all waiters of an overloaded lock are dropped after the same time,
     /// each leaves before it learns that the lock is its own.
     ///
     /// The lease is checked before each poll of the work and after the last. The release waits for
@@ -49,8 +52,7 @@ impl Service {
     /// Otherwise fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
-    /// # async fn example(service: quorate::service::Service)
-    /// # -> Result<(), quorate::client::Error> {
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// # async fn send_report(fence: u64) {}
     /// service.with_lock("/locks/report", |held| send_report(held.token().as_u64())).await?;
     /// # Ok(())
@@ -74,7 +76,7 @@ impl Service {
     /// Fails as [`with_lock`](Self::with_lock) does, and then discards the work's output.
     ///
     /// ```no_run
-    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
+    /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// # fn send_report(fence: u64) {}
     /// service.with_lock_blocking("/locks/report", |held| send_report(held.token().as_u64()))
     /// # }
@@ -91,7 +93,7 @@ impl Service {
     /// can set a timeout or data, and then [run](Lock::run) a job under it or
     /// [acquire](Lock::acquire) a guard.
     pub fn lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.queue(path.as_ref(), Role::Lock))
+        Lock(self.contender_request(path.as_ref(), Role::Lock))
     }
 
     /// Returns the lock at `path` with a zero [timeout](Lock::timeout). A job runs only if no other
@@ -127,7 +129,7 @@ impl Service {
     /// ```
     #[doc(alias = "RwLock", alias = "InterProcessReadWriteLock", alias = "shared_lock")]
     pub fn read_lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.queue(path.as_ref(), Role::Reader))
+        Lock(self.contender_request(path.as_ref(), Role::Reader))
     }
 
     /// Returns the exclusive side of the [read-write lock](Self::read_lock) at `path`.
@@ -135,12 +137,12 @@ impl Service {
     /// Curator's `InterProcessReadWriteLock` does not see a plain [`lock`](Self::lock), so use this
     /// on a path that is shared with it.
     pub fn write_lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.queue(path.as_ref(), Role::Writer))
+        Lock(self.contender_request(path.as_ref(), Role::Writer))
     }
 
     /// Returns the request to contend at `path` in `role`.
-    pub(super) fn queue(&self, path: &str, role: Role) -> ClaimRequest {
-        ClaimRequest::new(self, parse_path(path).map(|path| Queue { path, role }))
+    pub(super) fn contender_request(&self, path: &str, role: Role) -> ClaimRequest {
+        ClaimRequest::new(self, parse_path(path).map(|path| QueueRecipe { path, role }))
     }
 }
 
@@ -169,7 +171,7 @@ impl Lock {
     ///
     /// A free lock is acquired however short the timeout is. If the cluster has not reported
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails
-    /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut). While writes are slow
+    /// with [`RequestError::TimedOut`](crate::error::RequestError::TimedOut). While writes are slow
     /// but succeed, it also gets the time of 16 of them, and at most 24 s.
     ///
     /// For a hard deadline, also put a longer timer around [`acquire`](Self::acquire).
@@ -235,6 +237,7 @@ impl Lock {
     ///
     /// Fails as [`run`](Self::run) does.
     pub fn run_blocking<T>(&self, work: impl FnOnce(Term) -> T) -> Result<T, Error> {
+        // There is no output if the lock was lost before the work returned.
         Call::new(self.0.clone(), Kind::Lock).run_blocking(work)?.ok_or(Error::LockLost)
     }
 }
@@ -259,25 +262,27 @@ impl Attempt {
     }
 }
 
-/// A contender in a queue of sequential znodes.
-struct Queue {
+/// The recipe that waits in the queue of sequential znodes at `path`.
+struct QueueRecipe {
     path: Path,
+    /// The kind of contender, which decides the name of its znode and whom it waits for.
     role: Role,
 }
 
-impl Queue {
+impl QueueRecipe {
     /// Returns whether an exclusive contender that joined now would have to wait.
     async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
         let list =
             attempt.inner().client.list(List::of(self.path.clone()), Consistency::Linearizable);
         match list.await {
             Err(error) if error.is_no_node() => Ok(false),
+            // Only the znodes of contenders end with a sequence number.
             page => Ok(page?.children.iter().any(|child| sequence(&child.name).is_some())),
         }
     }
 }
 
-impl Recipe for Queue {
+impl Recipe for QueueRecipe {
     fn path(&self) -> &Path {
         &self.path
     }
@@ -294,25 +299,29 @@ impl Recipe for Queue {
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
             attempt.await_releases(&self.path).await;
-            // Readers do not refuse each other, and a listing for each would make a burst slow.
+            // A reader always joins. Readers do not hold each other up, and a listing for each
+            // would make a burst of them slow.
             if self.role != Role::Reader {
                 attempt.give_up_early(&self.path, self.is_taken(attempt)).await?;
             }
 
-            let place = attempt.join(self.role, &self.path);
-            let mut place = Tracked::new(attempt.inner(), &self.path, place);
+            let contender = attempt.join(self.role, &self.path);
+            // If this call is cancelled, `Tracked` records the release for `await_releases`.
+            let mut contender = Tracked::new(attempt.inner(), &self.path, contender);
             // This read detects a path that another kind of recipe uses. A stale read can only miss
             // a recipe that has just been created, and does that recipe no harm.
             let stored = attempt.inner().client.get(&self.path, Consistency::Local);
 
             // Wait only until the contender holds the lock or is known to be behind another, so
             // that a conflict is reported before a long wait.
-            let blocked = place.blocked();
-            let claim = match (&mut *place).until(blocked).await {
+            let blocked = contender.blocked();
+            let claim = match (&mut *contender).until(blocked).await {
                 Ok(held) => Some(Tracked::new(attempt.inner(), &self.path, Claim::from(held?))),
                 Err(_) => None,
             };
             match stored.await {
+                // Other recipes store a marker such as `quorate:barrier 12` as the data of their
+                // path.
                 Ok((data, _)) if is_marker(&data) => {
                     return Err(conflict(&self.path, &data, "a lock or an election"));
                 }
@@ -324,7 +333,7 @@ impl Recipe for Queue {
             }
 
             attempt.set_blocked(true);
-            Ok((&mut *place).await?.into())
+            Ok((&mut *contender).await?.into())
         })
     }
 }

@@ -2,6 +2,12 @@
 //!
 //! A recipe that runs jobs implements [`Recipe`]: it gets a [`Claim`] in one session. Retries, new
 //! sessions, timeouts, cancellation, fencing and the release are the same for all of them.
+//!
+//! - A [`ClaimRequest`] is one call of the application. It lasts until the call has its claim.
+//! - An [`Attempt`] is the part of that call that runs in one session, until an error.
+//! - A [`Claim`] is the ephemeral znodes that make the call a holder.
+//!
+//! A call is *blocked* while it waits for other holders, rather than for the cluster.
 
 // Rustdoc lists the methods of `Service` in the order of these modules. The blank lines keep
 // rustfmt from sorting them.
@@ -92,14 +98,15 @@ pub(super) trait Recipe: Send + Sync {
 #[derive(Clone)]
 pub(super) struct ClaimRequest {
     pub(super) service: Service,
-    /// The recipe, or the error in its arguments.
+    /// The recipe, or the error in its arguments, which the call reports when it runs.
     recipe: Result<Arc<dyn Recipe>, Error>,
     /// The data for the claim's znodes.
     data: Bytes,
     /// The limit on the wait for other holders.
     timeout: Option<Duration>,
-    /// The kind of job that reports show. It is `None` for a lock or permits.
-    role: Option<reporter::Role>,
+    /// The kind of job that logs and statuses show. It is `None` for a lock or permits, which are
+    /// shown with the label of their recipe.
+    report_role: Option<reporter::Role>,
     /// Set when the call first has to wait for another holder.
     pub(super) on_blocked: Option<Latch<()>>,
 }
@@ -112,45 +119,51 @@ impl ClaimRequest {
             recipe,
             data: Bytes::new(),
             timeout: None,
-            role: None,
+            report_role: None,
             on_blocked: None,
         }
     }
 
+    /// Returns the path of the recipe, or `None` if its arguments are invalid.
     pub(super) fn path(&self) -> Option<&Path> {
         self.recipe.as_ref().ok().map(|recipe| recipe.path())
     }
 
     /// Returns the path that the application has passed to the call, or the error in its arguments.
+    /// The recipe may use a znode below that path, as the election of a schedule does.
     pub(super) fn job_path(&self) -> Result<Path, Error> {
         let recipe = self.recipe.clone()?;
-        Ok(self.role(&*recipe).root(recipe.path()))
+        Ok(self.reported_role(&*recipe).root(recipe.path()))
     }
 
     /// Creates the counters of this job at 0, so that an alert sees their first increase.
     pub(super) fn prepare_metrics(&self) {
         let Ok(recipe) = &self.recipe else { return };
-        let role = self.role(&**recipe);
+        let role = self.reported_role(&**recipe);
         role.prepare_losses(recipe.path());
         if role == reporter::Role::Leadership {
-            // A supervisor creates the counter of failures. An election has none until it fails.
+            // Creating a supervisor, which applies the failure policy, creates the counter of
+            // failures. An election would otherwise have none until it fails.
             drop(self.service.supervisor("election", recipe.path()));
         }
     }
 
-    /// Counts the call as a waiter while it stays out of the queue. An election whose candidates
-    /// all do so would otherwise look like one whose job has finished.
+    /// Counts the call as a waiter until the result is dropped. This is for a call that stays out
+    /// of the queue. An election whose candidates all do so would otherwise look like one whose job
+    /// has finished.
     pub(super) fn count_as_waiter(&self) -> Option<Counted> {
         let recipe = self.recipe.as_ref().ok()?;
         Some(Meter::new(recipe.label()?, recipe.path()).count(&WAITERS))
     }
 
-    /// Waits until this instance can write and is not drained.
+    /// Waits until this instance can write, and no operator has drained it. Fails if the service is
+    /// closed first.
     pub(super) async fn wait_until_fit(&self) -> Result<(), Error> {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
         let _waiter = self.count_as_waiter();
-        let _wait = Retrier::new(&self.service, self.role(&*recipe), recipe.path()).wait();
+        // While this record exists, the service warns if the wait takes too long.
+        let _wait = Retrier::new(&self.service, self.reported_role(&*recipe), recipe.path()).wait();
         service.fitness.regained(&self.job_path()?).until(service.closing.wait()).await
     }
 
@@ -161,9 +174,10 @@ impl ClaimRequest {
         let timeout = self.timeout.map(|duration| Timeout::start(&service.client, duration));
         let meter = recipe.label().map(|label| Meter::new(label, recipe.path()));
         let _waiter = meter.as_ref().map(|meter| meter.count(&WAITERS));
-        let start = service.client.now();
-        let role = self.role(&*recipe);
+        let started_at = service.client.now();
+        let role = self.reported_role(&*recipe);
         let retrier = Retrier::new(&self.service, role, recipe.path());
+        // The service warns of a call that waits too long for the cluster, or is no longer polled.
         let wait = Arc::new(retrier.wait());
 
         let acquire = async {
@@ -174,7 +188,7 @@ impl ClaimRequest {
                 match acquired {
                     Ok(mut claim) => {
                         claim.holder = meter.as_ref().map(|meter| meter.count(&HOLDERS));
-                        let waited = service.client.now().saturating_sub(start);
+                        let waited = service.client.now().saturating_sub(started_at);
                         let path = recipe.path();
                         let Some(guard) = JobGuard::new(&self.service, path, claim, role, waited)?
                         else {
@@ -186,8 +200,11 @@ impl ClaimRequest {
                         }
                         return Ok(guard);
                     }
+                    // The timeout is over, so there is nothing to retry.
                     Err(error @ Error::NotAcquired { .. }) => return Err(error),
                     Err(error) => {
+                        // A shutdown causes errors of its own, and the caller should see the
+                        // shutdown.
                         service.check_open()?;
                         retrier.retry(error).await?;
                     }
@@ -196,6 +213,7 @@ impl ClaimRequest {
         };
 
         let acquire = pin!(acquire);
+        // This records wakeups and polls, for the warning about a call that is not polled.
         let acquire = wait.observe(acquire);
         let Some(timeout) = &timeout else { return acquire.await };
         acquire.until(timeout.expired(&self.service, recipe.path())).await?
@@ -215,14 +233,16 @@ impl ClaimRequest {
         recipe.acquire(&attempt).await
     }
 
-    fn role(&self, recipe: &dyn Recipe) -> reporter::Role {
-        self.role.unwrap_or(reporter::Role::Lock(recipe.label().unwrap_or("lock")))
+    /// Returns the kind of job that logs and statuses show for this call.
+    fn reported_role(&self, recipe: &dyn Recipe) -> reporter::Role {
+        self.report_role.unwrap_or(reporter::Role::Lock(recipe.label().unwrap_or("lock")))
     }
 }
 
 /// The ephemeral znodes that make their owner a holder. Dropping this deletes them.
 pub(super) struct Claim {
-    /// The znode that fences the holder's writes. It is deleted last.
+    /// The znode whose existence guards the holder's writes, and whose czxid is its fencing token.
+    /// It is deleted last.
     fence: Held,
     /// The further znodes of the same transaction, such as a job's other permits.
     others: Vec<Held>,
@@ -234,11 +254,13 @@ pub(super) struct Claim {
 type Adoption = Result<Option<Claim>, Error>;
 
 impl Claim {
-    /// Takes over the ephemeral znodes that a transaction of `session` has created.
+    /// Hands the ephemeral znodes that a transaction of `session` has created to the host, which
+    /// from then on reports their loss, and deletes them when the claim is dropped.
     async fn adopt(session: &Session, results: &[Outcome]) -> Adoption {
         let mut adopting = Vec::new();
         for outcome in results {
             match outcome {
+                // Only an ephemeral znode has an owner.
                 Outcome::Created { path, stat } if stat.owner.is_some() => {
                     let znode = OwnZnode { path: path.clone(), token: stat.czxid };
                     adopting.push(session.contend(Start::Adopt(znode), identity));
@@ -251,12 +273,14 @@ impl Claim {
         for held in adopting {
             others.push(held.await?);
         }
+        // The znode that was created last is the fence. All have the same czxid.
         let Some(fence) = others.pop() else { return Ok(None) };
         Ok(Some(Self { fence, others, holder: None }))
     }
 
-    /// Makes the loss of any znode end the claim, and not only the loss of its fence. The member of
-    /// a group does not call this, because it stays a member when its probation znode is deleted.
+    /// Makes the loss of any znode end the claim, and not only the loss of its fence. A member of a
+    /// group of partitions does not call this: one of its znodes only marks its probation, and is
+    /// deleted while it stays a member.
     fn require_all(&self) {
         for other in &self.others {
             other.ownership().bind_to(self.fence.ownership());
@@ -292,12 +316,14 @@ pub(super) struct Attempt {
     wait: Option<Arc<Wait>>,
     /// See [`ClaimRequest::on_blocked`].
     on_blocked: Option<Latch<()>>,
-    /// The latest transaction that creates a claim. It has no timeout, so the transactions of
+    /// Withdraws the latest transaction that creates a claim from the service's write queue when
+    /// the attempt is dropped, unless it was sent. Such a transaction has no timeout, so those of
     /// cancelled calls would otherwise pile up during an outage.
-    claiming: Mutex<Option<WithdrawOnDrop>>,
+    withdrawal: Mutex<Option<WithdrawOnDrop>>,
 }
 
 impl Attempt {
+    /// Starts an attempt in the service's current session, and waits for one if there is none.
     async fn new(service: &Service, data: Bytes) -> Result<Self, Error> {
         let session = service.inner.session().await?;
         Ok(Self {
@@ -307,7 +333,7 @@ impl Attempt {
             timeout: None,
             wait: None,
             on_blocked: None,
-            claiming: Mutex::new(None),
+            withdrawal: Mutex::new(None),
         })
     }
 
@@ -349,14 +375,15 @@ impl Attempt {
         Ok(())
     }
 
-    /// Joins the queue at `path`.
+    /// Joins the queue at `path` as a contender. The result completes when that holds the lock.
     fn join(&self, role: Role, path: &Path) -> Acquire<Held> {
         let layout = self.service.layout;
         let start = Start::Join { layout, role, path: path.clone(), data: self.data.clone() };
         self.session.contend(start, identity)
     }
 
-    /// Returns a name that no other call in the cluster gets. Names sort by the age of the session.
+    /// Returns a name that no other call in the cluster gets: the session's id, and then a number
+    /// that is unique on this host. Names sort by the age of the session, oldest first.
     fn unique_name(&self) -> String {
         format!("{:016x}{:016x}", self.session.id().as_u64(), self.session.client().next_id())
     }
@@ -370,6 +397,7 @@ impl Attempt {
     /// ephemeral znodes that they created. If the result is dropped, those are deleted again.
     fn claim(&self, txn: Txn) -> Completion<(Vec<Outcome>, Option<Claim>)> {
         let claiming = self.write_and_adopt(txn);
+        // The host runs this to its end, even if the caller has left.
         self.session.client().run(async move {
             let (results, claim) = claiming.await?;
             Ok((results, claim?))
@@ -385,10 +413,12 @@ impl Attempt {
         txn: Txn,
     ) -> impl Future<Output = Result<(Vec<Outcome>, Adoption), Error>> + Send + use<> {
         let session = self.session.clone();
+        // A write of this origin has no timeout, and is not repeated in a later session.
         let origin = Origin::Claim(Arc::clone(session.cell()));
         let (written, withdrawal) = self.inner().submit_withdrawable(origin, Plan::Txn(txn));
-        *self.claiming.lock() = Some(withdrawal);
+        *self.withdrawal.lock() = Some(withdrawal);
         async move {
+            // Only a transaction of several operations has a list of outcomes.
             let Outcome::Txn { results, .. } = written.await?.outcome else {
                 return Ok((Vec::new(), Ok(None)));
             };

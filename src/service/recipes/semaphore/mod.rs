@@ -4,6 +4,10 @@
 //! to wait creates a *place* instead, which is a sequential znode in the queue that Curator and
 //! kazoo use as their *mutex*. It exchanges the place for permits once the limit *covers* it, which
 //! means that the limit is enough for all permits, all earlier places and this one.
+//!
+//! Curator and kazoo are the client libraries of ZooKeeper whose znodes a service can share. An
+//! *arrival* is a caller's first transaction, which creates either permits or a place. `stored`
+//! always is the data of the semaphore's znode, which has the limit.
 
 mod monitor;
 mod queue;
@@ -15,7 +19,7 @@ use parking_lot::Mutex;
 
 pub(in crate::service) use self::{monitor::Monitor, recent::RecentSemaphores};
 use self::{
-    monitor::{Standing, Waiter},
+    monitor::{Coverage, Waiter},
     queue::{Key, Part, place_prefix},
 };
 use super::{
@@ -65,7 +69,8 @@ impl Service {
         self.permits_at(path.as_ref(), limit, count)
     }
 
-    /// Is not generic, so that it is not compiled again in the application's crate.
+    /// Implements [`permits`](Self::permits). It is not generic, so that it is not compiled again
+    /// in the application's crate.
     fn permits_at(&self, path: &str, limit: u32, count: u32) -> Lock {
         let semaphore =
             parse_path(path).and_then(|path| Semaphore::new(self.layout, path, limit, count));
@@ -88,6 +93,7 @@ impl Service {
 }
 
 impl Writer {
+    /// Implements [`Service::set_semaphore_limit`], for a service or with the fence of a term.
     pub(in crate::service) fn set_semaphore_limit(
         self,
         layout: Layout,
@@ -101,6 +107,8 @@ impl Writer {
             let semaphore = Semaphore::new(layout, path?, limit, 1)?;
             let definition = &semaphore.znodes.definition;
             let stored = service.read(definition.path.clone()).await?;
+            // Only a new semaphore is created here. `ensure_with` would report an existing one that
+            // has another limit as a conflict.
             if stored.is_none_or(|(data, _)| data.is_empty()) {
                 definition.ensure_with(self.clone()).await?;
             }
@@ -115,7 +123,8 @@ struct Semaphore {
     znodes: Znodes,
     /// The number of permits to acquire.
     count: u32,
-    /// The data of the semaphore's znode at the last arrival.
+    /// The data of the semaphore's znode at the last arrival, or the data that the caller's limit
+    /// implies. The next arrival assumes it, and so needs no read.
     last_stored: Mutex<Bytes>,
 }
 
@@ -131,6 +140,7 @@ struct Znodes {
 
 impl Semaphore {
     fn new(layout: Layout, path: Path, limit: u32, count: u32) -> Result<Self, Error> {
+        // Curator's limit is a Java `int`.
         check_range("semaphore limit", limit, i32::MAX as u32)?;
         check_range("number of permits", count, limit.min(COUNT_MAX))?;
         let (marker, mutex, permits) = match layout {
@@ -139,6 +149,7 @@ impl Semaphore {
                 path.join(operating::Part::Locks.name())?,
                 path.join(operating::Part::Leases.name())?,
             ),
+            // kazoo stores the bare limit, and creates the permits directly below the semaphore.
             Layout::Kazoo => ("", parse_path(format!("{path}-__lock__"))?, path.clone()),
         };
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
@@ -157,7 +168,8 @@ impl Semaphore {
         Ok(Self { layout, znodes: Znodes { definition, mutex, permits }, count, last_stored })
     }
 
-    fn limit(&self, data: &[u8]) -> Result<Size, Error> {
+    /// Returns the limit in the data of the semaphore's znode, or a conflict if it has none.
+    fn parse_limit(&self, data: &[u8]) -> Result<Size, Error> {
         Size::parse(self.znodes.definition.marker, data).ok_or_else(|| {
             conflict(self.path(), data, format!("a semaphore in the {:?} layout", self.layout))
         })
@@ -167,22 +179,23 @@ impl Semaphore {
     /// a semaphore.
     fn with_limit(&self, old: Option<Bytes>, limit: u32) -> Result<Bytes, Error> {
         if let Some(old) = old {
-            self.limit(&old)?;
+            self.parse_limit(&old)?;
         }
-        // In kazoo's layout the data must remain a plain number, which kazoo's clients read.
+        // `is_set` adds a suffix that makes the limit override those that callers name. In kazoo's
+        // layout the data must remain a plain number, which kazoo's clients read.
         let limit = Size { value: limit, is_set: self.layout == Layout::Curator };
         Ok(format!("{}{limit}", self.znodes.definition.marker).into())
     }
 
     /// Returns the limit in `stored`, unless it is too low for this call.
     fn sufficient_limit(&self, stored: &[u8]) -> Result<u32, Error> {
-        let limit = self.limit(stored)?.value;
+        let limit = self.parse_limit(stored)?.value;
         check_range("number of permits", self.count, limit)?;
         Ok(limit)
     }
 
     /// Acquires the permits, at once if they are free, and otherwise by way of a place.
-    async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
+    async fn acquire_permits(&self, attempt: &Attempt) -> Result<Claim, Error> {
         attempt.await_releases(self.path()).await;
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
 
@@ -191,24 +204,28 @@ impl Semaphore {
             None => self.arrive(attempt).await?,
         };
         attempt.inner().recent_semaphores.insert(self.path(), attempt.service.now());
-        if claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str()) {
+        let has_permits =
+            claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str());
+        if has_permits {
             return Ok(claim);
         }
 
-        // The claim is a place in the mutex, and not yet a permit.
+        // The claim is a place in the mutex. If this call is cancelled, `Tracked` records its
+        // release, so that a later call with a timeout can wait for that.
         let place = Tracked::new(attempt.inner(), self.path(), claim);
         let permits = self.exchange(attempt, &place).await?;
-        // The exchange has deleted the place.
+        // The exchange has deleted the place, so there is no release to record.
         drop(place.into_inner());
         Ok(permits)
     }
 
     /// Submits a transaction that creates permits or a place, and returns the claim on them.
-    async fn claim(&self, attempt: &Attempt, txn: Txn) -> Result<Claim, Error> {
+    async fn submit_claim(&self, attempt: &Attempt, txn: Txn) -> Result<Claim, Error> {
         let mut claiming = Tracked::new(attempt.inner(), self.path(), attempt.claim(txn));
         let (_, claim) = (&mut *claiming).await?;
         let claim = claim.ok_or(Error::PlaceLost)?;
-        // A job looks only at its fence. It would otherwise run on after losing another permit.
+        // A job checks only one znode of its claim. It would otherwise run on after losing another
+        // permit.
         claim.require_all();
         Ok(claim)
     }
@@ -218,7 +235,7 @@ impl Semaphore {
         let Znodes { definition, mutex, permits } = &self.znodes;
         let client = &attempt.inner().client;
         let stored = client.get(&definition.path, Consistency::Linearizable);
-        let taken = client.exists(permits, Consistency::Linearizable);
+        let permits_stat = client.exists(permits, Consistency::Linearizable);
         let places = client.list(List::of(mutex.clone()), Consistency::Linearizable);
 
         let stored = match stored.await {
@@ -234,13 +251,15 @@ impl Semaphore {
 
         let places = places.iter().filter_map(|child| Key::new(Part::Mutex, &child.name));
         let requested: u64 = places.map(|place| place.demand()).sum();
-        let taken = taken.await?.map_or(0, |stat| stat.children);
-        Ok(taken + requested + u64::from(self.count) > self.sufficient_limit(&stored)?.into())
+        let held = permits_stat.await?.map_or(0, |stat| stat.children);
+        let limit = self.sufficient_limit(&stored)?;
+        Ok(held + requested + u64::from(self.count) > limit.into())
     }
 
     /// Creates the semaphore together with the permits. Returns `None` if it may exist.
     async fn create_if_absent(&self, attempt: &Attempt) -> Result<Option<Claim>, Error> {
         let service = attempt.inner();
+        // A semaphore that was used a moment ago probably exists, so skip the read.
         if service.recent_semaphores.contains(self.path(), service.client.now()) {
             return Ok(None);
         }
@@ -253,7 +272,7 @@ impl Semaphore {
         for permit in self.create_permits(attempt)? {
             txn = txn.then(permit);
         }
-        match self.claim(attempt, txn).await {
+        match self.submit_claim(attempt, txn).await {
             Ok(permits) => Ok(Some(permits)),
             Err(error) if error.is_transient() => Err(error),
             // Another caller was faster, or the cluster has older rules. The arrival handles both,
@@ -267,7 +286,7 @@ impl Semaphore {
     async fn arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
         let mut stored = self.last_stored.lock().clone();
         loop {
-            match self.claim(attempt, self.arrival(attempt, &stored)?).await {
+            match self.submit_claim(attempt, self.arrival(attempt, &stored)?).await {
                 Ok(claim) => {
                     *self.last_stored.lock() = stored;
                     return Ok(claim);
@@ -287,11 +306,15 @@ impl Semaphore {
         let Znodes { mutex, permits, .. } = &self.znodes;
         let checks = [self.is_unchanged(stored), exists(mutex), exists(permits)].map(Op::Check);
         let place = mutex.join(&place_prefix(self.layout, &attempt.unique_name(), self.count))?;
-        let wait = attempt.create(place, CreateMode::EphemeralSequential);
-        Ok(Txn::all(checks.clone().into_iter().chain(self.create_permits(attempt)?))
-            .guard(has_fewer_children(mutex, 1))
+        let create_place = attempt.create(place, CreateMode::EphemeralSequential);
+        let permits_branch = checks.clone().into_iter().chain(self.create_permits(attempt)?);
+        let place_branch = checks.into_iter().chain([create_place]);
+        // A caller must not pass a waiter, so it takes permits at once only if there is none.
+        let has_no_waiters = has_fewer_children(mutex, 1);
+        Ok(Txn::all(permits_branch)
+            .guard(has_no_waiters)
             .guard(self.has_room(stored)?)
-            .or_else(checks.into_iter().chain([wait])))
+            .or_else(place_branch))
     }
 
     /// Waits until the limit covers `place`, and then replaces that with the permits.
@@ -309,13 +332,14 @@ impl Semaphore {
                 client.sleep(RETRY_DELAY).await;
             }
 
-            // The guards count the permits again, so a wrong copy cannot exceed the limit.
+            // The waiter has decided from the monitor's copy of the znodes. The guards count the
+            // permits again, so a wrong copy cannot exceed the limit.
             let txn = Txn::all(self.create_permits(attempt)?)
                 .then(Op::Delete { path: place.path().clone(), version: None })
                 .guard(place.fence())
                 .guard(self.is_unchanged(&stored))
                 .guard(self.has_room(&stored)?);
-            let error = match self.claim(attempt, txn).await {
+            let error = match self.submit_claim(attempt, txn).await {
                 Ok(claim) => return Ok(claim),
                 Err(error) => error,
             };
@@ -329,6 +353,7 @@ impl Semaphore {
             }
             // The cluster may have deleted the empty parent of the permits.
             self.znodes.definition.ensure(attempt.inner()).await?;
+            // Give the monitor time to correct its copy.
             client.sleep(RETRY_DELAY).await;
         }
     }
@@ -338,25 +363,29 @@ impl Semaphore {
         let definition = &self.znodes.definition;
         let mut seen = None;
         loop {
-            let standing = waiter.changed(seen.as_ref()).await?;
-            if let Standing::Covered(stored) | Standing::Uncovered(stored) = &standing {
+            let coverage = waiter.changed(seen.as_ref()).await?;
+            if let Coverage::Covered(stored) | Coverage::Uncovered(stored) = &coverage {
                 if !definition.accepts(stored) {
-                    // This reports the conflict, unless it is already over.
+                    // The path now has another limit or use. `ensure` reports that conflict. If the
+                    // conflict is already over, the transient `PlaceLost` makes the call start
+                    // again.
                     definition.ensure(attempt.inner()).await?;
                     return Err(Error::PlaceLost);
                 }
                 // A limit that was lowered below this call's count would never cover its place.
                 self.sufficient_limit(stored)?;
             }
-            if let Standing::Covered(stored) = standing {
+            if let Coverage::Covered(stored) = coverage {
                 attempt.set_blocked(false);
                 return Ok(stored);
             }
             attempt.set_blocked(true);
-            seen = Some(standing);
+            seen = Some(coverage);
         }
     }
 
+    /// Returns the operations that create the permits, with the names that Curator or kazoo
+    /// expects.
     fn create_permits(&self, attempt: &Attempt) -> Result<Vec<Op>, Error> {
         let mut creations = Vec::with_capacity(self.count as usize);
         for _ in 0..self.count {
@@ -370,6 +399,7 @@ impl Semaphore {
         Ok(creations)
     }
 
+    /// Returns the guard that the semaphore's znode still has the data `stored`.
     fn is_unchanged(&self, stored: &Bytes) -> Guard {
         let check = Check::Value { is: Relation::Equal, to: stored.clone() };
         Guard { path: self.path().clone(), check }
@@ -392,11 +422,11 @@ impl Recipe for Semaphore {
     }
 
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
-        Box::pin(self.take(attempt))
+        Box::pin(self.acquire_permits(attempt))
     }
 }
 
-/// Returns the number of permits that may be held under `limit`.
+/// Returns the number of permits that may be held under `limit`, which only a mutant makes differ.
 fn capacity(limit: u32) -> u64 {
     if Mutant::ExtraPermit.active() { u64::from(limit) + 1 } else { u64::from(limit) }
 }

@@ -1,5 +1,9 @@
 //! A copy of a semaphore's [`Queue`] that all waiters of a service share.
 //!
+//! Holders have *permits*, and waiters have *places*, which are sequential znodes below the
+//! *mutex*. A place is *covered* once the limit is enough for it and for all before it. A waiter is
+//! *distant* while many uncovered places are ahead of it.
+//!
 //! A task on the host lists the znodes and then applies their events, so a change costs the same
 //! for any number of waiters, and wakes only those that it covers. While all waiters are far back
 //! in the queue, the task only waits for a [`Milestone`], so that a release does not reach every
@@ -45,11 +49,12 @@ pub(in crate::service) struct Monitor {
 #[derive(Default)]
 struct State {
     /// `None` while the znodes are being listed.
-    replica: Option<Replica>,
+    copy: Option<QueueCopy>,
     /// The permanent error that has ended the task.
     failure: Option<Error>,
+    /// The place of each waiter, and the notification that wakes that waiter.
     waiters: BTreeMap<Key, Notify>,
-    /// The first waiter, while the task waits for its milestone and does not update `replica`.
+    /// The first waiter, while the task waits for its milestone and does not update `copy`.
     first_distant_waiter: Option<Key>,
     /// Set by a waiter that finds the copy wrong, to make the task list the znodes again. Each
     /// listing gets a new latch.
@@ -57,17 +62,18 @@ struct State {
 }
 
 /// The copy of a semaphore: one listing, and the events since then.
-struct Replica {
+struct QueueCopy {
     queue: Queue,
-    /// The data of the semaphore's znode, and the zxid at which it was read.
+    /// The data of the semaphore's znode, which has the limit.
     stored: Bytes,
-    stored_at: Zxid,
+    /// The zxid at which `stored` was read.
+    stored_zxid: Zxid,
     /// The zxid of the first page of the places.
     listed_at: Zxid,
     /// The zxid up to which no place is missing.
     complete_to: Zxid,
     /// The number of places that had been deleted at the time of the listing.
-    departures: u64,
+    deletions: u64,
 }
 
 /// The point in the queue's progress at which a distant waiter comes close to being covered, so
@@ -78,23 +84,24 @@ struct Milestone {
     /// The zxid of the listing that has shown `place`.
     listed_at: Zxid,
     /// The zxid at which the limit was read. A later change of the limit also ends the wait.
-    stored_at: Zxid,
+    stored_zxid: Zxid,
     /// The milestone is also reached at this count of deleted places, because the owner of `place`
     /// may be dead while the queue moves past it.
-    departures: u64,
+    deletions: u64,
 }
 
-/// The registration of one caller with the [`Monitor`], which reports the standing of its place.
+/// The registration of one caller with the [`Monitor`], which reports the coverage of its place.
 pub(super) struct Waiter {
     monitor: Registered<Monitor>,
     key: Key,
+    /// The zxid that has created the place.
     czxid: Zxid,
     changed: Notify,
 }
 
 /// The situation of a waiter, with the data of the semaphore's znode, which has the limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(super) enum Coverage {
     /// The limit is enough for the permits, the earlier places and the waiter's place.
     Covered(Bytes),
     /// The waiter must wait for a release.
@@ -105,6 +112,7 @@ pub(super) enum Standing {
 }
 
 impl Waiter {
+    /// Registers the waiter at `place`, and starts the semaphore's monitor if the service has none.
     pub(super) fn new(service: &Inner, znodes: &Znodes, place: &Ownership) -> Self {
         let monitor = service
             .semaphores
@@ -125,32 +133,32 @@ impl Waiter {
         waiter
     }
 
-    /// Waits until the waiter's standing is known, and differs from `seen`.
-    pub(super) async fn changed(&self, seen: Option<&Standing>) -> Result<Standing, Error> {
-        self.changed.wait_for(|| self.new_standing(seen)).await
+    /// Waits until the waiter's coverage is known, and differs from `seen`.
+    pub(super) async fn changed(&self, seen: Option<&Coverage>) -> Result<Coverage, Error> {
+        self.changed.wait_for(|| self.new_coverage(seen)).await
     }
 
-    /// Returns the waiter's standing, or `None` if it is unknown or equal to `seen`.
-    fn new_standing(&self, seen: Option<&Standing>) -> Option<Result<Standing, Error>> {
+    /// Returns the waiter's coverage, or `None` if it is unknown or equal to `seen`.
+    fn new_coverage(&self, seen: Option<&Coverage>) -> Option<Result<Coverage, Error>> {
         let state = self.monitor.state.lock();
         if let Some(error) = &state.failure {
             return Some(Err(error.clone()));
         }
 
-        let replica = state.replica.as_ref()?;
+        let copy = state.copy.as_ref()?;
         // A copy that has not reached the waiter's own place may miss an earlier one.
-        let standing = if replica.complete_to >= self.czxid {
-            if replica.queue.is_covered(&self.key)? {
-                Standing::Covered(replica.stored.clone())
+        let coverage = if copy.complete_to >= self.czxid {
+            if copy.queue.is_covered(&self.key)? {
+                Coverage::Covered(copy.stored.clone())
             } else {
-                Standing::Uncovered(replica.stored.clone())
+                Coverage::Uncovered(copy.stored.clone())
             }
         } else if state.first_distant_waiter.is_some() {
-            Standing::Distant
+            Coverage::Distant
         } else {
             return None;
         };
-        if seen == Some(&standing) { None } else { Some(Ok(standing)) }
+        if seen == Some(&coverage) { None } else { Some(Ok(coverage)) }
     }
 
     /// Makes the task list the znodes again, because the copy is wrong about this waiter.
@@ -183,8 +191,9 @@ struct Task {
     state: Arc<Mutex<State>>,
 }
 
-/// The progress of the watches.
+/// The position of the task in the events of its watches.
 struct Cursor {
+    /// The zxid of the newest event, or of the start of the watches. A listing must not be older.
     zxid: Zxid,
     places: QueueFollower,
     permits: QueueFollower,
@@ -199,12 +208,13 @@ enum Restart {
 }
 
 impl Task {
+    /// Follows the semaphore, and starts over after each interruption, until a permanent error.
     async fn run(self) -> Result<(), Error> {
         loop {
             let result = self.follow().await;
             {
                 let mut state = self.state.lock();
-                state.replica = None;
+                state.copy = None;
                 state.first_distant_waiter = None;
             }
             match result {
@@ -238,27 +248,31 @@ impl Task {
         let mut watchers = self.start_watches(&mut cursor).await?;
 
         while !self.client.is_stopped() {
-            let replica = self.load(&mut cursor).await?;
+            let copy = self.load(&mut cursor).await?;
             let listing_request = Latch::new();
             self.publish(|state| {
-                state.replica = Some(replica);
+                state.copy = Some(copy);
                 state.listing_request = Some(listing_request.clone());
             });
 
             if let Some(milestone) = self.choose_milestone() {
                 // Without these watches, a release no longer sends events to this client.
                 drop(watchers);
-                if let Ok(reached) = self.reach(milestone).until(listing_request.wait()).await {
+                let waited = self.reach(milestone).until(listing_request.wait()).await;
+                // `Err` means that a waiter has asked for a listing, which also ends the wait.
+                if let Ok(reached) = waited {
                     reached?;
                 }
                 return Ok(Restart::AfterMilestone);
             }
 
-            // An ACL can also hide a deletion, which only another listing reveals.
-            let reload_at = self.client.now() + REPLICA_AGE_MAX;
+            // Apply events until the znodes must be listed again. An ACL can hide a deletion, which
+            // only a listing reveals, so that also happens when no event has arrived for
+            // `WAITER_INTERVAL`, and at the latest after `COPY_AGE_MAX`.
+            let reload_at = self.client.now() + COPY_AGE_MAX;
             while self.client.now() < reload_at && listing_request.get().is_none() {
-                let quiet = or(self.client.sleep(WAITER_INTERVAL), listing_request.wait());
-                let Ok(events) = next_events(&mut watchers).until(quiet).await else { break };
+                let interrupt = or(self.client.sleep(WAITER_INTERVAL), listing_request.wait());
+                let Ok(events) = next_events(&mut watchers).until(interrupt).await else { break };
                 let Some(events) = events? else { return Ok(Restart::AfterWatchEnded) };
                 if !self.apply(&events, &mut cursor) {
                     break;
@@ -280,6 +294,7 @@ impl Task {
         let mut watchers = Vec::new();
         for root in roots {
             let watch = Watch::of(Filter::Subtree(root.clone()), CREDIT);
+            // A watcher's view would keep an old version of the whole tree in memory.
             let watcher = self.client.watch_with(watch).await?.without_view();
             cursor.zxid = cursor.zxid.max(watcher.view().zxid());
             watchers.push(watcher);
@@ -292,17 +307,17 @@ impl Task {
     fn choose_milestone(&self) -> Option<Milestone> {
         let mut state = self.state.lock();
         let first = state.waiters.keys().next()?.clone();
-        let replica = state.replica.as_ref()?;
-        let (place, position) = replica.queue.milestone(&first)?;
+        let copy = state.copy.as_ref()?;
+        let (place, position) = copy.queue.milestone(&first)?;
         let milestone = Milestone {
             place: self.znodes.mutex.join(&place.name).ok()?,
-            listed_at: replica.listed_at,
-            stored_at: replica.stored_at,
-            departures: replica.departures + position,
+            listed_at: copy.listed_at,
+            stored_zxid: copy.stored_zxid,
+            deletions: copy.deletions + position,
         };
         state.first_distant_waiter = Some(first);
         drop(state);
-        // Waiters that are newer than the listing now have a standing.
+        // Waiters that are newer than the listing now have a coverage.
         self.publish(|_| {});
         Some(milestone)
     }
@@ -316,13 +331,14 @@ impl Task {
             watcher => watcher?.without_view(),
         };
 
-        // Any result of the watch ends the wait. Until then, the other two conditions are polled.
+        // Any result of the watch ends the wait. Until then, each timeout of the wait polls the
+        // other two conditions: the count of deleted places, and a change of the limit.
         while watcher.next_async().until(self.client.sleep(MILESTONE_INTERVAL)).await.is_err() {
             let mutex = self.client.exists(&self.znodes.mutex, Consistency::Local);
             let stored = self.client.exists(&self.znodes.definition.path, Consistency::Local);
             let is_reached =
-                mutex.await?.is_none_or(|stat| departures(&stat) >= milestone.departures);
-            if is_reached || stored.await?.is_none_or(|stat| stat.mzxid > milestone.stored_at) {
+                mutex.await?.is_none_or(|stat| deletions(&stat) >= milestone.deletions);
+            if is_reached || stored.await?.is_none_or(|stat| stat.mzxid > milestone.stored_zxid) {
                 break;
             }
         }
@@ -330,22 +346,24 @@ impl Task {
     }
 
     /// Reads the semaphore from a tree that is no older than the watches.
-    async fn load(&self, cursor: &mut Cursor) -> Result<Replica, Error> {
+    async fn load(&self, cursor: &mut Cursor) -> Result<QueueCopy, Error> {
         let Znodes { definition, permits, .. } = &self.znodes;
         let at_least = cursor.zxid;
+        // One entry is enough to find out whether the permits have a persistent znode among them.
         let persistent = List::of(permits.clone()).only(Children::Persistent).limit(1);
         let persistent = self.client.list(persistent, Consistency::AtLeast(at_least));
 
         // In this order, a place that becomes a permit meanwhile is counted twice, not missed. The
         // limit is read last, so that no waiter sees one that is older than its place.
         let mut keys = Vec::new();
-        let departures = self.list(Part::Mutex, &mut cursor.places, at_least, &mut keys).await?;
+        let deletions = self.list(Part::Mutex, &mut cursor.places, at_least, &mut keys).await?;
         let listed_at = cursor.places.listed_at();
         self.list(Part::Permits, &mut cursor.permits, listed_at, &mut keys).await?;
-        let (stored_at, outcome) =
+        let (stored_zxid, outcome) =
             self.read(ReadOp::Get(definition.path.clone()), cursor.permits.listed_at()).await?;
         let stored = match outcome {
             Some(ReadOutcome::Node { data, .. }) => data,
+            // The semaphore's znode is gone. Waiters see that as a limit that they do not accept.
             _ => Bytes::new(),
         };
 
@@ -355,16 +373,19 @@ impl Task {
             return Err(foreign(&permits.join(&child.name)?, &definition.data()));
         }
 
+        // Data without a limit covers nothing. Each waiter checks the data, and reports the
+        // conflict.
         let limit = Size::parse(definition.marker, &stored).map_or(0, |size| size.value);
         let mut queue = Queue::new(capacity(limit));
         for key in keys {
             queue.insert(key);
         }
+        // The caller wakes all waiters when it publishes the copy.
         queue.settle(|_| {});
-        Ok(Replica { queue, stored, stored_at, listed_at, complete_to: listed_at, departures })
+        Ok(QueueCopy { queue, stored, stored_zxid, listed_at, complete_to: listed_at, deletions })
     }
 
-    /// Adds the children of one part to `keys`. Returns the [`departures`] of their parent at the
+    /// Adds the children of one part to `keys`. Returns the [`deletions`] of their parent at the
     /// time of the first page.
     async fn list(
         &self,
@@ -373,20 +394,20 @@ impl Task {
         at_least: Zxid,
         keys: &mut Vec<Key>,
     ) -> Result<u64, Error> {
-        let mut first_departures = None;
+        let mut first_deletions = None;
         let mut request = Some(follower.start_listing(at_least));
         while let Some(PageRequest { after, at_least }) = request {
             let list = ReadOp::List(List { after, ..List::of(follower.parent().clone()) });
             let (zxid, outcome) = self.read(list, at_least).await?;
             let mut resume = None;
             if let Some(ReadOutcome::Listed(page)) = outcome {
-                first_departures.get_or_insert(departures(&page.stat));
+                first_deletions.get_or_insert(deletions(&page.stat));
                 keys.extend(page.children.iter().filter_map(|child| Key::new(part, &child.name)));
                 resume = page.resume;
             }
             request = follower.listed(zxid, resume);
         }
-        Ok(first_departures.unwrap_or(0))
+        Ok(first_deletions.unwrap_or(0))
     }
 
     /// Returns the result of a read, or `None` for a missing znode, with a zxid that it reflects.
@@ -402,8 +423,8 @@ impl Task {
     /// be listed again.
     fn apply(&self, events: &[Event], cursor: &mut Cursor) -> bool {
         let mut state = self.state.lock();
-        let State { replica: slot, waiters, .. } = &mut *state;
-        let replica = slot.as_mut().expect("events are applied only after a listing");
+        let State { copy: slot, waiters, .. } = &mut *state;
+        let copy = slot.as_mut().expect("events are applied only after a listing");
         let mut woken = Vec::new();
         let mut wake = |key: &Key| {
             if let Some(waiter) = waiters.get(key) {
@@ -411,16 +432,17 @@ impl Task {
             }
         };
 
-        let mut is_current = true;
+        let mut is_valid = true;
         for event in events {
             cursor.zxid = cursor.zxid.max(event.zxid);
-            is_current &= replica.apply(&self.znodes, event, cursor, &mut wake);
+            is_valid &= copy.apply(&self.znodes, event, cursor, &mut wake);
         }
-        if !is_current {
+        if !is_valid {
+            // Waiters must not decide from this copy until the znodes are listed again.
             *slot = None;
             return false;
         }
-        replica.queue.settle(wake);
+        copy.queue.settle(wake);
         drop(state);
 
         for waiter in &woken {
@@ -441,7 +463,7 @@ impl Task {
     }
 }
 
-impl Replica {
+impl QueueCopy {
     /// Applies an event, and reports a new place. Returns `false` if the copy is no longer valid.
     fn apply(
         &mut self,
@@ -457,13 +479,19 @@ impl Replica {
         self.complete_to = cursor.places.complete_to();
         match (change, Key::new(part, event.path.name())) {
             (Change::Parent | Change::Unrelated, _) => {
-                // A later change of the semaphore's own znode may have changed the limit.
-                return event.path != znodes.definition.path || event.zxid <= self.stored_at;
+                // A change of the semaphore's own znode after it was read may have changed the
+                // limit.
+                let may_change_limit =
+                    event.path == znodes.definition.path && event.zxid > self.stored_zxid;
+                return !may_change_limit;
             }
-            // A hidden place could be ahead of a waiter. A hidden permit is harmless.
+            // A gap in the sequence numbers shows that an ACL may have hidden a creation. A hidden
+            // place could be ahead of a waiter, whereas a hidden permit is harmless.
             (Change::JoinedAfterGap, _) if part == Part::Mutex => return false,
             (Change::Joined | Change::JoinedAfterGap, Some(key)) => {
                 if part == Part::Mutex {
+                    // The waiter of a new place has no coverage until the copy has reached that
+                    // place.
                     on_new_place(&key);
                 }
                 self.queue.insert(key);
@@ -476,7 +504,7 @@ impl Replica {
 }
 
 /// Returns a number that grows by one with each deletion of a child.
-fn departures(parent: &Stat) -> u64 {
+fn deletions(parent: &Stat) -> u64 {
     // `cversion` counts creations and deletions, and `children` is their difference.
     parent.cversion.saturating_sub(parent.children) / 2
 }
@@ -501,7 +529,7 @@ const MILESTONE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most events that wait for the task.
 const CREDIT: u32 = 1 << 14;
 /// The time after which the znodes are listed again even though events keep arriving.
-const REPLICA_AGE_MAX: Duration = Duration::from_secs(30);
+const COPY_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
@@ -544,26 +572,26 @@ mod tests {
             queue.insert(place(number));
         }
         queue.settle(|_| {});
-        let replica = Replica {
+        let copy = QueueCopy {
             queue,
             stored: Bytes::new(),
-            stored_at: Zxid::ZERO,
+            stored_zxid: Zxid::ZERO,
             listed_at: Zxid::ZERO,
             complete_to: Zxid::new(complete_to),
-            departures: 0,
+            deletions: 0,
         };
         let changed = Notify::default();
         let waiters = BTreeMap::from([(place(number), changed.clone())]);
-        let state = State { replica: Some(replica), waiters, ..State::default() };
+        let state = State { copy: Some(copy), waiters, ..State::default() };
         let state = Arc::new(Mutex::new(state));
         let monitor = Monitor { state, _task: Mutex::new(Completion::ready(Ok(()))) };
         let monitor = Registry::default().get_or_create(&Path::root(), || monitor);
         Waiter { monitor, key: place(number), czxid: Zxid::new(10), changed }
     }
 
-    /// Checks that `waiter` has no standing until `step` of its task wakes it with `expected`.
+    /// Checks that `waiter` has no coverage until `step` of its task wakes it with `expected`.
     #[track_caller]
-    fn assert_woken(waiter: &Waiter, step: impl FnOnce(&Task), expected: Standing) {
+    fn assert_woken(waiter: &Waiter, step: impl FnOnce(&Task), expected: Coverage) {
         let testbed = sole_member();
         let znodes = Semaphore::new(Layout::Curator, "/s".parse().unwrap(), 1, 1).unwrap().znodes;
         let task =
@@ -582,15 +610,15 @@ mod tests {
     /// that is ahead of it.
     #[test]
     fn a_waiter_trusts_only_a_copy_that_has_reached_its_place() {
-        let covered = Standing::Covered(Bytes::new());
-        assert_eq!(waiter(0, 1, 10).new_standing(None), Some(Ok(covered)));
-        assert_eq!(waiter(0, 1, 9).new_standing(None), None);
+        let covered = Coverage::Covered(Bytes::new());
+        assert_eq!(waiter(0, 1, 10).new_coverage(None), Some(Ok(covered)));
+        assert_eq!(waiter(0, 1, 9).new_coverage(None), None);
     }
 
     #[test]
     fn a_waiter_that_is_newer_than_the_copy_learns_that_it_is_distant() {
         let choose = |task: &Task| assert!(task.choose_milestone().is_some());
-        assert_woken(&waiter(20, 20, 9), choose, Standing::Distant);
+        assert_woken(&waiter(20, 20, 9), choose, Coverage::Distant);
     }
 
     #[test]
@@ -613,7 +641,7 @@ mod tests {
                 Cursor { zxid: Zxid::new(9), places, permits: QueueFollower::new(permits) };
             assert!(task.apply(&[created(0, 9), created(1, 10)], &mut cursor));
         };
-        assert_woken(&waiter(1, 1, 9), apply, Standing::Uncovered(Bytes::new()));
+        assert_woken(&waiter(1, 1, 9), apply, Coverage::Uncovered(Bytes::new()));
     }
 
     #[test]

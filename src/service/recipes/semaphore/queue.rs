@@ -1,7 +1,11 @@
 //! The order in which a semaphore serves its znodes, and the part of it that the limit covers.
 //!
-//! The permits come first, and then the places in the mutex. A znode is *covered* if the limit is
-//! enough for it and for all znodes before it.
+//! A *permit* is the znode of a holder. A *place* is the sequential znode of a waiter, below the
+//! znode that Curator and kazoo call the *mutex*. The *demand* of a znode is the number of permits
+//! that it holds or waits for.
+//!
+//! The permits come first, and then the places. A znode is *covered* if the limit is enough for its
+//! demand and that of all znodes before it.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +20,15 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Queue {
     limit: u64,
-    /// The number of permits that each znode needs.
+    /// The covered znodes, each with its demand.
     covered: BTreeMap<Key, u64>,
+    /// The other znodes, each with its demand.
     uncovered: BTreeMap<Key, u64>,
-    /// The sum of `covered`.
-    used: u64,
+    /// The sum of the demands in `covered`.
+    covered_demand: u64,
 }
 
-/// A znode's position in the queue.
+/// A znode's position in the queue. The order of the fields is the order of the queue.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Key {
     pub(super) part: Part,
@@ -41,34 +46,37 @@ pub(super) enum Part {
 
 impl Queue {
     pub(super) fn new(limit: u64) -> Self {
-        Self { limit, covered: BTreeMap::new(), uncovered: BTreeMap::new(), used: 0 }
+        Self { limit, covered: BTreeMap::new(), uncovered: BTreeMap::new(), covered_demand: 0 }
     }
 
     /// Adds a znode, unless it is known. Call [`settle`](Self::settle) before the next query.
     pub(super) fn insert(&mut self, key: Key) {
         let demand = key.demand();
+        // A key that sorts before a covered one must join `covered`, to keep the invariant. That
+        // may exceed the limit until `settle` moves the boundary back.
         if self.covered.last_key_value().is_none_or(|(last, _)| *last < key) {
             self.uncovered.insert(key, demand);
         } else if self.covered.insert(key, demand).is_none() {
-            self.used += demand;
+            self.covered_demand += demand;
         }
     }
 
     /// Removes a znode, if it is known. Call [`settle`](Self::settle) before the next query.
     pub(super) fn remove(&mut self, key: &Key) {
-        self.used -= self.covered.remove(key).unwrap_or(0);
+        self.covered_demand -= self.covered.remove(key).unwrap_or(0);
         self.uncovered.remove(key);
     }
 
     /// Moves the boundary to where the limit ends, and reports each znode that becomes covered.
     pub(super) fn settle(&mut self, mut on_covered: impl FnMut(&Key)) {
-        while self.used > self.limit {
-            let (key, demand) = self.covered.pop_last().expect("`used` is the sum of `covered`");
-            self.used -= demand;
+        while self.covered_demand > self.limit {
+            let (key, demand) =
+                self.covered.pop_last().expect("`covered_demand` is the sum of `covered`");
+            self.covered_demand -= demand;
             self.uncovered.insert(key, demand);
         }
         while let Some(next) = self.uncovered.first_entry() {
-            if self.used + next.get() > self.limit {
+            if self.covered_demand + next.get() > self.limit {
                 break;
             }
             if Mutant::OnePermitAtATime.active()
@@ -78,21 +86,25 @@ impl Queue {
             }
             let (key, demand) = next.remove_entry();
             on_covered(&key);
-            self.used += demand;
+            self.covered_demand += demand;
             self.covered.insert(key, demand);
         }
     }
 
-    /// Returns the place that a waiter at `place` can watch instead of following the whole queue,
-    /// or `None` if `place` is close to being covered.
+    /// Returns a *milestone*: an earlier place that a waiter at `place` can watch instead of
+    /// following the whole queue. Returns `None` if `place` is close to being covered.
     ///
-    /// The number is the position of the returned place among the uncovered places, from 1. At
-    /// least that many places must be deleted before `place` can be covered.
+    /// The number is the position of the milestone among the uncovered places, from 1. At least
+    /// that many places must be deleted before `place` can be covered.
     pub(super) fn milestone(&self, place: &Key) -> Option<(&Key, u64)> {
+        // Releases alone can cover up to `limit` places, even if none of them is deleted because
+        // their owners are dead. The milestone must therefore be at least that far ahead.
         let distance = usize::try_from(self.limit.max(NEAR_PLACES)).ok()?;
         let ahead = self.uncovered.range(..place).rev().map(|(key, _)| key);
         let mut distant = ahead.filter(|key| key.part == Part::Mutex).skip(distance - 1);
-        Some((distant.next()?, 1 + distant.count() as u64))
+        let milestone = distant.next()?;
+        let position = 1 + distant.count() as u64;
+        Some((milestone, position))
     }
 
     /// Returns whether a znode is covered, or `None` if it is unknown.
@@ -108,7 +120,8 @@ impl Queue {
 }
 
 impl Key {
-    /// Returns `None` for a child of the mutex that is no contender.
+    /// Returns the key of the znode `name`, or `None` for a child of the mutex that has no sequence
+    /// number, and so is no place.
     pub(super) fn new(part: Part, name: &str) -> Option<Self> {
         let number = match part {
             Part::Permits => None,
@@ -119,8 +132,9 @@ impl Key {
 
     /// Returns the number of permits that the znode holds or waits for.
     ///
-    /// A place that does not state a number belongs to Curator, kazoo or release 0.3. Those rely on
-    /// the mutex, so no limit covers it, and it holds up every place behind it.
+    /// A place that does not state a number belongs to Curator, kazoo or release 0.3. Those clients
+    /// assume that nobody takes a permit while they are first in the mutex, so no limit covers it,
+    /// and it holds up every place behind it.
     pub(super) fn demand(&self) -> u64 {
         if self.part == Part::Permits {
             return 1;
@@ -132,6 +146,7 @@ impl Key {
 }
 
 /// Returns the name, without its sequence number, of a place that waits for `count` permits.
+/// Curator or kazoo takes a znode with such a name for an ordinary contender for the mutex.
 pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
     match layout {
         Layout::Curator => format!("_c_{id}{COUNT_MARK}{count}-lock-"),
@@ -139,10 +154,12 @@ pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
     }
 }
 
-/// A place with fewer uncovered ones ahead is never far from being covered.
+/// The least distance of a milestone, in places. With a small limit, a waiter would otherwise start
+/// to follow the queue only just before its turn, and leave permits idle while it lists them.
 const NEAR_PLACES: u64 = 16;
 /// The demand of a place that states no number of permits. It exceeds every limit.
 const FOREIGN_DEMAND: u64 = 1 << 33;
+/// The text before the number of permits in a place's name.
 const COUNT_MARK: &str = "-permits-";
 
 #[cfg(test)]

@@ -28,8 +28,10 @@ impl RecentSemaphores {
     }
 }
 
+/// The most paths in the list. It is small, because each call searches the whole list.
 const PATHS_MAX: usize = 64;
-/// Half of the default time for which the cluster keeps an empty container.
+/// The time for which a path is assumed to exist after its use. The znodes of a semaphore can be
+/// containers, and this is half of the default time for which the cluster keeps an empty one.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
