@@ -150,7 +150,7 @@ impl Prober {
         if let Ok(id) = ready {
             self.release_permission_once(id);
         }
-        warnings.extend_from_slice(&self.controller.lock().report().warnings);
+        warnings.extend_from_slice(&self.controller.lock().report().for_node.warnings);
         Health::new(ready.err(), warnings, &self.state.has_been_ready)
     }
 

@@ -51,8 +51,8 @@ impl Controller {
             _ => self.member_status().map(|status| status.lineage),
         };
         if let Some(lineage) = lineage {
-            self.report.recorded = anchor.recorded(lineage);
-            self.report.warnings.extend(anchor.warning_of_places(lineage));
+            self.report.for_node.recorded = anchor.recorded(lineage);
+            self.report.for_node.warnings.extend(anchor.warning_of_places(lineage));
         }
         self.anchor = Some(anchor);
 
@@ -69,10 +69,10 @@ impl Controller {
         if decision.waiting.is_some() {
             self.report.waiting = decision.waiting;
         }
-        self.report.warnings.extend(decision.warning);
+        self.report.for_node.warnings.extend(decision.warning);
         if let Some(outage) = decision.outage {
             self.report.outage_remaining = Some(outage.remaining);
-            self.report.warnings.push(outage.warning);
+            self.report.for_node.warnings.push(outage.warning);
         }
         self.report_recovery(now);
 

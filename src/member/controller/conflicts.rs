@@ -46,7 +46,7 @@ impl Controller {
         // With an anchor, other clusters at reused addresses are expected. The record shows whether
         // one of them is a rival.
         if self.anchor.is_some() {
-            report.warnings = self.copy_warnings(now);
+            report.for_node.warnings = self.copy_warnings(now);
             return report;
         }
 
@@ -57,16 +57,16 @@ impl Controller {
         }
 
         report.transient_warning = self.voters_warning(status);
-        report.warnings.extend(report.transient_warning.clone());
-        report.warnings.extend(self.founder_warnings());
-        report.warnings.extend(self.sole_voter_warning(status));
-        report.warnings.extend(self.copy_warnings(now));
+        report.for_node.warnings.extend(report.transient_warning.clone());
+        report.for_node.warnings.extend(self.founder_warnings());
+        report.for_node.warnings.extend(self.sole_voter_warning(status));
+        report.for_node.warnings.extend(self.copy_warnings(now));
         // A load balancer is probed rarely, and may lead to one instance several times in a row.
         let shared = self.bootstrap_check.shared_names(now, DNS_CACHE_MAX);
-        report.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
+        report.for_node.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
 
-        collections::sort(&mut report.warnings);
-        report.warnings.dedup();
+        collections::sort(&mut report.for_node.warnings);
+        report.for_node.warnings.dedup();
         report
     }
 
@@ -78,7 +78,7 @@ impl Controller {
 
         // The survivors of a predecessor are expected, unless they have a quorum.
         if !is_predecessor || peer.is_serving {
-            report.warnings.push(format!(
+            report.for_node.warnings.push(format!(
                 "possible split brain: the instance at {address} belongs to another cluster \
                  with this name; stop one of the two clusters, and restart its instances with \
                  empty directories"
@@ -89,7 +89,8 @@ impl Controller {
         // it from serving beside its predecessor.
         let is_unguarded = peer.is_serving && self.settings.founders.is_empty();
         if (!is_predecessor || is_unguarded) && configured.is_some() {
-            report.conflict = Some(Conflict { address: address.clone(), lineage: peer.lineage });
+            report.for_node.conflict =
+                Some(Conflict { address: address.clone(), lineage: peer.lineage });
         }
     }
 

@@ -35,6 +35,7 @@ use super::{
     copy_check::CopyCheck,
     directory::{Directory, Location},
     discovery::{self, Cluster},
+    instance::OwnerReport,
     lifecycle::{Event, Lifecycle},
     own_address::OwnAddress,
     peers::Peers,
@@ -49,7 +50,7 @@ use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
     node::{
-        Conflict, PermitNeeds, PermitRequest, Recorded, Status, Waiting,
+        PermitNeeds, PermitRequest, Status, Waiting,
         bootstrap_check::{BootstrapCheck, Permit},
     },
 };
@@ -183,22 +184,12 @@ struct LocalNode {
 pub(super) struct Report {
     /// The reason why the instance cannot serve, with the remedy.
     pub(super) waiting: Option<String>,
-    /// With an anchor, the same reason for the status that remote clients get from the node.
-    pub(super) explanation: Option<String>,
-    /// Problems that need an operator, but do not stop this instance.
-    pub(super) warnings: Vec<String>,
-    /// A warning that is also in `warnings`, and is logged only if it lasts, because an ordinary
+    /// The warnings, and the other conclusions that the node needs.
+    pub(super) for_node: OwnerReport,
+    /// A warning that is also in `for_node`, and is logged only if it lasts, because an ordinary
     /// update causes it too: the voters differ from the founders, or an option for recovery from
     /// that of the leader.
     pub(super) transient_warning: Option<String>,
-    /// A configured peer whose history is unrelated to this cluster's.
-    pub(super) conflict: Option<Conflict>,
-    /// Whether the node must not complete the bootstrap that it has begun.
-    pub(super) suspends_bootstrap: bool,
-    /// Whether the leader seems to have stopped renewing the anchor's record.
-    pub(super) is_record_stale: bool,
-    /// The part of the anchor's record that concerns the node.
-    pub(super) recorded: Recorded,
     /// Whether the instance cannot serve because of its anchor.
     pub(super) waits_for_anchor: bool,
     /// While this leader serves without its anchor, the time for which it can go on.
@@ -547,7 +538,7 @@ impl Controller {
         self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
         self.consult_anchor(&mut actions, now);
         if self.anchor.is_some() {
-            self.report.explanation.clone_from(&self.report.waiting);
+            self.report.for_node.explanation.clone_from(&self.report.waiting);
         }
         if let Some(node) = &mut self.node {
             if node.challenges.start_read(now) {

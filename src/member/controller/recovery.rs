@@ -32,7 +32,7 @@ impl Controller {
             // A missing permission would otherwise hold up the start without any warning.
             if anchor.has_error() {
                 self.report.transient_warning = self.report.waiting.clone();
-                self.report.warnings.extend(self.report.waiting.clone());
+                self.report.for_node.warnings.extend(self.report.waiting.clone());
             }
             return;
         };
@@ -45,7 +45,7 @@ impl Controller {
             status.recovery.is_some() && status.leader.is_none() && anchor.has_error();
         let difference = self.setting_warning(status).or_else(|| self.outage_warning(status));
 
-        self.report.is_record_stale = is_record_stale;
+        self.report.for_node.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
         if is_stalled {
             self.report.waiting = Some(STALLED.to_owned());
@@ -53,9 +53,9 @@ impl Controller {
             // At a slow anchor, each new leader pauses for a moment, even in a healthy update.
             self.report.waiting = Some("the new leader is renewing the anchor's record".to_owned());
         } else if is_paused {
-            self.report.warnings.push(Waiting::Anchor.to_string());
+            self.report.for_node.warnings.push(Waiting::Anchor.to_string());
         }
-        self.report.warnings.extend(difference.clone());
+        self.report.for_node.warnings.extend(difference.clone());
         self.report.transient_warning = difference;
     }
 

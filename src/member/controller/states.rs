@@ -128,7 +128,7 @@ impl Controller {
             actions.push(Action::RememberCluster);
         }
 
-        self.report.suspends_bootstrap = self.node.is_some()
+        self.report.for_node.suspends_bootstrap = self.node.is_some()
             && match self.bootstrap_check.decide(now) {
                 // The node's own handshake waits for a silent founder.
                 Ok(_) | Err(Wait::SilentFounders(_)) => false,

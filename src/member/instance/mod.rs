@@ -10,6 +10,7 @@
 mod anchored;
 #[cfg(feature = "metrics")]
 mod meter;
+mod owner_report;
 mod start;
 mod stores;
 mod surveys;
@@ -21,6 +22,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 
+pub(super) use self::owner_report::OwnerReport;
 use self::{stores::Stores, surveys::Surveys};
 use super::{
     MemberError,
@@ -274,7 +276,10 @@ impl Instance {
             Action::StopNode(id) => {
                 // The controller repeats this action in every turn.
                 if self.calls.stop.is_none() && self.state_at_stop.is_none() {
-                    self.calls.stop = Some(self.client.succeed(id));
+                    self.calls.stop = Some(self.client.on_node(move |node| {
+                        node.end_as_replaced(id);
+                        node.final_state()
+                    }));
                 }
             }
             Action::ConfirmQuorum => {
@@ -283,15 +288,16 @@ impl Instance {
             }
             Action::RequestPermit(needs) => {
                 if self.calls.permit.is_none() {
-                    self.calls.permit = Some(self.client.request_permit(needs));
+                    let request = self.client.on_node(move |node| node.request_permit(needs));
+                    self.calls.permit = Some(request);
                 }
             }
             Action::GrantPermit(request) => {
-                let option = self.controller.lock().settings().recover_after();
-                self.client.grant_permit(request, option);
+                let own_wait = self.controller.lock().settings().recover_after();
+                self.tell_node(move |node| node.grant_permit(&request, own_wait));
             }
             Action::BreakTie { offer, boot_nonce } => {
-                self.client.win_offer(offer, boot_nonce);
+                self.tell_node(move |node| node.win_offer(offer, boot_nonce));
                 #[cfg(feature = "metrics")]
                 self.meter.count_tie_break();
             }
@@ -300,19 +306,24 @@ impl Instance {
                     self.calls.suspension = Some(self.client.on_node(Node::suspend));
                 }
             }
-            Action::AllowPartner => drop(self.client.on_node(Node::allow_partner)),
+            Action::AllowPartner => self.tell_node(Node::allow_partner),
             Action::Unsuspend => {
                 // The node has served since, so the answer to an earlier request no longer holds.
                 self.calls.suspension = None;
-                drop(self.client.on_node(Node::unsuspend));
+                self.tell_node(Node::unsuspend);
             }
             Action::MeasureLeases => {
                 if self.calls.longest_ttl.is_none() {
-                    self.calls.longest_ttl = Some(self.client.longest_ttl());
+                    self.calls.longest_ttl = Some(self.client.on_node(|node| node.longest_ttl()));
                 }
             }
         }
         Ok(())
+    }
+
+    /// Runs `command` on the current node in the host's next turn, without waiting for it.
+    fn tell_node(&self, command: impl FnOnce(&mut Node) + Send + 'static) {
+        drop(self.client.on_node(command));
     }
 
     /// Passes finished calls to the controller. Returns a new status, if one has arrived.
@@ -354,7 +365,7 @@ impl Instance {
         // The node refuses promotions and demotions that were not announced, because the
         // controller would undo those of an application.
         if let Change::Promote(id) | Change::Demote(id) = change {
-            self.client.announce_role_change(id);
+            self.tell_node(move |node| node.announce_role_change(id));
         }
         self.calls.change = Some(match change {
             Change::Add(id) => self.client.add_learner(id),
@@ -376,23 +387,10 @@ impl Instance {
         }
         self.log_warnings(&report, now);
 
-        if report.warnings != self.published.warnings {
-            self.client.set_warnings(report.warnings.clone());
-        }
-        if report.explanation != self.published.explanation {
-            self.client.set_explanation(report.explanation.clone());
-        }
-        if report.conflict != self.published.conflict {
-            self.client.set_conflict(report.conflict.clone());
-        }
-        if report.suspends_bootstrap != self.published.suspends_bootstrap {
-            self.client.suspend_bootstrap(report.suspends_bootstrap);
-        }
-        if report.is_record_stale != self.published.is_record_stale {
-            self.client.set_record_stale(report.is_record_stale);
-        }
-        if report.recorded != self.published.recorded {
-            self.client.set_recorded(report.recorded);
+        if report.for_node != self.published.for_node {
+            let current = report.for_node.clone();
+            let previous = self.published.for_node.clone();
+            self.tell_node(move |node| node.apply_owner_report(current, &previous));
         }
         if self.published.waits_for_anchor && !report.waits_for_anchor {
             info!(self.logger, "no longer waiting for the anchor");
@@ -417,11 +415,11 @@ impl Instance {
         }
         let has_lasted = self.log_transient_at.take_if(|time| *time <= now).is_some();
 
-        for warning in &report.warnings {
+        for warning in &report.for_node.warnings {
             let is_due = if report.transient_warning.as_ref() == Some(warning) {
                 has_lasted
             } else {
-                !self.published.warnings.contains(warning)
+                !self.published.for_node.warnings.contains(warning)
             };
             if is_due {
                 warn!(self.logger, "{}", warning);

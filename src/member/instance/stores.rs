@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use slog::{error, warn};
 
-use super::Instance;
+use super::{Instance, OwnerReport};
 use crate::{
     config::{Config, ConfigBuilder},
     driver::{Host, HostError},
@@ -16,7 +16,7 @@ use crate::{
         discovery,
         succession::RescuedState,
     },
-    node::{DiskFault, Ended, LocalRecordError, OpenError, Recorded, bootstrap_check::Permit},
+    node::{DiskFault, Ended, LocalRecordError, OpenError, bootstrap_check::Permit},
     wal::WalError,
 };
 
@@ -84,7 +84,7 @@ impl Instance {
         let (mut host, boot) = self.stores.unverified.take()?;
         // A store that was rolled back to a time with one voter would elect itself in its first
         // tick.
-        host.node_mut().set_recorded(self.controller.lock().report().recorded);
+        host.node_mut().set_recorded(self.controller.lock().report().for_node.recorded);
         self.controller.lock().node_started(host.id(), boot, NodeStart::Resume, now);
         Some(host)
     }
@@ -371,13 +371,8 @@ impl Instance {
         }
         let host = (self.make_host)(config.build()?, log, restored)?;
 
-        // The new node starts without these, so the next report must pass them on again.
-        self.published.conflict = None;
-        self.published.warnings.clear();
-        self.published.explanation = None;
-        self.published.suspends_bootstrap = false;
-        self.published.is_record_stale = false;
-        self.published.recorded = Recorded::default();
+        // The new node has received no report, so the next one must be compared with the default.
+        self.published.for_node = OwnerReport::default();
         Ok((host, boot))
     }
 }

@@ -53,11 +53,11 @@ fn a_cluster_is_recorded_once_and_only_if_it_has_been_met() {
     call(&mut controller, &member(2, OWN), at(1));
     assert!(remembers(&mut controller));
     assert!(!remembers(&mut controller));
-    assert!(!controller.report.suspends_bootstrap, "there is no node");
+    assert!(!controller.report.for_node.suspends_bootstrap, "there is no node");
 
     let mut member = Harness::new(&["a:1", "b:1", "c:1"], 3);
     assert!(!member.run(1).contains(&Action::RememberCluster), "its store is the record");
-    assert!(!member.controller.report.suspends_bootstrap);
+    assert!(!member.controller.report.for_node.suspends_bootstrap);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_connection_for_another_member_delays_only_a_sole_founder_without_a_node() {
         assert!(bootstraps(&mut controller, at(20)));
         controller.node_started(id(1), 1, NodeStart::Bootstrap, at(20));
         controller.turn(None, misdirected(), at(20));
-        assert!(!controller.report.suspends_bootstrap);
+        assert!(!controller.report.for_node.suspends_bootstrap);
     }
 }
 

@@ -126,7 +126,7 @@ fn address_of(controller: &Controller, number: u64) -> Option<&str> {
 }
 
 fn warns(controller: &Controller, text: &str) -> bool {
-    controller.report.warnings.iter().any(|warning| warning.contains(text))
+    controller.report.for_node.warnings.iter().any(|warning| warning.contains(text))
 }
 
 /// Returns whether the controller stops its node, given this status and response from `b:1`.
@@ -186,15 +186,15 @@ fn another_cluster_is_reported_and_its_addresses_are_ignored() {
     hear(&mut controller, "b:1", &member(2, OTHER), at(1));
     controller.turn(None, Links::default(), at(1));
     assert_eq!(
-        controller.report.conflict,
+        controller.report.for_node.conflict,
         Some(Conflict { address: "b:1".into(), lineage: Some(OTHER) })
     );
-    assert!(controller.report.warnings.iter().any(|it| it.contains("split brain")));
+    assert!(controller.report.for_node.warnings.iter().any(|it| it.contains("split brain")));
     assert_eq!(controller.directory.get(id(2)), None);
 
     controller.set_succeeded([OTHER].into());
     controller.turn(None, Links::default(), at(2));
-    assert_eq!(controller.report.conflict, None, "it is a predecessor");
+    assert_eq!(controller.report.for_node.conflict, None, "it is a predecessor");
 }
 
 #[test]
@@ -256,11 +256,11 @@ fn an_objection_suspends_a_bootstrap_that_has_begun() {
     assert!(bootstraps(&mut controller, at(4)));
     controller.node_started(id(1), 1, NodeStart::Bootstrap, at(4));
     controller.turn(None, Links::default(), at(4));
-    assert!(!controller.report.suspends_bootstrap);
+    assert!(!controller.report.for_node.suspends_bootstrap);
     let joiner = Introduction { nonce: 9, stage: Stage::Joining, ..Introduction::default() };
     controller.respond(IpAddr::from([10, 0, 0, 7]), &joiner.encode(), at(5));
     controller.turn(None, Links::default(), at(5));
-    assert!(controller.report.suspends_bootstrap);
+    assert!(controller.report.for_node.suspends_bootstrap);
 }
 
 #[test]
@@ -385,7 +385,9 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     }
     let connected = Links { connected: [id(2)].into(), ..Links::default() };
     controller.turn(Some(status()), connected, at(3));
-    assert!(controller.report.warnings.iter().any(|it| it.contains("10.0.0.7 runs on a copy")));
+    assert!(
+        controller.report.for_node.warnings.iter().any(|it| it.contains("10.0.0.7 runs on a copy"))
+    );
 
     miss(&mut controller, "b:1", at(4));
     call(&mut controller, &moved, at(4));

@@ -12,7 +12,7 @@ fn members_of_an_old_release_or_with_only_seeds_cause_no_warning() {
     cluster.peer("b:1").lineage = None;
     cluster.peer("c:1").founders.clear();
     cluster.run(1);
-    assert_eq!(cluster.controller.report.warnings, [""; 0]);
+    assert_eq!(cluster.controller.report.for_node.warnings, [""; 0]);
 }
 
 #[test]
