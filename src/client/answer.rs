@@ -1,4 +1,7 @@
-//! The results of requests, and their conversion from an endpoint's outputs.
+//! The result of a read, and the decoders that turn an endpoint's `Output` into a typed result.
+//!
+//! An output of the wrong kind becomes `Error::unexpected_response`. Its argument says whether the
+//! request may have been applied, which is true of a write and false of a read.
 
 use crate::{
     client::{Error, Written, completion::Promise},
@@ -16,7 +19,8 @@ pub struct Answer {
     pub outcome: ReadOutcome,
 }
 
-/// The promise of a request whose output goes straight to its caller. The completion decodes it.
+/// The promise of a request that the host answers with the endpoint's raw output. One of the
+/// functions below converts that output when the promise is filled.
 pub(crate) type Reply = Promise<Output>;
 
 /// Decodes the output of a read.
@@ -34,6 +38,7 @@ pub(crate) fn written(output: Result<Output, Error>) -> Result<Written, Error> {
     };
     match result? {
         Some(outcome) => Ok(Written { zxid, outcome }),
+        // A transaction always has an outcome. Only other commands lack one.
         None => Err(Error::unexpected_response(true)),
     }
 }

@@ -1,8 +1,13 @@
-//! Methods that clients and sessions have in common.
+//! The methods that `Client` and `Session` have in common, as the macro `calls!`.
 //!
-//! They differ only in the caller: a [`Client`](super::Client) uses its own identities, and a
+//! The two differ only in the caller: a [`Client`](super::Client) uses its own identities, and a
 //! [`Session`](super::Session) uses those of its attachment and orders its requests. Each type
-//! provides the few methods that the macro builds on.
+//! provides the methods that the macro builds on:
+//!
+//! - `txn` submits a transaction.
+//! - `request` sends a `Call`, and returns the completion for its decoded result.
+//! - `caller` returns the identities or the session against which ACLs are checked.
+//! - `client` returns the `Client`, whose host runs the calls that take several steps.
 
 macro_rules! calls {
     () => {
@@ -136,11 +141,11 @@ macro_rules! calls {
         ///
         /// A missing znode has no children, so there is always a zxid to watch from. A znode that
         /// the caller may not read, in the snapshot or now, has neither data nor stat, and its
-        /// descendants are left out. A remote client needs a member of release 0.4.
+        /// descendants are left out.
         ///
         /// ```no_run
         /// # fn example(client: quorate::Client) -> Result<(), quorate::Error> {
-        /// use quorate::{Consistency, Detail, Filter, List, Path, node::Watch};
+        /// use quorate::{Consistency, Path, tree::{Detail, Filter, List, Watch}};
         /// let root: Path = "/config".parse()?;
         /// let subtree = List::of(root.clone()).recursive().with_data();
         /// let scan = client.scan(subtree, Consistency::Linearizable).wait()?;
@@ -257,6 +262,8 @@ macro_rules! calls {
             self.request(identity, |promise| Call::Local(LocalCall::past(caller, promise)))
         }
 
+        /// Performs a read, and takes its typed result from the answer with `pick`. That returns
+        /// `None` for an outcome of another kind, which only a faulty member sends.
         pub(super) fn read_as<T: Send + 'static>(
             &self,
             op: ReadOp,

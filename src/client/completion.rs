@@ -2,6 +2,10 @@
 //!
 //! A request costs one allocation, and no system call unless a thread is waiting. Blocked threads
 //! are woken through a waker, like tasks, so a host can fill many results before waking any.
+//!
+//! A [`Completion`] is the receiving side and a [`Promise`] the sending side of one shared `Slot`.
+//! A request is *submitted* once it has reached the node, after which a failure leaves its outcome
+//! unknown.
 
 use std::{
     convert::identity,
@@ -23,7 +27,9 @@ use crate::{
 
 /// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).
 ///
-/// The request is submitted by the call that returns this, and dropping this does not undo it.
+/// The request starts with the call that returns this, and dropping this does not undo a write. It
+/// does cancel some calls that take several steps, such as `register` and `delete_in_steps`: see
+/// [When a call starts](crate::Service#when-a-call-starts).
 ///
 /// Unless the call's documentation says otherwise, it completes within the request timeout
 /// ([`Limits::request_ticks_max`], 10 s by default) plus 5 %, even if there is no leader or the
@@ -53,6 +59,7 @@ pub struct Completion<T> {
 }
 
 enum Source<T> {
+    /// The result was known at the call, so there is no promise. `None` once it has been taken.
     Ready(Option<Result<T, Error>>),
     Pending(Arc<Slot<T>>),
 }
@@ -81,7 +88,8 @@ impl<T> Completion<T> {
         (Self { source: Source::Pending(slot), loop_thread: None, _task: None }, promise)
     }
 
-    /// Makes a blocking wait on `loop_thread` panic instead of hanging.
+    /// Records that the result needs a turn of the host that `loop_thread` runs. A blocking wait on
+    /// that thread then panics instead of hanging.
     pub(crate) fn needing(self, loop_thread: &Arc<LoopThread>) -> Self {
         Self { loop_thread: Some(Arc::clone(loop_thread)), ..self }
     }
@@ -97,6 +105,7 @@ impl<T> Completion<T> {
     where
         T: Send + 'static,
     {
+        // The first wake polls the completion, which registers the continuation as its waker.
         Arc::new(Continuation(Mutex::new(Some((self, callback))))).wake();
     }
 
@@ -155,6 +164,7 @@ impl<T> Completion<T> {
     }
 
     fn block(&self, timeout: Option<Duration>) {
+        // A call that is not going to wait skips `block_on`, which allocates a parker.
         if timeout != Some(Duration::ZERO) && !self.is_done() {
             block_on(self.loop_thread.as_deref(), timeout, poll_fn(|cx| self.poll_done(cx)));
         }
@@ -212,7 +222,9 @@ impl<R, T, F> Decode<R, T> for F where
 ///
 /// The default is a promise that has no completion, for a call whose result is not awaited.
 pub(crate) struct Promise<T> {
+    /// `None` once the promise is filled, or if it never had a completion.
     slot: Option<Arc<dyn Fill<T>>>,
+    /// Whether the request may have been applied if no response arrives.
     submitted: bool,
 }
 
@@ -249,6 +261,7 @@ impl<T> Promise<T> {
 
     /// Returns whether no completion is left that could take the result.
     pub(crate) fn is_abandoned(&self) -> bool {
+        // The slot has only two owners: this promise and the completion.
         self.slot.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
     }
 
@@ -287,7 +300,9 @@ pub(crate) enum Failure<'a> {
     /// The request had no effect. For a session's write, the second field withholds later writes
     /// until the application has read the error.
     Refused(Error, Option<UnreadRefusal>),
+    /// The request timeout has passed.
     TimedOut,
+    /// The node has stopped, or was replaced.
     Gone(&'a NodeGone),
 }
 
@@ -320,7 +335,10 @@ struct Slot<T, D: ?Sized = dyn Send + Sync> {
 }
 
 enum SlotState<T> {
+    /// There is no result yet. The waker is that of the latest poll.
     Waiting(Option<Waker>),
+    /// The result has not been read. If it is a refusal, the second field withholds the session's
+    /// later writes until it is dropped.
     Done(Result<T, Error>, Option<UnreadRefusal>),
     Taken,
 }
@@ -347,7 +365,8 @@ impl<T> SlotState<T> {
             return None;
         }
         match std::mem::replace(self, Self::Taken) {
-            Self::Done(result, _now_read) => Some(result),
+            // Dropping the `UnreadRefusal` here lets the session's later writes through.
+            Self::Done(result, _unread_refusal) => Some(result),
             Self::Waiting(_) | Self::Taken => None,
         }
     }

@@ -1,4 +1,8 @@
 //! Deletions that may take several transactions.
+//!
+//! The cluster limits the number of znodes that one transaction deletes. A deletion first tries a
+//! single, atomic transaction, and continues in smaller *steps* if that is refused as too large.
+//! The caller supplies `submit`, so the same code serves a client, a session, a service and a term.
 
 use crate::{
     client::{Completion, Error, Written},
@@ -46,6 +50,7 @@ impl Deletion {
         submit: S,
     ) -> impl Future<Output = Result<Self, Error>> + Send {
         let nodes = range.limit.unwrap_or(STEP_NODES);
+        // Steps of size 0 would never end, so that limit means that nothing is deleted.
         let total = if nodes == 0 { 0 } else { u64::MAX };
         Self::in_steps(range, Steps { nodes, total }, submit)
     }
@@ -56,15 +61,19 @@ impl Deletion {
         submit: S,
     ) -> impl Future<Output = Result<Self, Error>> + Send {
         let whole = Txn::new(Op::DeleteTree { path: path.clone() });
+        // Submitted outside the future, so that it is ordered with the caller's other writes.
         let mut attempt = submit(whole.clone());
         async move {
             let mut deletion = Self::default();
             loop {
                 match attempt.await {
+                    // Delete the descendants in steps. The next attempt then deletes the znode
+                    // itself, with any children that were created meanwhile.
                     Err(error) if is_too_large(&error) => {
                         let steps = Steps { nodes: STEP_NODES, total: u64::MAX };
                         deletion.finish_range(ChildRange::of(path.clone()), steps, &submit).await?;
                     }
+                    // A subtree that does not exist counts as deleted.
                     Err(error) if error.is_no_node() => return Ok(deletion),
                     written => {
                         deletion.add(&written?);
@@ -86,11 +95,11 @@ impl Deletion {
         let first = submit(Op::DeleteRange(range.clone()).into());
         async move {
             let mut deletion = Self::default();
-            let more = match first.await {
+            let has_more = match first.await {
                 Err(error) if is_too_large(&error) => true,
                 written => deletion.add(&written?),
             };
-            if more {
+            if has_more {
                 deletion.finish_range(range, steps, &submit).await?;
             }
             Ok(deletion)
@@ -107,7 +116,8 @@ impl Deletion {
         while self.nodes < steps.total {
             let left = u32::try_from(steps.total - self.nodes).unwrap_or(u32::MAX);
             let step = Op::DeleteRange(range.clone().limit(left.min(steps.nodes)));
-            if !self.add(&submit(step.into()).await?) {
+            let has_more = self.add(&submit(step.into()).await?);
+            if !has_more {
                 break;
             }
         }
@@ -132,5 +142,6 @@ fn is_too_large(error: &Error) -> bool {
     matches!(error.op(), Some(OpError::Limit { limit: LimitName::SubtreeNodes, .. }))
 }
 
-/// The number of znodes per step. Other writes wait for a step, and a watch buffers about as many.
+/// The number of znodes per step. Other writes wait while a step is applied, and the default buffer
+/// of a watch holds about this many events.
 const STEP_NODES: u32 = 1_000;

@@ -18,7 +18,7 @@ use crate::{
 ///
 /// ```
 /// use quorate::client::Error;
-/// use quorate::node::{RequestError, Unknown};
+/// use quorate::error::{RequestError, Unknown};
 /// let error = Error::from(RequestError::Unknown(Unknown::TimedOut));
 /// assert!(error.is_transient() && error.outcome_unknown());
 ///
@@ -220,11 +220,13 @@ pub(crate) enum NodeGone {
 }
 
 impl NodeGone {
-    /// Returns the error for an unanswered request.
+    /// Returns the error for an unanswered request. `submitted` says whether the request had
+    /// reached the node, and so may have been applied.
     pub(crate) fn error(&self, submitted: bool) -> Error {
         match self {
             Self::Closed(why) => Error::Closed { why: why.clone(), submitted },
             Self::Replaced if submitted => RequestError::Unknown(Unknown::NodeEnded).into(),
+            // The request had no effect. This error is retryable, and a retry reaches the new node.
             Self::Replaced => RequestError::NoLeader.into(),
         }
     }
@@ -301,6 +303,7 @@ impl Error {
         match self {
             Self::Request(error) => error.outcome_unknown(),
             Self::Closed { submitted, .. } => *submitted,
+            // The job has run, at least in part, so it may have had effects.
             Self::LockLost | Self::NotReleased(_) | Self::JobFailed { .. } => true,
             Self::TermLost { outcome_unknown, .. } => *outcome_unknown,
             _ => false,
@@ -310,7 +313,7 @@ impl Error {
     /// Returns the error from the replicated state machine, if it rejected the request.
     ///
     /// ```
-    /// use quorate::{OpError, client::Error, node::RequestError};
+    /// use quorate::{Error, error::RequestError, tree::OpError};
     /// let error = Error::from(RequestError::from(OpError::Root));
     /// assert_eq!(error.op(), Some(&OpError::Root));
     /// ```
@@ -353,6 +356,7 @@ impl Error {
         }
     }
 
+    /// Returns an [`InvalidArgument`](Self::InvalidArgument) error.
     pub(crate) fn invalid(
         name: &'static str,
         value: impl ToString,
@@ -361,7 +365,8 @@ impl Error {
         Self::InvalidArgument { name, value: value.to_string(), allowed: allowed.into() }
     }
 
-    /// Returns the error of a request to a stopped host.
+    /// Returns the error of a request to a stopped host. `submitted` says whether the request may
+    /// have been applied.
     pub(crate) fn stopped(submitted: bool) -> Self {
         Self::Closed { why: "the node was stopped".into(), submitted }
     }
@@ -371,7 +376,7 @@ impl Error {
         Self::Closed { why: "a member sent an unexpected response".into(), submitted }
     }
 
-    /// Returns the error of a request that timed out.
+    /// Returns the error of a request that has timed out, and may still be applied.
     pub(crate) fn timed_out() -> Self {
         Self::Request(RequestError::Unknown(Unknown::TimedOut))
     }

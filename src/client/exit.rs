@@ -18,9 +18,13 @@ use crate::{
     platform::system::THREADS_RUN_AT_EXIT,
 };
 
+/// The remote clients of this process. Some may have been dropped.
 static CLIENTS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
 
 thread_local! {
+    /// The value whose destructor flushes the clients. Only the main thread has one, because only
+    /// its end is the end of the process. It is created lazily, since dropping a spare one would
+    /// flush too.
     static HOOK: Option<ExitHook> = (thread::current().name() == Some("main")).then(|| ExitHook);
 }
 
@@ -37,17 +41,23 @@ pub(crate) fn register(shared: &Arc<Shared>) {
 
 /// Installs the hook if this is the main thread.
 pub(super) fn install() {
-    // Otherwise the hook would wait for a thread that is gone, or for a lock that it held.
+    // On other platforms the client's thread is killed before the hook runs. The hook would wait
+    // for that thread, or for a lock that it held.
     if THREADS_RUN_AT_EXIT {
+        // The first access initializes the thread-local. It fails only if the thread is already
+        // exiting.
         let _ = HOOK.try_with(|_| ());
     }
 }
 
+/// Waits, when it is dropped, until each client has sent its pending requests.
 struct ExitHook;
 
 impl Drop for ExitHook {
     fn drop(&mut self) {
         let clients: Vec<_> = CLIENTS.lock().iter().filter_map(Weak::upgrade).collect();
+        // The clients share one time limit, so that the delay of the exit does not grow with their
+        // number.
         let mut waited = Duration::ZERO;
         for shared in clients {
             let start = shared.clock.now();

@@ -2,6 +2,8 @@
 //!
 //! Requests go to the member's run loop in batches. Responses and tree changes come back in the
 //! member's order, so an adapter on another thread knows which changes precede each response.
+//!
+//! The ZooKeeper listener is such an adapter. The messages are defined in `state/gateway.rs`.
 
 use std::{fmt, sync::Arc};
 
@@ -22,6 +24,7 @@ use crate::client::{
 /// Dropping the gateway neither closes nor renews its clients' sessions.
 pub struct Gateway {
     client: Client,
+    /// The queue in which the host leaves this gateway's events.
     cell: Arc<GatewayCell>,
 }
 
@@ -31,6 +34,8 @@ impl Client {
     #[doc(hidden)]
     pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
         let cell = Arc::new(GatewayCell::new(self.next_id(), wake));
+        // An empty batch registers the gateway, so that it receives changes before its first
+        // request.
         self.call(Call::Gateway { gateway: Arc::clone(&cell), requests: Vec::new() });
         Gateway { client: self.clone(), cell }
     }

@@ -1,4 +1,7 @@
-//! The handle of a session's additional lease.
+//! The handle of a session's additional lease, and the state that all kinds of lease report.
+//!
+//! The host sends the keep-alives, and records each confirmed one in the lease's `Expiry`. A handle
+//! compares that deadline with the clock, so it needs no request to know whether the lease is held.
 
 use std::{
     fmt,
@@ -46,11 +49,13 @@ pub struct Lease {
     cell: Arc<LeaseCell>,
     /// The write queue of the service that granted the lease, if any. Writes then go through that
     /// queue, and not directly to the session.
-    queue: Option<Arc<dyn WriteQueue>>,
+    queue: Option<Arc<dyn LeaseWriter>>,
 }
 
-/// A queue of writes in front of a session.
-pub(crate) trait WriteQueue: Send + Sync {
+/// The write queue of a service, as a lease that the service has granted uses it. It keeps the
+/// lease's writes in order with the other writes of the service.
+pub(crate) trait LeaseWriter: Send + Sync {
+    /// Queues a transaction in the lease's session.
     fn submit(&self, txn: Txn) -> Completion<Written>;
 
     /// Completes once all earlier writes are resolved.
@@ -82,6 +87,7 @@ impl LeaseState {
     /// This is a safety rule. The clock is read after `until`, so that a delay between the two
     /// readings can only make the result more conservative.
     pub(super) fn at_deadline(until: Duration, client: &Client) -> Self {
+        // A stopped host sends no keep-alives, and would not report the end of the lease.
         if client.is_stopped() {
             Self::Lost
         } else if client.now() < until || Mutant::HeldPastLease.active() {
@@ -98,7 +104,7 @@ impl Lease {
     }
 
     /// Makes this handle and its clones submit their writes to `queue`.
-    pub(crate) fn writing_through(self, queue: impl WriteQueue + 'static) -> Self {
+    pub(crate) fn writing_through(self, queue: impl LeaseWriter + 'static) -> Self {
         Self { queue: Some(Arc::new(queue)), ..self }
     }
 
@@ -174,6 +180,7 @@ impl Lease {
     /// Revokes the lease after all earlier requests, and deletes its znodes.
     #[doc(alias = "lease_revoke")]
     pub fn revoke(self) -> Completion<Written> {
+        // Report `Lost` first. The znodes may be deleted before the response arrives.
         self.cell.end();
         self.submit(Op::Revoke { lease: self.cell.id })
     }
@@ -210,9 +217,10 @@ impl fmt::Debug for Lease {
 pub(crate) struct LeaseCell {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
+    /// Keeps the session open.
     session: Session,
     pub(crate) expiry: Expiry,
-    /// Whether it has ended, or a handle has revoked it.
+    /// Whether the lease has ended, or a handle has revoked it.
     over: AtomicBool,
 }
 
@@ -239,6 +247,7 @@ impl Observable for Weak<LeaseCell> {
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
         if let Some(cell) = self.upgrade() {
             cell.expiry.subscribe(&client.shared.timers, subscription);
+            // A lease is also suspended or lost with its session.
             cell.session.cell().subscribe(client, subscription);
         }
     }

@@ -1,4 +1,8 @@
 //! Calls that read or control the local member directly, without going through the log.
+//!
+//! A member can replace its node, and the new node may start with an older tree. Each call that
+//! exposes the tree therefore first calls `Node::check_floor`, which fails until the new node has
+//! reached the state that the handles may already have seen.
 
 use std::fmt;
 
@@ -15,8 +19,11 @@ use crate::{
 /// `OnNode` to its member.
 pub(crate) enum LocalCall {
     Status(Promise<Status>),
+    /// Asks for a snapshot of the whole applied state.
     Image(Promise<Image>),
     TransferLeader(NodeId, Promise<()>),
+    /// Asks for the request counts of the member's clients. The server for remote clients keeps
+    /// those, so only a remote client can ask.
     Loads(Promise<ClientLoads>),
     /// Runs a function on the node, which is possible only in a member's process.
     OnNode {
@@ -30,6 +37,7 @@ pub(crate) enum LocalCall {
 type NodeFn = Box<dyn FnOnce(Result<&mut Node, Error>) + Send>;
 
 impl LocalCall {
+    /// Creates the call that returns the tree as `caller` may see it.
     pub(super) fn view(caller: Caller, promise: Promise<View>) -> Self {
         Self::on_node(NO_VIEW, promise, move |node| {
             node.check_floor()?;
@@ -37,6 +45,7 @@ impl LocalCall {
         })
     }
 
+    /// Creates the call that returns the tree and its history as `caller` may see them.
     pub(super) fn past(caller: Caller, promise: Promise<Past>) -> Self {
         Self::on_node(NO_HISTORY, promise, move |node| {
             node.check_floor()?;
@@ -44,6 +53,8 @@ impl LocalCall {
         })
     }
 
+    /// Creates a call that fills `promise` with the result of `run`. On a remote client it fails
+    /// with `elsewhere`.
     pub(super) fn on_node<T: 'static>(
         elsewhere: SubmitError,
         promise: Promise<T>,
@@ -52,6 +63,7 @@ impl LocalCall {
         Self::OnNode { elsewhere, run: Box::new(|node| promise.fill(node.and_then(run))) }
     }
 
+    /// Executes the call on the member's own node.
     pub(crate) fn answer(self, node: &mut Node) {
         match self {
             Self::Status(promise) => promise.fill(Ok(node.status())),
@@ -66,6 +78,7 @@ impl LocalCall {
         }
     }
 
+    /// Fails the call without executing it.
     pub(crate) fn refuse(self, error: Error) {
         match self {
             Self::Status(promise) => promise.fill(Err(error)),
@@ -83,6 +96,7 @@ impl fmt::Debug for LocalCall {
     }
 }
 
+// The errors of calls that this kind of client cannot make.
 pub(crate) const NO_MEMBER: SubmitError =
     SubmitError::NotHere { what: "local member", instead: IN_A_MEMBER };
 const NO_HISTORY: SubmitError =

@@ -1,6 +1,13 @@
 //! The queue of calls from handles to their host, which takes them in batches.
 //!
 //! Invariant: a closed mailbox is empty, so no promise is leaked.
+//!
+//! A host is *blocked* while it executes no calls, because it waits for its disk or has no node.
+//! Calls then stay here, and the host only fails those that have timed out. A *gate*
+//! (`state/gate.rs`) keeps the writes of a session from overtaking one that was refused.
+//!
+//! Besides the calls, the mailbox stores a few values that ports and listeners share with the host,
+//! because it is the part of a host that they can reach and that outlives a replaced node.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -32,22 +39,25 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     state: Mutex<MailboxState>,
+    /// Wakes the host, and tells it which kinds of work are waiting.
     signal: Arc<HostSignal>,
     calls_max: usize,
     /// The reason why the mailbox was closed. It is set under the lock of `state`.
     closed: OnceLock<String>,
-    /// The start time of the host's last turn, or [`NO_TURN`].
-    now_us: AtomicU64,
+    /// The start time of the host's last turn, or [`NO_TURN`]. It serves as the arrival time of
+    /// calls, which saves a reading of the clock for each.
+    turn_began_us: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct MailboxState {
     calls: Calls,
     /// While a member with an anchor starts, the calls that wait for the end of that start. They
-    /// reach no node, which would apply its own timeout or be replaced.
+    /// are kept from the node, which would apply its own, shorter timeout, and may yet be replaced.
     deferred: Option<Calls>,
-    /// Whether a host is attached.
-    occupied: bool,
+    /// Whether a host is attached. It stays set once the mailbox is closed, so that no other host
+    /// can attach.
+    has_host: bool,
     /// The number of calls that were rejected because the mailbox was full.
     #[cfg(feature = "metrics")]
     overflows: u64,
@@ -64,7 +74,7 @@ struct MailboxState {
 /// Calls in order of arrival, each with its arrival time as of the host's last clock reading.
 pub(crate) type Calls = VecDeque<(Duration, Call)>;
 
-/// The result of [`Mailbox::give_up`].
+/// The result of [`Mailbox::give_up`], which the host must still answer or count.
 #[derive(Debug)]
 pub(crate) struct GivenUp {
     /// The status requests, which even a blocked host answers.
@@ -92,7 +102,7 @@ impl Mailbox {
             signal: Arc::default(),
             calls_max,
             closed: OnceLock::new(),
-            now_us: AtomicU64::new(NO_TURN),
+            turn_began_us: AtomicU64::new(NO_TURN),
         }
     }
 
@@ -106,7 +116,7 @@ impl Mailbox {
 
     /// Sets the arrival time that is recorded for later calls.
     pub(crate) fn begin_turn(&self, now: Duration) {
-        if self.now_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
+        if self.turn_began_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
             // The clock may have any origin, so earlier calls count from the first turn.
             let MailboxState { calls, deferred, .. } = &mut *self.state.lock();
             for (requested_at, _) in calls.iter_mut().chain(deferred.iter_mut().flatten()) {
@@ -127,7 +137,7 @@ impl Mailbox {
             return;
         }
 
-        let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
+        let now = Duration::from_micros(self.turn_began_us.load(Ordering::Relaxed));
         if let Some(deferred) = &mut state.deferred {
             if is_deferrable(&call) {
                 deferred.push_back((now, call));
@@ -135,6 +145,8 @@ impl Mailbox {
             }
         }
 
+        // A status request has its own flag, because a blocked host answers it but ignores other
+        // calls.
         let is_status = matches!(call, Call::Local(LocalCall::Status(_)));
         // Both flags must be raised, so this is `|` and not `||`.
         let must_wake =
@@ -155,10 +167,14 @@ impl Mailbox {
         }
 
         let gate = call.session_write().map(|(session, _)| &session.mailbox_gate);
+        // The caller is making this write now, so the refusals that it has seen are the gate's
+        // current count.
         if gate.is_some_and(|gate| !gate.admits(gate.seen())) {
             return Some(Error::Withheld.into());
         }
 
+        // Each queue has its own bound, so that deferred calls cannot crowd out those that the
+        // start needs.
         let queued = match &state.deferred {
             Some(deferred) if is_deferrable(call) => deferred.len(),
             _ => state.calls.len(),
@@ -207,7 +223,7 @@ impl Mailbox {
 
     /// Attaches a host. Returns `false` if one is already attached.
     pub(crate) fn occupy(&self) -> bool {
-        !mem::replace(&mut self.state.lock().occupied, true)
+        !mem::replace(&mut self.state.lock().has_host, true)
     }
 
     /// Swaps the calls with `empty`, whose allocation is reused.
@@ -238,7 +254,8 @@ impl Mailbox {
         removed.fail()
     }
 
-    /// Takes the calls of the transports of remote clients, and leaves all others queued.
+    /// Takes the calls of the transports of remote clients, and leaves all others queued. A member
+    /// without a node uses this to tell those clients why it cannot serve them.
     #[cfg(feature = "tcp")]
     pub(crate) fn take_remote(&self) -> Calls {
         let calls = &mut self.state.lock().calls;
@@ -271,7 +288,7 @@ impl Mailbox {
     #[cfg(feature = "tcp")]
     pub(crate) fn admit(&self) {
         let mut state = self.state.lock();
-        let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
+        let now = Duration::from_micros(self.turn_began_us.load(Ordering::Relaxed));
         for (_, call) in state.deferred.take().unwrap_or_default() {
             state.calls.push_back((now, call));
         }
@@ -282,7 +299,8 @@ impl Mailbox {
         }
     }
 
-    /// Returns whether a queued call releases something.
+    /// Returns whether a queued call releases a lock or closes a session. A stopping host waits for
+    /// those.
     pub(crate) fn is_releasing(&self) -> bool {
         self.state.lock().calls.iter().any(|(_, call)| call.is_release())
     }
@@ -297,7 +315,7 @@ impl Mailbox {
             let deferred = state.deferred.take();
             state.calls.extend(deferred.unwrap_or_default());
         }
-        state.occupied = self.is_closed();
+        state.has_host = self.is_closed();
         self.signal.clear(Work::Calls);
         self.signal.clear(Work::Status);
         let calls = mem::take(&mut state.calls);
@@ -308,17 +326,19 @@ impl Mailbox {
     }
 }
 
-/// A sentinel that no clock returns.
+/// The value of `turn_began_us` before the host's first turn. No clock returns it.
 const NO_TURN: u64 = u64::MAX;
 
 /// The calls that a blocked host has removed from its queues.
 #[derive(Default)]
 struct RemovedCalls {
+    /// The status requests, which the host answers.
     status: Vec<Promise<Status>>,
+    /// The calls that fail, each with its reason.
     refused: Vec<(Call, Failure<'static>)>,
     /// The promises of releases that have timed out, and stay queued.
     releases: Vec<Promise<()>>,
-    /// The contenders whose callers have left before the host could start them.
+    /// The ids of the contenders whose callers have left before the host could start them.
     cancelled: BTreeSet<u64>,
     /// The promises of the releases of those contenders, which have nothing to do.
     cancellations: Vec<Promise<()>>,
@@ -348,6 +368,7 @@ impl RemovedCalls {
                 || matches!(call, Call::Local(LocalCall::Status(_)))
                 || is_withheld(call)
         };
+        // A blocked host calls this in every turn, so the queue is rebuilt only when necessary.
         if !calls.iter().any(is_due) {
             return;
         }
@@ -359,7 +380,7 @@ impl RemovedCalls {
                 }
                 // A contender has no timeout, so cancelled ones would pile up behind a hung disk.
                 Call::Contend { start: Start::Join { .. }, ref ownership, .. }
-                    if ownership.is_given_up() =>
+                    if ownership.has_left() =>
                 {
                     self.cancelled.insert(ownership.id);
                     self.refused.push((call, Error::PlaceLost.into()));
@@ -369,6 +390,8 @@ impl RemovedCalls {
                 }
                 call if requested_at >= cutoff => calls.push_back((requested_at, call)),
                 call if call.times_out() => {
+                    // A write that times out here leaves a gap, so the session's later writes must
+                    // be withheld.
                     let unread =
                         call.session_write().map(|(session, _)| session.host_gate.refuse());
                     self.refused.push((call, Failure::Refused(why.clone(), unread)));

@@ -2,6 +2,11 @@
 //!
 //! The host writes the record. Guards and terms read it, so they all agree on whether the lock is
 //! held.
+//!
+//! A *contender* is one position in such a queue, and has one znode. A *claim* is what a job holds.
+//! It is usually one contender, but several permits of a semaphore are one claim with a record for
+//! each znode. The *fence* is the guard that makes a write fail once the holder's znode is gone,
+//! and the *token* is the czxid of that znode.
 
 use std::{
     fmt, mem,
@@ -29,20 +34,22 @@ use crate::{
 /// The state of a contender, from joining its queue until it has left. It keeps neither the
 /// position nor the session alive.
 pub(crate) struct Ownership {
+    /// Identifies the contender in the calls to the host.
     pub(crate) id: u64,
     session: Arc<SessionCell>,
     client: Client,
     standing: Mutex<Standing>,
-    /// Set before the lock is granted.
+    /// The holder's znode. It is set before the caller learns that the lock is granted.
     znode: OnceLock<OwnZnode>,
     /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
-    is_given_up: AtomicBool,
+    has_left: AtomicBool,
     /// If several znodes make up one claim, the record of the znode that fences the whole claim.
     /// Losing this znode marks that record as incomplete.
-    fence: OnceLock<Weak<Self>>,
-    /// Whether another znode of the same claim was lost. If so, this znode does not count as held
-    /// either.
+    fencing_record: OnceLock<Weak<Self>>,
+    /// Whether this znode fences a claim of which another znode was lost. If so, this znode does
+    /// not count as held either.
     is_incomplete: AtomicBool,
+    /// Notified when `standing`, `has_left` or `is_incomplete` changes.
     changed: Notify,
 }
 
@@ -51,7 +58,9 @@ pub(crate) struct Ownership {
 pub(crate) enum Standing {
     /// The number of contenders ahead, once that is known.
     Waiting(Option<usize>),
+    /// No conflicting contender is ahead, so this one holds the lock.
     First,
+    /// The znode is gone, or the contender has failed.
     Lost,
 }
 
@@ -75,8 +84,8 @@ impl Ownership {
             client: session.client().clone(),
             standing: Mutex::new(Standing::Waiting(None)),
             znode: OnceLock::new(),
-            is_given_up: AtomicBool::new(false),
-            fence: OnceLock::new(),
+            has_left: AtomicBool::new(false),
+            fencing_record: OnceLock::new(),
             is_incomplete: AtomicBool::new(false),
             changed: Notify::default(),
         }
@@ -99,7 +108,10 @@ impl Ownership {
     /// Makes this znode part of the claim that `fence` represents, so that losing it ends that
     /// claim.
     pub(crate) fn bind_to(&self, fence: &Arc<Self>) {
-        assert!(self.fence.set(Arc::downgrade(fence)).is_ok(), "a znode belongs to one claim");
+        assert!(
+            self.fencing_record.set(Arc::downgrade(fence)).is_ok(),
+            "a znode belongs to one claim"
+        );
         // The znode may have been lost while the holder waited for the others.
         self.propagate_loss();
     }
@@ -107,11 +119,12 @@ impl Ownership {
     /// Marks the claim that this znode is part of as incomplete, if this znode was lost.
     fn propagate_loss(&self) {
         let is_lost = *self.standing.lock() == Standing::Lost;
-        // A release gives up the other znodes before the fence, and is no loss.
-        if !is_lost || self.is_given_up() {
+        // A release deletes the other znodes of a claim before the fencing one, and that is no
+        // loss.
+        if !is_lost || self.has_left() {
             return;
         }
-        if let Some(fence) = self.fence.get().and_then(Weak::upgrade) {
+        if let Some(fence) = self.fencing_record.get().and_then(Weak::upgrade) {
             fence.is_incomplete.store(true, Ordering::Release);
             fence.changed.notify_all();
         }
@@ -124,19 +137,21 @@ impl Ownership {
     }
 
     /// Records that the handle has left the queue. Returns `false` if it already had.
-    pub(super) fn give_up(&self) -> bool {
-        let was_given_up = self.is_given_up.swap(true, Ordering::AcqRel);
+    pub(super) fn mark_left(&self) -> bool {
+        let had_left = self.has_left.swap(true, Ordering::AcqRel);
         self.changed.notify_all();
-        !was_given_up
+        !had_left
     }
 
     /// Returns whether the handle has left the queue.
-    pub(super) fn is_given_up(&self) -> bool {
-        self.is_given_up.load(Ordering::Acquire)
+    pub(super) fn has_left(&self) -> bool {
+        self.has_left.load(Ordering::Acquire)
     }
 
     /// Submits a transaction that is applied only while the znode of this holder exists.
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
+        // In a transaction with an `or_else` branch, the fence becomes an extra operation, whose
+        // result the caller must not see.
         let (txn, has_fence_op) = txn.fenced(self.fence());
         self.client.txn_of(&self.session, txn, move |output| {
             if has_fence_op { without_fence(written(output)) } else { written(output) }
@@ -148,6 +163,7 @@ impl Ownership {
         self.changed.wait_for(|| self.ahead()).await;
     }
 
+    /// Returns the number of contenders ahead of this one, if it is waiting and that is known.
     pub(super) fn ahead(&self) -> Option<usize> {
         match *self.standing.lock() {
             Standing::Waiting(ahead) => ahead,
@@ -164,7 +180,7 @@ impl Ownership {
         let lease = self.session.state(&self.client);
         let is_first = *self.standing.lock() == Standing::First;
         let is_incomplete = self.is_incomplete.load(Ordering::Acquire);
-        if !is_first || is_incomplete || self.is_given_up() {
+        if !is_first || is_incomplete || self.has_left() {
             return LeaseState::Lost;
         }
         lease
@@ -184,10 +200,13 @@ impl Ownership {
         States::new(&self.client, Arc::clone(self))
     }
 
+    /// Returns the guard that holds while the holder's znode exists. Comparing the czxid excludes a
+    /// later znode with the same path.
     pub(crate) fn fence(&self) -> Guard {
         Guard { path: self.path().clone(), check: Check::Czxid(self.token()) }
     }
 
+    /// Returns the czxid of the holder's znode, which grows with each holder.
     pub(crate) fn token(&self) -> Zxid {
         self.znode().token
     }
@@ -242,6 +261,7 @@ pub(crate) fn without_fence(done: Result<Written, Error>) -> Result<Written, Err
         Err(Error::Request(RequestError::Op(OpError::InTxn { index, cause }))) => {
             let error = match index.checked_sub(1) {
                 Some(index) => OpError::InTxn { index, cause },
+                // The fence itself has failed, which is reported like any failed guard.
                 None => *cause,
             };
             Err(Error::Request(RequestError::Op(error)))

@@ -1,4 +1,8 @@
-//! Handles of the lock and the election.
+//! The handles of a session's locks and elections.
+//!
+//! Each wraps a `Held`, the one owner of a *position* in the queue of contenders. [`Acquire`] has
+//! it during the wait, and then passes it to a [`LockGuard`] or a [`LeaderGuard`]. The host runs
+//! the protocol, and publishes the position in the shared `Ownership` record that the handles read.
 
 use std::{
     convert::identity,
@@ -38,6 +42,7 @@ use crate::{
 /// ```
 #[must_use = "dropping it leaves the queue"]
 pub struct Acquire<T> {
+    /// Completes when the position has become the first, or is lost.
     granted: Completion<()>,
     /// The position in the queue, or `None` once the result has been taken.
     place: Option<Held>,
@@ -70,6 +75,7 @@ impl<T> Acquire<T> {
     ///
     /// Panics in a simulation, as [`Completion::wait`] does.
     pub fn wait(mut self) -> Result<T, Error> {
+        // `Completion::wait` consumes the completion, and `finish` still needs `self`.
         let granted = std::mem::replace(&mut self.granted, Completion::ready(Err(Error::Taken)));
         self.finish(granted.wait())
     }
@@ -107,6 +113,7 @@ impl<T> Acquire<T> {
     pub(crate) fn blocked(&self) -> impl Future<Output = ()> + Send + use<T> {
         let ownership = self.place.as_ref().map(|place| Arc::clone(&place.ownership));
         async move {
+            // The wait has ended, so no contender can be ahead any more.
             let Some(ownership) = ownership else { return pending().await };
             ownership.blocked().await;
         }
@@ -115,7 +122,7 @@ impl<T> Acquire<T> {
     /// Leaves the queue, as a drop does. The result completes when the znode has been deleted.
     pub(crate) fn leave(mut self) -> Completion<()> {
         match self.place.take() {
-            Some(place) => place.give_up(),
+            Some(place) => place.start_release(),
             None => Completion::ready(Ok(())),
         }
     }
@@ -151,7 +158,7 @@ impl<T> fmt::Debug for Acquire<T> {
 ///
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
-/// use quorate::{Op, recipes::State};
+/// use quorate::{service::State, tree::Op};
 /// let guard = session.lock(&"/locks/a".parse()?).wait()?;
 /// while let State::Held { token, .. } = guard.state() {
 ///     println!("working under token {token}");
@@ -231,7 +238,7 @@ impl LockGuard {
     /// permission is granted or the session ends.
     #[doc(alias = "unlock")]
     pub fn release(self) -> Completion<()> {
-        self.held.give_up()
+        self.held.start_release()
     }
 }
 
@@ -286,12 +293,12 @@ impl LeaderGuard {
 
     /// Resigns. Waits and fails as [`LockGuard::release`] does.
     pub fn resign(self) -> Completion<()> {
-        self.held.give_up()
+        self.held.start_release()
     }
 }
 
-/// The owner of a position in a queue. Dropping it leaves the queue. [`Acquire`] hands it out once
-/// the position is the first.
+/// The owner of a position in a queue, whether that still waits or holds the lock. Dropping it
+/// leaves the queue. [`Acquire`] hands it out once the position is the first.
 pub(crate) struct Held {
     ownership: Arc<Ownership>,
     /// Keeps the session open.
@@ -308,7 +315,8 @@ impl Held {
         self.ownership.leave(promise);
     }
 
-    fn give_up(self) -> Completion<()> {
+    /// Like [`release`](Self::release), but returns the result as a completion.
+    fn start_release(self) -> Completion<()> {
         let (released, promise) = self.session.client().promise();
         self.release(promise);
         released
@@ -319,7 +327,7 @@ impl Ownership {
     /// Leaves the queue, unless that has been done. The host deletes the znode, in as many attempts
     /// as that takes, and then fills `promise`.
     pub(crate) fn leave(&self, promise: Promise<()>) {
-        if self.give_up() {
+        if self.mark_left() {
             self.client().call(Call::Release { id: self.id, promise });
         } else {
             promise.fill(Ok(()));
@@ -329,6 +337,7 @@ impl Ownership {
 
 impl Drop for Held {
     fn drop(&mut self) {
+        // A destructor cannot wait, so the promise has no completion.
         self.ownership.leave(Promise::default());
     }
 }

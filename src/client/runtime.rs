@@ -1,4 +1,7 @@
-//! Tasks, timers and blocking waits, which a [`Client`] provides on top of its host.
+//! Tasks, timers and blocking waits, which a [`Client`] provides on top of its host, and the
+//! blocking shutdown of that host's services.
+//!
+//! The host polls the tasks in its turns, so they need no thread or runtime of the application.
 
 use std::{
     pin::pin,
@@ -27,7 +30,8 @@ impl Client {
         completion
     }
 
-    /// Runs `work` on the host until it completes or the returned completion is dropped.
+    /// Runs `work` on the host until it completes or the returned completion is dropped. If the
+    /// host stops first, the error says that the call has had no effect.
     pub(crate) fn run_cancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -36,7 +40,8 @@ impl Client {
         completion.cancelling(task)
     }
 
-    /// Like [`run_cancellable`](Self::run_cancellable), for work that waits for a write.
+    /// Like [`run_cancellable`](Self::run_cancellable), for work that writes. If the host stops
+    /// first, the error says that the outcome is unknown.
     pub(crate) fn await_write<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -52,7 +57,8 @@ impl Client {
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> (Completion<T>, Task) {
         let (completion, mut promise) = self.promise();
-        // A host that stops drops its tasks, whose writes may still be applied.
+        // A host that stops drops its tasks, whose writes may still be applied. One that has
+        // already stopped never starts the work.
         if effect == Effect::Writes && !self.is_stopped() {
             promise.submitted();
         }
@@ -101,7 +107,8 @@ impl Client {
     /// Blocks for the time that jobs get to end, and then until the sessions are closed or no write
     /// has completed for [`close_wait`](super::Shared::close_wait).
     pub(crate) fn close_services(&self) {
-        let _closing = self.shared.services.closing.lock();
+        let _stop_guard = self.shared.services.stop_lock.lock();
+        // No `end_shutdown` follows, because the host is about to stop.
         self.shared.services.begin_shutdown(self.shared.clock.wall());
         let services = std::mem::take(&mut *self.shared.services.open.lock());
         let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
@@ -114,6 +121,7 @@ impl Client {
         // Wait for the sessions to close, but only as long as their write queues keep shrinking.
         let mut closed = pin!(async {
             for service in closing {
+                // The result does not matter: a session that could not be closed expires.
                 let _ = service.session.await;
             }
         });
@@ -137,17 +145,19 @@ impl Client {
             closing.iter().map(|service| service.jobs_timeout).max().unwrap_or_default();
         let mut all_ended = pin!(async {
             for service in closing {
-                // The result does not matter: a session that could not be closed expires.
+                // This fails only if the host has stopped, and then there is nothing to wait for.
                 let _ = (&mut service.jobs).await;
             }
         });
         while !remaining.is_zero() {
-            let woken: Vec<_> =
+            // This check also wakes the jobs. If the same check holds after `POLL_WAIT`, no other
+            // thread has polled them, and none is going to.
+            let suspects: Vec<_> =
                 services.iter().filter(|service| service.jobs_need_this_thread()).collect();
             if self.block_on_timeout(Some(POLL_WAIT), &mut all_ended).is_some() {
                 return;
             }
-            for service in woken {
+            for service in suspects {
                 if service.jobs_need_this_thread() {
                     service.abandon_jobs();
                 }
@@ -164,5 +174,5 @@ enum Effect {
     Writes,
 }
 
-/// The time that an executor has to poll a woken job on another thread than the one that it blocks.
+/// The time that an executor gets to poll a woken job on a thread other than the blocked one.
 const POLL_WAIT: Duration = Duration::from_millis(250);

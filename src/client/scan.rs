@@ -1,4 +1,9 @@
-//! The stream of a scan's znodes.
+//! The stream of a scan's znodes (docs/design/watches.md, "Scans").
+//!
+//! The first page makes the member keep a *snapshot* of its tree, which the lineage and the zxid
+//! identify. Each later page is read from that snapshot, starting after the last name of the page
+//! before. From the second page on, the next one is requested while the reader consumes the current
+//! one.
 
 use std::{
     fmt,
@@ -36,6 +41,7 @@ use crate::{
 /// descendant whose children are being scanned or come next.
 pub struct Scan {
     source: Arc<PageSource>,
+    /// The number of children within the bounds, if the list has asked for it.
     total: Option<u64>,
     /// The number of znodes that may still be yielded, if there is a limit.
     left: Option<u32>,
@@ -50,7 +56,8 @@ struct PageSource {
     caller: Caller,
     list: List,
     snapshot: (Lineage, Zxid),
-    /// Whether the reader is waiting for the page in flight.
+    /// Whether the reader is waiting for the page in flight. The thread that decodes that page then
+    /// requests the next one at once.
     is_awaited: AtomicBool,
     /// Whether the member keeps the snapshot for a further page.
     is_open: AtomicBool,
@@ -60,7 +67,9 @@ enum NextPage {
     /// The page after this name has not been requested yet. The second one is requested only when
     /// it is needed, because many callers stop earlier.
     Deferred(String),
+    /// The page is in flight. Its result includes the state of the page that follows it.
     Requested(Box<Completion<(ScanPage, Self)>>),
+    /// There is no further page.
     None,
 }
 
@@ -72,10 +81,12 @@ impl Scan {
         mut list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
+        // `u32::MAX` stands for no limit.
         let has_limit = list.scan_limit < u32::MAX;
         let left = has_limit.then_some(list.scan_limit);
         // A page need not be larger than the whole scan.
         if has_limit && (list.scan_limit as usize) < list.limit_in_force() {
+            // A page limit of 0 would select the largest page size.
             list.limit = list.scan_limit.max(1);
         }
 
@@ -87,12 +98,13 @@ impl Scan {
             let source = Arc::new(PageSource {
                 client: handle.clone(),
                 caller: caller.clone(),
+                // The first page has already brought the count.
                 list: List { with_count: false, ..list.clone() },
                 snapshot,
                 is_awaited: AtomicBool::new(false),
                 is_open: AtomicBool::new(false),
             });
-            let next_page = source.follow(&mut page);
+            let next_page = source.page_after(&mut page);
             let mut scan =
                 Self { source, total: page.head.count, left, page: Some(page), next_page };
             scan.end_at_limit();
@@ -138,15 +150,19 @@ impl Scan {
             let result = ready!(Pin::new(page).poll(cx));
             self.source.is_awaited.store(false, Ordering::Relaxed);
             self.next_page = NextPage::None;
+            // An error is yielded once. `next_page` is now `None`, so the stream then ends.
             let (page, next_page) = result?;
             self.page = Some(page);
             self.next_page = next_page;
+            // Read ahead, so that the member works while the reader consumes this page.
             self.request_page();
         }
     }
 
+    /// Decodes the next znode of the current page. Returns `None` if that page is used up.
     fn next_in_page(&mut self) -> Option<Result<Child, Error>> {
         let page = self.page.as_mut().filter(|page| page.children_bytes() > 0)?;
+        // Bytes are left, so a failure to decode them means that the page is malformed.
         let Some(child) = page.take_child() else {
             self.page = None;
             self.next_page = NextPage::None;
@@ -161,13 +177,15 @@ impl Scan {
     fn end_at_limit(&mut self) {
         if self.left == Some(0) {
             self.page = None;
-            // The response to a page in flight decides whether there is anything to release.
+            // With a page in flight, only its response tells whether the member still keeps the
+            // snapshot. `PageSource` then releases it when it is dropped.
             if let NextPage::Deferred(_) = mem::replace(&mut self.next_page, NextPage::None) {
                 self.source.release();
             }
         }
     }
 
+    /// Requests the next page, if there is one and it is not in flight yet.
     fn request_page(&mut self) {
         if let NextPage::Deferred(after) = &mut self.next_page {
             self.next_page = self.source.request(mem::take(after));
@@ -178,7 +196,8 @@ impl Scan {
 impl PageSource {
     /// Determines the page that follows `page`, which has just arrived. If the reader is waiting,
     /// this requests that page at once, so that the request does not wait for the reader's thread.
-    fn follow(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
+    fn page_after(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
+        // The member releases the snapshot by itself with the last page, which has no `resume`.
         self.is_open.store(page.head.resume.is_some(), Ordering::Relaxed);
         match page.head.resume.take() {
             Some(after) if self.is_awaited.swap(false, Ordering::Relaxed) => self.request(after),
@@ -187,18 +206,21 @@ impl PageSource {
         }
     }
 
+    /// Requests the page that starts after the name `after`.
     fn request(self: &Arc<Self>, after: String) -> NextPage {
         let (_, zxid) = self.snapshot;
         let list = List { after: Some(after), ..self.list.clone() };
         let read = Read {
             caller: self.caller.clone(),
             op: ReadOp::Scan { list: Box::new(list), snapshot: Some(self.snapshot) },
+            // After a failover, the new member must have reached the snapshot before it can rebuild
+            // it.
             consistency: Consistency::AtLeast(zxid),
         };
         let source = Arc::clone(self);
         let decode = move |output| match scanned(output) {
             Ok((mut page, _)) => {
-                let next_page = source.follow(&mut page);
+                let next_page = source.page_after(&mut page);
                 Ok((page, next_page))
             }
             // The client has failed over to a member that cannot scan.

@@ -1,4 +1,8 @@
-//! The session handle.
+//! The handle of a session.
+//!
+//! All clones share one `SessionHandle`, whose drop closes the session. The `SessionCell` inside it
+//! is the state that the host updates. Locks and queued writes can refer to the cell without
+//! keeping the session open.
 
 use std::{
     convert::identity,
@@ -52,7 +56,7 @@ use crate::{
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
-/// use quorate::CreateMode;
+/// use quorate::tree::CreateMode;
 /// let session = client.open_session(Duration::from_secs(10)).wait()?;
 /// session.create(&"/here/me".parse()?, "10.0.0.1", CreateMode::Ephemeral).wait()?;
 /// let guard = session.lock(&"/locks/a".parse()?).wait()?;
@@ -88,6 +92,7 @@ impl Session {
     #[doc(alias = "lease_grant")]
     pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
         let session = self.clone();
+        // A grant is a write, so it too must not overtake a refused one.
         let seen = session.cell().host_gate.seen();
         self.client().request(identity, |promise| Call::Grant { session, seen, ttl, promise })
     }
@@ -164,6 +169,7 @@ impl Session {
     /// of an earlier write can therefore be unknown; await the write first to rule that out.
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
+        // Report `Lost` first. The locks may have new holders before the response arrives.
         session.begin_closing();
         self.client().request(identity, |promise| Call::Close { session, promise })
     }
@@ -173,6 +179,8 @@ impl Session {
     #[doc(alias = "detach")]
     pub fn leave(self) -> SessionKey {
         let cell = &self.handle.cell;
+        // Another process may now attach and close the session, so its locks no longer count as
+        // held here.
         cell.begin_closing();
         self.client().call(Call::Leave(Arc::clone(cell)));
         self.key()
@@ -330,6 +338,8 @@ impl Client {
         decode: impl Decode<Output, T>,
     ) -> Completion<T> {
         let session = Arc::clone(session);
+        // If the host refuses an earlier write that the caller has not seen by now, it withholds
+        // this one.
         let seen = session.host_gate.seen();
         self.request(decode, |reply| Call::SessionTxn { session, seen, txn, reply })
     }

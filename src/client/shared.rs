@@ -1,4 +1,6 @@
-//! The state that all handles of a node share with its host.
+//! The state that all handles of a member or remote client share with its host.
+//!
+//! It outlives the node, so handles keep working when a member replaces its node.
 
 use std::{
     collections::BTreeMap,
@@ -34,24 +36,31 @@ use crate::{
 
 /// The state that the handles of a node share with its host.
 pub(crate) struct Shared {
+    /// The calls that wait for the host.
     pub(crate) mailbox: Arc<Mailbox>,
+    /// Wakes the host.
     pub(crate) signal: Arc<HostSignal>,
     pub(crate) clock: Clock,
     pub(crate) published: Published,
     pub(crate) timers: Arc<Timers>,
     pub(crate) services: Services,
+    /// The background work of the handles, which the host polls in its turns.
     pub(crate) tasks: Arc<Executor>,
+    /// The write queues of the services, which bypass the mailbox.
     pub(crate) writes: WriteQueues,
-    /// Followers that no node has adopted yet.
+    /// The followed paths whose watches the host has yet to set, by the ids of their cells.
     pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
-    /// The newest state that the handles may have read on a node that has stopped.
+    /// The newest state that the handles may have read on a node that has stopped. The next node
+    /// serves no older state, so that reads never go back in time.
     pub(crate) read_position: Mutex<Option<(Lineage, Zxid)>>,
     /// The time after which a request fails. Set by the host.
     pub(crate) request_timeout: Mutex<Duration>,
+    /// The progress of the member's start, which extends the timeouts of early calls.
     pub(crate) start: StartProgress,
     /// The short TTL of new services, if the member is configured with one.
     pub(crate) fast_takeover: Mutex<Option<Duration>>,
-    /// The name of the instance, once it was set or needed.
+    /// The name under which an operator sees this instance. `None` until it is set, or first
+    /// defaults to the host name.
     pub(crate) name: Mutex<Option<String>>,
     pub(crate) name_changed: Notify,
     logger: Mutex<Logger>,
@@ -59,6 +68,7 @@ pub(crate) struct Shared {
     pub(crate) retried: RetriedRefusal,
     #[cfg(test)]
     pub(crate) test_hooks: super::state::test_hooks::TestHooks,
+    /// The source of `Client::next_id`, which numbers services, contenders, followers and the like.
     pub(super) next_id: AtomicU64,
     /// The number of handles of a remote client, or `None` for a member.
     pub(super) handles: Option<AtomicUsize>,
@@ -79,6 +89,7 @@ impl Shared {
             clock,
             published: Published::default(),
             services: Services::default(),
+            // The default of `Limits`, which applies until a host has set its own.
             request_timeout: Mutex::new(Duration::from_secs(10)),
             start: StartProgress::default(),
             fast_takeover: Mutex::default(),
@@ -123,7 +134,8 @@ impl Shared {
         self.handles.is_some()
     }
 
-    /// Returns whether any handle exists.
+    /// Returns `false` if this is a remote client whose last handle was dropped. A member does not
+    /// count its handles, and runs until it is stopped.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn has_handles(&self) -> bool {
         self.handles.as_ref().is_none_or(|handles| handles.load(Ordering::Acquire) > 0)
@@ -135,7 +147,7 @@ impl Shared {
         CLOSE_WAIT + self.write_latency.allowance(1)
     }
 
-    /// Fails all pending waits, because the member has stopped.
+    /// Fails all pending waits, because the member or remote client has stopped for good.
     pub(crate) fn end(self: &Arc<Self>, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
         self.mailbox.detach_host(&gone);
@@ -145,7 +157,8 @@ impl Shared {
         }
         self.writes.stop(&gone);
         self.timers.stop();
-        // Lets the tasks that were just woken report the reason.
+        // The steps above have woken the tasks. One more poll lets them pass `why` on to their
+        // callers, who would otherwise get a generic error.
         self.tasks.run();
         self.tasks.stop();
         // A handle may live for much longer, and must not keep the logger from being flushed.
@@ -153,26 +166,28 @@ impl Shared {
     }
 }
 
-/// The latest view. It is published only while in use, because sharing the tree slows writes down.
+/// The latest view of the tree, which handles read without waiting for a turn. It is published only
+/// while in use, because each write must copy the parts of the tree that a view shares.
 #[derive(Default)]
 pub(crate) struct Published {
     view: Mutex<Option<View>>,
     /// Whether a handle has asked for the view since the host last checked.
-    wanted: AtomicBool,
+    was_requested: AtomicBool,
 }
 
 impl Published {
     /// Returns the published view, if there is one, and records that views are in use.
     pub(super) fn view(&self) -> Option<View> {
-        if !self.wanted.load(Ordering::Relaxed) {
-            self.wanted.store(true, Ordering::Relaxed);
+        // Loading first keeps readers on several cores from contending for the cache line.
+        if !self.was_requested.load(Ordering::Relaxed) {
+            self.was_requested.store(true, Ordering::Relaxed);
         }
         self.view.lock().clone()
     }
 
     /// Returns whether the view was read since the last call.
     pub(crate) fn take_wanted(&self) -> bool {
-        self.wanted.swap(false, Ordering::Relaxed)
+        self.was_requested.swap(false, Ordering::Relaxed)
     }
 
     /// Returns whether a view is published and is older than `zxid`.

@@ -1,4 +1,7 @@
 //! Streams of state changes for sessions, leases, locks and leaderships.
+//!
+//! A state is computed from the clock on demand, and is not queued. The stream only remembers the
+//! kind of state that it has last yielded, and is woken by everything that may change it.
 
 use std::{
     fmt,
@@ -51,6 +54,7 @@ pub struct States {
     /// The variant that was yielded last. A renewal changes only the deadline, so it is not
     /// yielded.
     reported: Option<Discriminant<LeaseState>>,
+    /// The notifications that wake the reader.
     subscription: Subscription,
 }
 
@@ -85,6 +89,7 @@ impl States {
         if self.reported.is_none() {
             return Poll::Ready(self.changed_state());
         }
+        // Subscribe before reading the state, or a change in between would be missed.
         self.subscription.set_waker(cx.waker());
         self.subscription.add(&self.client.shared.timers.on_stop);
         self.source.subscribe(&self.client, &mut self.subscription);
@@ -112,8 +117,11 @@ impl States {
         work: Pin<&mut impl Future<Output = T>>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<T>> {
+        // Only the effect matters: `reported` is now the current kind of state.
         self.changed_state();
-        if self.reported != Some(discriminant(&LeaseState::Held { until: Duration::ZERO })) {
+        // A discriminant ignores the deadline.
+        let held = discriminant(&LeaseState::Held { until: Duration::ZERO });
+        if self.reported != Some(held) {
             return Poll::Ready(None);
         }
         if let Poll::Ready(output) = work.poll(cx) {
@@ -135,6 +143,8 @@ impl States {
             return None;
         }
         self.reported = kind;
+        // The reader is no longer waiting. Its next poll subscribes to the sources that matter in
+        // the new state.
         self.subscription = Subscription::default();
         Some(state)
     }

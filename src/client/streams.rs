@@ -3,7 +3,11 @@
 /// Implements `Stream` for a type that is also a blocking `Iterator`.
 ///
 /// The two traits share method names such as `next` and `map`, so a call would be ambiguous while
-/// `StreamExt` is in scope. `into_stream` selects the one, and an inherent `next` the other.
+/// `StreamExt` is in scope. `into_stream` selects `Stream`, and an inherent `next` selects
+/// `Iterator`.
+///
+/// The arguments are the type, its item, the method that polls for the next item, and optionally a
+/// method that `into_stream` applies to the handle first.
 macro_rules! impl_stream {
     ($name:ident $(<$generic:ident>)?, $item:ty, $poll:ident $(, $prepare:ident)?) => {
         impl$(<$generic>)? futures_core::Stream for $name$(<$generic>)? {

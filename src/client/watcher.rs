@@ -1,4 +1,8 @@
 //! Streams of watch events and of an election's leaders.
+//!
+//! The host pushes items into a shared buffer, the `cell`. A watch is limited by *credit*: the node
+//! sends only as many events as it has credit for, and the reader returns credit as it consumes
+//! them.
 
 use std::{
     fmt,
@@ -30,7 +34,7 @@ use crate::{
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
-/// use quorate::Filter;
+/// use quorate::tree::Filter;
 /// let watcher = client.watch(Filter::Subtree("/app".parse()?), None).wait()?;
 /// for changes in watcher.without_view() {
 ///     for event in changes?.events {
@@ -119,6 +123,7 @@ impl Watcher {
     fn consume(&mut self, next: Option<Result<Delivery, Error>>) -> Option<Result<Changes, Error>> {
         let next = next.map(|next| next.map(Delivery::into_changes));
         if let Some(Ok(changes)) = &next {
+            // A progress notification has no events, but has cost one credit.
             let events = u32::try_from(changes.events.len().max(1)).unwrap_or(u32::MAX);
             self.consumed = self.consumed.saturating_add(events);
             if self.consumed >= self.buffer.div_ceil(2) {

@@ -1,4 +1,7 @@
 //! The guard of a lock (docs/design/service.md, "Guards and candidates").
+//!
+//! A [`HeldLock`] is a lock's `Call` whose job is the code that holds the guard. The `JobGuard`
+//! inside it owns the claim, and releases that when it is dropped.
 
 use std::fmt;
 
@@ -58,8 +61,10 @@ use crate::{
 #[doc(alias = "MutexGuard", alias = "RwLockReadGuard", alias = "SemaphorePermit")]
 #[must_use = "dropping it releases the lock"]
 pub struct HeldLock {
-    /// The service counts this as a blocking job, and so keeps its session until the lease ends.
+    /// The service counts this as a blocking job, and so does not close its session while the guard
+    /// exists.
     job: JobGuard,
+    /// Decides the result of [`release`](Self::release), by the same rules as for a closure.
     call: Call,
 }
 
@@ -68,9 +73,11 @@ impl HeldLock {
     pub(super) async fn acquire(request: ClaimRequest) -> Result<Self, Error> {
         let mut call = Call::new(request, Kind::Lock);
         let mut job = call.acquire().await?;
+        // The guard may outlive the job that has acquired it, so all jobs around that one must know
+        // of it too.
         job.enter_enclosing_jobs();
-        // A shutdown must not release the lock: the holder may still rely on the lease that its
-        // term has reported.
+        // A shutdown must not release the lock, because the holder may still rely on the lease that
+        // its term has reported. This deliberate bug does so.
         if Mutant::ReleasesGuard.active() {
             let closing = call.request.service.inner.closing.clone();
             let term = job.term().clone();
@@ -106,7 +113,8 @@ impl HeldLock {
     pub fn release(self) -> Completion<()> {
         let Self { job, mut call } = self;
         let term = job.term().clone();
-        // A lease can be renewed after it has run out, so the present state is not enough.
+        // `None` tells `conclude` that the holder was interrupted. A lease can be renewed after it
+        // has run out, so an earlier loss counts even if the term is held now.
         let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };
         // `Call::end` would also fail if the holder has seen its notice. A guard has no output that
         // this could make doubtful.

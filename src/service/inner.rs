@@ -2,6 +2,14 @@
 //! (docs/design/service.md, "Shutdown").
 //!
 //! Other files of this module add methods to [`Inner`], such as those of the write queue.
+//!
+//! A shutdown has these stages, each of which sets a [`Latch`]:
+//!
+//! - `shutdown.begun`: all jobs have notice, and the service still works.
+//! - `shutdown.locks_refused`: no further lock is granted.
+//! - `closing`: all terms have ended, and new calls fail.
+//! - `job_wait_over`: the jobs have returned, or have had their time.
+//! - `closed`: the queued writes have resolved, and the session is closed or left to expire.
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,20 +49,27 @@ pub(super) struct Inner {
     pub(super) writes: Writes,
     /// The semaphores at which calls wait, by the path of their mutex.
     pub(super) semaphores: Registry<Monitor>,
+    /// The semaphores that this service has used recently, for which a call can skip a read.
     pub(super) recent_semaphores: RecentSemaphores,
     /// The calls of `update` in progress, by the path of their znode.
     pub(super) updates: Registry<Mutex<LocalQueue>>,
+    /// The releases in progress that no call waits for.
     pub(super) releases: Releases,
+    /// Whether a drain or a full disk keeps this instance from running jobs.
     pub(super) fitness: Fitness,
+    /// The partition groups of this service, whose loads are balanced together.
     pub(super) groups: Groups,
+    /// The running jobs, and the reports about them to the operator.
     pub(super) reporter: Reporter,
+    /// The calls that wait to run a job, for the warnings about long waits.
     pub(super) waits: Waits,
     /// The first stages of the shutdown, in which jobs have notice and can still finish.
     pub(super) shutdown: GracefulShutdown,
     /// Set when the shutdown ends all terms. The value is the error for new calls.
     pub(super) closing: Latch<Error>,
-    /// The number of jobs that run under a lock or leadership.
-    jobs: Mutex<usize>,
+    /// The number of jobs that run under a claim. The session must not be closed while there are
+    /// any.
+    running_jobs: Mutex<usize>,
     job_ended: Notify,
     /// Set if the remaining jobs cannot end, because their thread waits for the shutdown.
     jobs_abandoned: Latch<()>,
@@ -81,7 +96,7 @@ impl Inner {
             waits: Waits::default(),
             shutdown: GracefulShutdown::new(),
             closing: Latch::new(),
-            jobs: Mutex::new(0),
+            running_jobs: Mutex::new(0),
             job_ended: Notify::default(),
             jobs_abandoned: Latch::new(),
             job_wait_over: Latch::new(),
@@ -120,7 +135,7 @@ impl Inner {
     /// Counts a job as running. Fails if a shutdown has ended all terms.
     pub(super) fn begin_job(&self) -> Result<(), Error> {
         // Checked under the lock, so that no job begins after the shutdown has counted none.
-        let mut jobs = self.jobs.lock();
+        let mut jobs = self.running_jobs.lock();
         self.check_open()?;
         *jobs += 1;
         Ok(())
@@ -128,17 +143,20 @@ impl Inner {
 
     /// Counts a job as ended, and wakes a shutdown that waits for it.
     pub(super) fn end_job(&self) {
-        *self.jobs.lock() -= 1;
+        *self.running_jobs.lock() -= 1;
         self.job_ended.notify_all();
     }
 
-    /// Ends all jobs except the scheduled runs and the locks within them. A shutdown calls this
-    /// before it waits for runs with a long notice, so that other jobs get no more time than usual.
+    /// Ends all jobs except the scheduled runs and the locks within them.
+    ///
+    /// A schedule can give its runs a *long notice*, one that exceeds [`JOB_GRACE`]. A shutdown
+    /// calls this before it waits for such runs, so that other jobs get no more time than usual.
     fn end_ordinary_jobs(&self) {
         for (role, term) in self.reporter.terms() {
             let must_end = match role {
-                // A lock within a run with a long notice has no shutdown guard, and ends with the
-                // run. A `HeldLock` that has outlived its run must not get the time of another run.
+                // An ordinary lock delays the shutdown itself. One within a run with a long notice
+                // does not, and ends with that run, unless it is a `HeldLock` that has outlived the
+                // run.
                 Role::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
                 Role::Leadership | Role::Membership | Role::Partition => true,
                 // A run ends after its own notice, and its leader then resigns.
@@ -150,8 +168,9 @@ impl Inner {
         }
     }
 
+    /// Returns whether the session may be closed, because no job relies on its lease.
     fn has_no_jobs(&self) -> bool {
-        *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
+        *self.running_jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
     }
 
     /// Starts the task that runs the shutdown. Call this once, after setting `shutdown.begun`.
@@ -168,11 +187,13 @@ impl Inner {
         self.client.spawn(async move {
             let notice = async {
                 inner.shutdown.wait(&inner.client, reason.clone()).await;
+                // Only a run with a long notice has a limit.
                 if inner.shutdown.longest_limit().is_some() {
                     inner.end_ordinary_jobs();
                     inner.shutdown.wait_for_long_runs(&inner.client, began_at).await;
                 }
             };
+            // Notice is useless to jobs that cannot be polled.
             or(notice, inner.jobs_abandoned.wait()).await;
 
             inner.shutdown.locks_refused.set(reason.clone());
@@ -190,7 +211,8 @@ impl Inner {
         or(all_ended, or(self.client.sleep(JOB_GRACE), self.jobs_abandoned.wait())).await;
         self.job_wait_over.set(());
 
-        // Each write reports its own result.
+        // Closing the session would lose the queued writes. Each reports its own result, so none is
+        // needed here.
         let _ = self.flush().until(self.client.sleep(self.client.call_timeout())).await;
 
         let Some(session) = self.session.take() else { return Ok(()) };
@@ -218,8 +240,9 @@ impl Shutdown for Inner {
             self.spawn_shutdown(reason);
         }
 
-        // Jobs get `JOB_GRACE` after their terms have ended. Until then, the shutdown waits for up
-        // to two such periods, or for the run with the longest notice.
+        // Jobs get `JOB_GRACE` after their terms have ended. Before that, the shutdown waits one
+        // such period for the running jobs and one for the locks that they take, or else for the
+        // run with the longest notice.
         let mut jobs_timeout = JOB_GRACE;
         if self.closing.get().is_none() {
             jobs_timeout += self.shutdown.longest_limit().unwrap_or(2 * JOB_GRACE);
@@ -232,6 +255,7 @@ impl Shutdown for Inner {
             Ok(())
         });
         let inner = Arc::clone(&self);
+        // After an earlier shutdown the host may have stopped, and would run no task.
         let session = match self.closed.get() {
             Some(result) => Completion::ready(result),
             None => self.client.run_cancellable(async move { inner.closed.wait().await }),
@@ -245,15 +269,16 @@ impl Shutdown for Inner {
             if term.was_polled_on_this_thread() {
                 terms.push(term);
             } else if !matches!(role, Role::Scheduler | Role::Membership) {
-                // This job can still use its time. The two other roles run no application code.
+                // This job runs on another thread, and can still use its time. A scheduler or a
+                // membership runs no code of the application, and so has no use for it.
                 return false;
             }
         }
         if terms.is_empty() {
             return false;
         }
-        // An executor with several threads now polls them elsewhere. If this thread woke them, the
-        // executor could keep them in this thread's own queue.
+        // An executor with several threads now polls the jobs elsewhere. The host wakes them,
+        // because the executor could keep a task that this thread wakes in this thread's own queue.
         self.client.spawn(async move {
             for term in terms {
                 term.wake_job();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Service, inner::Inner, writes::Origin};
 use crate::{
-    client::{Completion, Error, Lease, Written, lease::WriteQueue},
+    client::{Completion, Error, Lease, Written, lease::LeaseWriter},
     op::Txn,
     request::{Consistency, ReadOp},
     task::Until,
@@ -78,7 +78,7 @@ struct ServiceQueue {
     origin: Origin,
 }
 
-impl WriteQueue for ServiceQueue {
+impl LeaseWriter for ServiceQueue {
     fn submit(&self, txn: Txn) -> Completion<Written> {
         self.service.txn(self.origin.clone(), txn)
     }

@@ -2,6 +2,9 @@
 //!
 //! All observers share one timer, and a timely renewal only moves that timer. The cost of a renewal
 //! therefore does not depend on how many locks the session holds.
+//!
+//! A lease is *suspended* while the clock is past its deadline. It has not necessarily ended, and a
+//! later renewal resumes it. The *observers* are the streams and jobs that wait for such a change.
 
 use std::{
     sync::{
@@ -21,10 +24,13 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Expiry {
     ttl: Duration,
+    /// The deadline that the latest renewal has confirmed, in microseconds on the client's clock.
     until_us: AtomicU64,
     /// The number of renewals that have arrived after the lease had run out.
     late_renewals: AtomicU64,
+    /// Wakes the observers.
     changed: Notify,
+    /// Notifies `changed` at the deadline. It is set only once an observer has subscribed.
     timer: Mutex<Option<Timer>>,
 }
 
@@ -35,7 +41,8 @@ impl Expiry {
         Self { ttl, until_us, late_renewals, changed: Notify::default(), timer: Mutex::default() }
     }
 
-    /// Returns the time before which the lease cannot expire.
+    /// Returns the time before which the lease cannot expire. Pauses of the machine that the clock
+    /// has not counted are subtracted, because the cluster's time went on during them.
     pub(in crate::client) fn until(&self, clock: &Clock) -> Duration {
         clock.earliest_end(self.renewed_until(), self.ttl)
     }
@@ -54,11 +61,14 @@ impl Expiry {
         if clock.now() >= self.renewed_until() {
             self.late_renewals.fetch_add(1, Ordering::Relaxed);
         }
+        // A deadline that a holder was given must stay valid, so it never moves back.
         self.until_us.fetch_max(as_micros(until), Ordering::AcqRel);
-        let in_time = self.timer.lock().as_mut().is_some_and(|timer| {
+        // If the timer is not yet due, no observer has seen the lease suspended, and none needs to
+        // be woken.
+        let is_timer_moved = self.timer.lock().as_mut().is_some_and(|timer| {
             clock.now() < timer.deadline() && timer.reschedule(self.until(clock))
         });
-        if !in_time {
+        if !is_timer_moved {
             self.notify();
         }
     }
@@ -74,6 +84,8 @@ impl Expiry {
         if !timer.as_ref().is_some_and(Timer::is_pending) {
             *timer = None;
             let until = self.until(&timers.clock);
+            // A lease that is already suspended needs no timer. Its next renewal wakes the
+            // observers.
             if timers.clock.now() < until {
                 timers.set(&mut timer, until, &self.changed.waker());
             }
@@ -88,6 +100,7 @@ impl Expiry {
 
 impl Drop for Expiry {
     fn drop(&mut self) {
+        // An observer with a weak reference must find out that the lease is gone.
         self.notify();
     }
 }

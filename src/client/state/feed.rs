@@ -4,6 +4,9 @@
 //! The host records each change once, in the inbox. Readers move the inbox to the journal, and copy
 //! from there under a lock that recording does not take. Both keep only the newest change of each
 //! path, and only while a follower has yet to read it.
+//!
+//! A *follower* is the local copy behind a `Followed`, and not a Raft follower. The *version* of a
+//! feed is the number of transactions that it has recorded.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -17,8 +20,8 @@ use crate::{id::Zxid, op::EventKind, path::Path, task::Notify};
 
 /// The changes after a snapshot, kept until every follower has read them.
 ///
-/// Followers are identified by the ids of their cells. The *position* of a follower is the version
-/// of the feed that it has read, or at which it has joined.
+/// A follower is identified by the id of its `FollowedCell`. Its *position* is the version of the
+/// feed that it has read, or at which it has joined.
 #[derive(Debug)]
 pub(crate) struct Feed {
     /// The zxid of the snapshot that the changes follow.
@@ -37,9 +40,10 @@ struct Inbox {
     /// The number of recorded transactions.
     version: u64,
     changes: BTreeMap<Path, Change>,
-    /// The followers that the journal does not know yet, with their positions.
+    /// The followers that the journal does not know yet, each as its id and its position.
     joined: Vec<(u64, u64)>,
-    /// No follower has a later position.
+    /// An upper bound on the positions of all followers. None of them knows of a znode that was
+    /// created after it.
     newest_position: u64,
     /// The followers that have seen the current version, and may be waiting for the next.
     waiting: BTreeMap<u64, Notify>,
@@ -50,16 +54,23 @@ struct Inbox {
 struct Journal {
     /// Invariant: some follower needs each of them.
     changes: BTreeMap<Path, Change>,
+    /// An index of `changes` by their versions.
     by_version: BTreeSet<(u64, Path)>,
+    /// The position of each follower, by its id.
     positions: BTreeMap<u64, u64>,
+    /// The same as `positions`, as pairs of a position and an id.
     by_position: BTreeSet<(u64, u64)>,
 }
 
 /// The newest change of one path.
 #[derive(Debug)]
 struct Change {
+    /// The new data, or `None` if the path no longer belongs in a follower's copy.
     data: Option<Bytes>,
+    /// Whether the znode was deleted. `data` is also `None` for one that is outside the follower's
+    /// scope.
     is_deletion: bool,
+    /// The version of the feed that this change has produced.
     version: u64,
     /// The version at which the znode was created, or 0 if any follower may have it. Followers at
     /// earlier positions have never seen the znode, so they do not need its deletion.
@@ -67,6 +78,7 @@ struct Change {
 }
 
 impl Feed {
+    /// Creates a feed for the changes that follow a snapshot at `snapshot_zxid`.
     pub(crate) fn after(snapshot_zxid: Zxid) -> Self {
         Self { snapshot_zxid, inbox: Mutex::default(), journal: Mutex::default() }
     }
@@ -94,7 +106,8 @@ impl Feed {
         for (kind, (path, data)) in changes {
             let is_deletion = kind == EventKind::Deleted;
             match inbox.changes.entry(path) {
-                // Short-lived znodes would otherwise accumulate while no follower reads.
+                // No follower has seen the creation, so the deletion cancels it. Short-lived znodes
+                // would otherwise accumulate while no follower reads.
                 Entry::Occupied(entry) if is_deletion && entry.get().created > newest_position => {
                     entry.remove();
                 }
@@ -128,10 +141,13 @@ impl Feed {
         let joined = mem::take(&mut inbox.joined);
         drop(inbox);
 
+        // The journal must know all positions before it decides which changes are needed.
         for (follower, position) in joined {
             journal.set_position(follower, position);
         }
         let position = journal.positions[&follower];
+        // First the changes that other followers have moved to the journal, and then the newer ones
+        // from the inbox.
         if position < version {
             journal.set_position(follower, version);
             journal.copy_after(position, unread);
@@ -147,6 +163,8 @@ impl Feed {
 
     /// Removes a follower, and the changes that were kept only for it.
     pub(super) fn leave(&self, follower: u64) {
+        // Reading adds the follower to the journal if it has only just joined, and frees the
+        // changes that waited for it.
         self.read(follower, &mut Vec::new());
         self.inbox.lock().waiting.remove(&follower);
         let mut journal = self.journal.lock();
@@ -178,6 +196,7 @@ impl Journal {
     /// other follower needs.
     fn copy_after(&mut self, position: u64, unread: &mut Vec<NewData>) {
         let mut unneeded = Vec::new();
+        // The root is the smallest path, so the range starts with the first change of that version.
         for (_, path) in self.by_version.range((position + 1, Path::root())..) {
             let change = &self.changes[path];
             unread.push((path.clone(), change.data.clone()));
@@ -192,6 +211,7 @@ impl Journal {
 
     fn insert(&mut self, path: Path, mut change: Change) {
         if let Some(earlier) = self.remove(&path) {
+            // A follower that has missed both changes knows only what came before the earlier one.
             change.created = earlier.created;
         }
         if self.is_needed(&change) {
@@ -209,8 +229,9 @@ impl Journal {
     /// Returns whether any follower has yet to read `change`. A follower that never had a znode
     /// does not need its deletion, so one that is not read retains no short-lived znodes.
     fn is_needed(&self, change: &Change) -> bool {
-        let first = if change.is_deletion { change.created } else { 0 };
-        self.by_position.range((first, 0)..(change.version, 0)).next().is_some()
+        let first_position = if change.is_deletion { change.created } else { 0 };
+        // The zeros are the smallest id of a follower, so the range is one of positions only.
+        self.by_position.range((first_position, 0)..(change.version, 0)).next().is_some()
     }
 }
 

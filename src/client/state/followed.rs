@@ -3,6 +3,10 @@
 //! The host records changes before it delivers any response that reflects them, so a reader sees
 //! every write that was acknowledged to this client. A cell has a snapshot of its own, and reads
 //! the later changes from a [`Feed`], which it may share with other cells.
+//!
+//! The *version* of a cell counts its snapshots and transactions, and tells a handle whether it has
+//! seen the newest state. A cell moves to another feed when it is loaded again, or when the host
+//! merges two watches of the same znodes (docs/design/service.md, "Followers").
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +50,9 @@ pub(crate) struct FollowedCell {
     /// Notified when the version advances past the one that [`version`](Self::version) last
     /// returned.
     pub(crate) changed: Notify,
+    /// The identities against which ACLs are checked.
     who: Identities,
+    /// Whether the last handle has been dropped.
     dropped: AtomicBool,
     state: Mutex<FollowedState>,
 }
@@ -54,8 +60,11 @@ pub(crate) struct FollowedCell {
 /// The znodes that are followed, relative to the path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scope {
+    /// The znode at the path.
     Value,
+    /// That znode and all its descendants.
     Subtree,
+    /// Its direct children that are ephemeral, such as registrations or candidates.
     EphemeralChildren,
 }
 
@@ -82,11 +91,13 @@ struct FollowedState {
     ended: Option<Error>,
 }
 
+/// A feed that a cell reads, with the offset between the versions of the two.
 #[derive(Clone, Debug)]
 struct JoinedFeed {
     feed: Arc<Feed>,
-    /// The versions of the feed and of the cell when the cell joined.
+    /// The version of the feed when the cell joined it.
     feed_version: u64,
+    /// The version of the cell at that moment.
     cell_version: u64,
 }
 
@@ -102,6 +113,7 @@ pub(crate) struct Update {
 /// The followed znodes at one zxid. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) enum Snapshot {
+    /// A copy of the znodes.
     Znodes(Arc<Vec<ZnodeEntry>>),
     /// A tree with a large subtree, which is walked by the reader instead of the host.
     View(Box<View>),
@@ -168,6 +180,7 @@ impl FollowedCell {
         let contents = Contents::new(view.clone(), &self.filter()).take(EAGER_ZNODES);
         let znodes: Vec<_> = contents.map(|(path, content)| ZnodeEntry { path, content }).collect();
         cost::count(Unit::Event, znodes.len());
+        // The copy may be incomplete, and finishing it would hold up the host's turn.
         if znodes.len() == EAGER_ZNODES {
             return Snapshot::View(Box::new(view));
         }
@@ -183,17 +196,21 @@ impl FollowedCell {
             return;
         }
         let has_snapshot = snapshot.is_some();
-        let previous = state.feeds.last().map_or(0, |last| last.version_at(last.feed.version()));
+        let previous_version =
+            state.feeds.last().map_or(0, |last| last.version_at(last.feed.version()));
         let mut outdated = None;
+        // The snapshot includes all changes that are still unread.
         if has_snapshot {
             let feeds = mem::take(&mut state.feeds);
             outdated = Some((mem::replace(&mut state.snapshot, snapshot), feeds));
         }
+        // An earlier feed that has recorded nothing since the cell joined has nothing to read.
         state.feeds.retain(|joined| joined.feed.version() > joined.feed_version);
         state.feeds.push(JoinedFeed {
             feed: Arc::clone(feed),
             feed_version: feed.join(self.id, &self.changed),
-            cell_version: previous + u64::from(has_snapshot),
+            // A snapshot counts as one change.
+            cell_version: previous_version + u64::from(has_snapshot),
         });
         drop(state);
         // Outside the lock: this may free the last view of an old tree.
@@ -221,9 +238,12 @@ impl FollowedCell {
         cost::count(Unit::Event, changes.events.len());
         let changes = changes.events.into_iter().map(|Event { kind, path, after, .. }| {
             let data = after.filter(|after| self.includes(&path, after)).map(|after| after.data);
-            // A cell may still have the value of an earlier znode, whose deletion was hidden.
+            // The feed drops a creation together with its deletion if no follower has read it. But
+            // a cell may still have the value of an earlier znode, whose deletion an ACL has
+            // hidden, and must then get this deletion.
             let may_replace = kind == EventKind::Created && self.scope == Scope::Value;
-            (if may_replace { EventKind::DataChanged } else { kind }, (path, data))
+            let kind = if may_replace { EventKind::DataChanged } else { kind };
+            (kind, (path, data))
         });
         feed.record(changes, woken);
         true
@@ -231,6 +251,7 @@ impl FollowedCell {
 
     /// Reports that there will be no more changes.
     pub(crate) fn end(&self, reason: Error) {
+        // This fails a call that still waits for the first load, and otherwise has no effect.
         self.set_loaded(Err(reason.clone()));
         self.state.lock().ended.get_or_insert(reason);
         self.changed.notify_all();
@@ -241,6 +262,7 @@ impl FollowedCell {
         let mut state = self.state.lock();
         let snapshot = state.snapshot.take();
         let feeds = mem::take(&mut state.feeds);
+        // Only the last feed can get further changes, so the others are read for the last time.
         state.feeds.extend(feeds.last().cloned());
         // The host must not wait for the copying.
         drop(state);
@@ -271,6 +293,7 @@ impl FollowedCell {
         last.version_at(last.feed.observe(self.id, &self.changed))
     }
 
+    /// Returns the result of the first load, or `None` while that is in progress.
     pub(crate) fn loaded(&self) -> Option<Result<(), Error>> {
         self.state.lock().loaded.clone()
     }
@@ -291,6 +314,7 @@ impl FollowedCell {
     pub(crate) fn set_dropped(&self) {
         self.dropped.store(true, Ordering::Release);
         let feeds = mem::take(&mut self.state.lock().feeds);
+        // Earlier feeds no longer grow, so they need not be told.
         if let Some(last) = feeds.last() {
             last.feed.leave(self.id);
         }
@@ -314,6 +338,8 @@ impl FollowedCell {
         }
     }
 
+    /// Returns whether a znode that the filter matches is in the scope. No filter selects only
+    /// ephemeral children, so their watch covers the whole subtree.
     fn includes(&self, path: &Path, content: &Content) -> bool {
         self.scope != Scope::EphemeralChildren
             || (content.stat.owner.is_some() && path.parent_str() == Some(self.path.as_str()))

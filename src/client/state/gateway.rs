@@ -1,4 +1,8 @@
 //! The messages of a gateway, and the state that it shares with the host.
+//!
+//! A *gateway* is the handle through which a protocol *adapter*, such as the ZooKeeper listener,
+//! submits the requests of many clients (`client/gateway.rs`). An *attachment* is one client's use
+//! of a session, and its *epoch* grows with each new attachment.
 
 use std::{fmt, time::Duration};
 
@@ -104,10 +108,12 @@ pub enum GatewayEvent {
 /// The state that a gateway and its host share.
 pub(crate) struct GatewayCell {
     pub(crate) id: u64,
+    /// The events that the adapter has yet to take.
     pub(crate) outgoing: Outgoing<GatewayEvent>,
 }
 
 impl GatewayCell {
+    /// Creates the state. `wake` is called when events become available after there were none.
     pub(in crate::client) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
         Self { id, outgoing: Outgoing::new(EVENTS_MAX, wake) }
     }
@@ -127,5 +133,6 @@ impl fmt::Debug for GatewayCell {
     }
 }
 
-/// The maximum number of queued responses and changes. Responses are also bounded by the requests.
+/// The most responses and changes that wait for the adapter. Beyond that the gateway ends, so that
+/// an adapter that has stalled cannot exhaust the memory.
 const EVENTS_MAX: usize = 1 << 20;

@@ -12,6 +12,7 @@ use crate::time::as_micros;
 /// The time from the submission of the latest successful write to its response.
 #[derive(Debug, Default)]
 pub(crate) struct WriteLatency {
+    /// The latency of that write, capped at [`LATENCY_MAX`].
     latest_us: AtomicU64,
     /// The time at which that write was answered.
     answered_at_us: AtomicU64,
@@ -24,12 +25,14 @@ pub(crate) struct WriteLatency {
 }
 
 impl WriteLatency {
+    /// Records a write that was answered at `now`, `latency` after its submission.
     pub(crate) fn record(&self, latency: Duration, now: Duration) {
         let latency_us = as_micros(latency.min(LATENCY_MAX));
         self.answered_at_us.store(as_micros(now), Ordering::Relaxed);
         self.latest_us.store(latency_us, Ordering::Relaxed);
 
         let submitted_at_us = as_micros(now.saturating_sub(latency));
+        // A write is a new sample only if it began after the previous sample was answered.
         if submitted_at_us >= self.sampled_at_us.load(Ordering::Relaxed) {
             let [newer, older] = &self.samples_us;
             older.store(newer.swap(latency_us, Ordering::Relaxed), Ordering::Relaxed);
@@ -37,7 +40,8 @@ impl WriteLatency {
         }
     }
 
-    /// Returns whether a write has succeeded so recently that there is no sign of an outage.
+    /// Returns whether a write has succeeded so recently that there is no sign of an outage. That
+    /// is within the time allowed for two further writes.
     pub(crate) fn is_recent(&self, now: Duration) -> bool {
         let answered_at = Duration::from_micros(self.answered_at_us.load(Ordering::Relaxed));
         now.saturating_sub(answered_at) <= self.allowance(2)

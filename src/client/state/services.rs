@@ -1,4 +1,8 @@
 //! The services of a host, which are closed before it stops.
+//!
+//! A host cannot import `service`, so it reaches its services through the trait [`Shutdown`]
+//! (docs/design/service.md, "Shutdown"). This file also has the counts that all schedules of a host
+//! share.
 
 use std::{
     collections::BTreeMap,
@@ -34,6 +38,7 @@ pub(crate) trait Shutdown: Send + Sync {
 pub(crate) struct Closing {
     /// Completes when all jobs have ended, or after `jobs_timeout`.
     pub(crate) jobs: Completion<()>,
+    /// The longest time that the shutdown waits for jobs.
     pub(crate) jobs_timeout: Duration,
     /// Completes when the session has been closed, or left to expire.
     pub(crate) session: Completion<()>,
@@ -42,9 +47,11 @@ pub(crate) struct Closing {
 /// The open services of a host.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
+    /// The services by their ids. The references are weak, so that dropping a service's last handle
+    /// closes it.
     pub(in crate::client) open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
     /// Held while the services are closed, so that a concurrent stop waits for that.
-    pub(in crate::client) closing: Mutex<()>,
+    pub(in crate::client) stop_lock: Mutex<()>,
     /// The number of shutdowns in progress. A shutdown of the host itself is never subtracted.
     shutdowns: AtomicUsize,
     /// The time since the Unix epoch at which `shutdowns` last rose from zero.
@@ -52,18 +59,21 @@ pub(crate) struct Services {
     pub(crate) schedules: Mutex<ScheduleCounts>,
 }
 
-/// The schedules of all services of a host.
+/// The schedules of all services of a host. An instance that leads more than its share of them
+/// hands one over, and counts those with long runs separately, so that they are spread evenly too.
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleCounts {
     /// The number of calls that are running a schedule.
     pub(crate) calls: usize,
     /// The calls that lead their schedules, and are not about to hand them over.
     pub(crate) leaders: usize,
-    /// Those of the `calls` whose schedules have long runs.
+    /// Those of the `calls` whose schedules are *heavy*, which means that their last run was long.
     pub(crate) heavy_calls: usize,
-    /// Those of the `leaders` whose schedules have long runs.
+    /// Those of the `leaders` whose schedules are heavy.
     pub(crate) heavy_leaders: usize,
-    /// The time since the Unix epoch from which the call that has ended last has started no run.
+    /// The time since the Unix epoch at which the latest call to end stopped starting runs. That is
+    /// the start of the shutdown if one has ended the call. A member records it in its anchor, so
+    /// that the next cluster knows from when no run has taken place.
     pub(crate) stopped_at: Option<Duration>,
 }
 
@@ -84,6 +94,7 @@ impl Services {
         }
     }
 
+    /// Counts the shutdown of one service as complete.
     pub(crate) fn end_shutdown(&self) {
         self.shutdowns.fetch_sub(1, Ordering::Relaxed);
     }
@@ -104,7 +115,8 @@ impl Services {
     }
 }
 
-/// The time that a closing service waits for its jobs to end.
+/// The usual notice of a job, and the time that a closing service waits for its jobs at each stage.
 pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
-/// The time that a stopping host waits for a commit, beyond what the latest write suggests.
+/// The time that a stopping host waits for a commit, in addition to the measured latency of a
+/// write.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);

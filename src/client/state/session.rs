@@ -1,4 +1,7 @@
 //! The state of a session, shared by its handles and the host.
+//!
+//! The host records renewals and the end of the session here, and handles read them without a
+//! request. A *gate* withholds the writes that would overtake a refused one (`gate.rs`).
 
 use std::{
     fmt,
@@ -43,7 +46,9 @@ impl SessionKey {
 pub(crate) struct SessionCell {
     pub(crate) id: SessionId,
     pub(crate) secret: Secret,
+    /// The TTL in force, which falls if the session is shortened.
     ttl_us: AtomicU64,
+    /// The number of the current attachment. A remote client attaches again after each failover.
     pub(crate) epoch: AtomicU64,
     /// The gate that closes when the host refuses a write. It withholds the writes that are queued
     /// behind the refused one.
@@ -52,10 +57,11 @@ pub(crate) struct SessionCell {
     /// the refused one and may proceed, so this gate is checked only when a write arrives.
     pub(crate) mailbox_gate: RefusalGate,
     pub(crate) expiry: Expiry,
-    /// The encoded reason why the session ended, or 0.
+    /// The reason why the session has ended, as [`end`](Self::end) encodes it, or 0 while it lives.
     over: AtomicU8,
-    /// Whether a handle has closed or left it.
-    closing: AtomicBool,
+    /// Whether a handle has closed or left the session. That precedes `over`, which needs a
+    /// response.
+    is_closing: AtomicBool,
 }
 
 impl SessionCell {
@@ -69,7 +75,7 @@ impl SessionCell {
             mailbox_gate: RefusalGate::default(),
             expiry: Expiry::new(ttl, until),
             over: AtomicU8::new(0),
-            closing: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
         }
     }
 
@@ -81,14 +87,14 @@ impl SessionCell {
         self.ttl_us.store(as_micros(ttl), Ordering::Relaxed);
     }
 
-    /// Returns whether a queued write must be withheld. Only a caller that has read a refusal knows
-    /// of the gap in its writes.
+    /// Returns whether a queued write must be withheld, because the host has refused a write that
+    /// its caller had not `seen`. That caller does not know of the gap in its writes.
     pub(crate) fn withholds(&self, seen: Seen) -> bool {
         !self.host_gate.admits(seen) && !Mutant::LaterTaken.active()
     }
 
-    /// Returns the number of rejections that the application has seen, and so knows to have
-    /// withheld later writes.
+    /// Returns the number of refusals that the application has seen at both gates, for the checks
+    /// of the simulator.
     #[cfg(feature = "sim")]
     pub(crate) fn refusals_seen(&self) -> u64 {
         self.host_gate.seen().0 + self.mailbox_gate.seen().0
@@ -97,12 +103,12 @@ impl SessionCell {
     /// Returns whether the session's locks may have new holders. A session that a handle has closed
     /// or left may end elsewhere before this member learns of it.
     pub(crate) fn is_lost(&self) -> bool {
-        self.over().is_some() || self.closing.load(Ordering::Acquire)
+        self.over().is_some() || self.is_closing.load(Ordering::Acquire)
     }
 
     /// Marks the session as closed or left. Returns `false` if it already was.
     pub(in crate::client) fn begin_closing(&self) -> bool {
-        let was_open = !self.closing.swap(true, Ordering::AcqRel);
+        let was_open = !self.is_closing.swap(true, Ordering::AcqRel);
         self.expiry.notify();
         was_open
     }
@@ -120,6 +126,7 @@ impl SessionCell {
         self.expiry.notify();
     }
 
+    /// Returns the reason why the session has ended for this client, if it has.
     pub(crate) fn over(&self) -> Option<Detach> {
         match self.over.load(Ordering::Acquire) {
             0 => None,

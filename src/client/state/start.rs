@@ -3,6 +3,9 @@
 //!
 //! An application that fails on its first timeout would restart before every founding. The timeouts
 //! of early calls therefore count only from the end of the time that a start may take.
+//!
+//! A *founding* creates a new cluster, which a member may do only after it has waited for any
+//! previous one to end.
 
 use std::time::Duration;
 
@@ -16,9 +19,11 @@ pub(crate) struct StartProgress(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The time at which the start has ended, or until then the time by which it should.
+    /// The time at which the start has ended, on the client's clock. Until then, it is the time by
+    /// which the start should end.
     ends_at: Duration,
-    /// What the member waits for, until the start has ended.
+    /// A description of the cause of the wait, for errors and warnings. `None` once the start has
+    /// ended.
     waits_for: Option<String>,
 }
 
@@ -43,6 +48,7 @@ impl StartProgress {
     /// Returns the time before which a call must have arrived in order to have timed out by `now`.
     pub(crate) fn cutoff(&self, timeout: Duration, now: Duration) -> Duration {
         let cutoff = now.saturating_sub(timeout);
+        // Less than `timeout` has passed since the end of the start, so no call has timed out.
         if cutoff < self.0.lock().ends_at { Duration::ZERO } else { cutoff }
     }
 
@@ -55,7 +61,7 @@ impl StartProgress {
         }
     }
 
-    /// Returns what the member waits for, or `None` if it has started.
+    /// Returns the reason why the member is still starting, or `None` if it has started.
     pub(crate) fn waits_for(&self) -> Option<String> {
         self.0.lock().waits_for.clone()
     }

@@ -1,4 +1,7 @@
 //! The buffer between the host and the reader of a watch or an observation.
+//!
+//! An *observation* is the stream of an election's leaders. The *credit* of a watch is the number
+//! of events that the node may still send.
 
 use std::{
     collections::VecDeque,
@@ -29,7 +32,8 @@ pub struct Changes {
     pub events: Vec<Event>,
 }
 
-/// [`Changes`] that have not reached their reader, and may still share their events.
+/// [`Changes`] that have not reached their reader. The watches of one member share the event list
+/// of a large transaction until then, so the copy is made on the reader's thread.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     pub(crate) zxid: Zxid,
@@ -51,8 +55,10 @@ pub(crate) struct Stream<T> {
 struct StreamState<T> {
     items: VecDeque<T>,
     /// The error that ended the stream, until the reader has taken it.
-    end: Option<Error>,
-    open: bool,
+    error: Option<Error>,
+    /// Whether further items may arrive.
+    is_open: bool,
+    /// The waker of the reader, while it waits.
     waker: Option<Waker>,
 }
 
@@ -61,8 +67,8 @@ impl<T> Stream<T> {
         Self {
             state: Mutex::new(StreamState {
                 items: VecDeque::new(),
-                end: None,
-                open: true,
+                error: None,
+                is_open: true,
                 waker: None,
             }),
         }
@@ -80,18 +86,20 @@ impl<T> Stream<T> {
         });
     }
 
+    /// Ends the stream with an error, which the reader gets after the buffered items. Only the
+    /// first end counts.
     pub(crate) fn end(&self, why: Error) {
         self.change(|state| {
-            if state.open {
-                state.end = Some(why);
+            if state.is_open {
+                state.error = Some(why);
             }
-            state.open = false;
+            state.is_open = false;
         });
     }
 
     /// Ends the stream without an error.
     pub(crate) fn finish(&self) {
-        self.change(|state| state.open = false);
+        self.change(|state| state.is_open = false);
     }
 
     /// Modifies the state, and wakes the reader after the lock has been released.
@@ -106,13 +114,15 @@ impl<T> Stream<T> {
     }
 
     /// Blocks for at most `timeout` until there is an item. Returns `None` on timeout, and after
-    /// the end of the stream.
+    /// the end of the stream. `loop_thread` is the host's thread, on which a wait without a timeout
+    /// panics instead of hanging.
     pub(in crate::client) fn take_within(
         &self,
         timeout: Option<Duration>,
         loop_thread: &LoopThread,
     ) -> Option<Result<T, Error>> {
         let next = self.state.lock().take();
+        // A call that is not going to wait skips `block_on`, which allocates a parker.
         if next.is_some() || timeout == Some(Duration::ZERO) {
             return next;
         }
@@ -124,7 +134,7 @@ impl<T> Stream<T> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<T, Error>>> {
         let mut state = self.state.lock();
-        if state.items.is_empty() && state.open {
+        if state.items.is_empty() && state.is_open {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
@@ -136,7 +146,7 @@ impl<T> StreamState<T> {
     fn take(&mut self) -> Option<Result<T, Error>> {
         match self.items.pop_front() {
             Some(item) => Some(Ok(item)),
-            None => self.end.take().map(Err),
+            None => self.error.take().map(Err),
         }
     }
 }
@@ -144,6 +154,6 @@ impl<T> StreamState<T> {
 impl<T> fmt::Debug for Stream<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.state.lock();
-        write!(f, "Stream({} items, open {})", state.items.len(), state.open)
+        write!(f, "Stream({} items, open {})", state.items.len(), state.is_open)
     }
 }

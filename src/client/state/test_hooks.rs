@@ -1,4 +1,7 @@
-//! The means by which a simulation lets a fault strike at a chosen request.
+//! State that exists only in tests, and lets a simulation inject a fault at a chosen request.
+//!
+//! A test reads the count of submitted requests after each turn, and injects its fault when that
+//! count has reached the request that it aims at.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,12 +9,13 @@ use parking_lot::Mutex;
 
 use crate::node::DiskUse;
 
+/// The values that a test shares with one host.
 #[derive(Debug, Default)]
 pub(crate) struct TestHooks {
     /// The requests that the host had submitted by the end of its last turn.
     pub(crate) submitted: Mutex<RequestCounts>,
-    /// Makes a member treat its disk as full from its next turn on. It notices a simulated disk
-    /// that is full only when its log needs another segment.
+    /// Makes a member treat its disk as full from its next turn on. Filling the simulated disk is
+    /// too imprecise, because the member notices that only when its log needs another segment.
     pub(crate) is_disk_full: AtomicBool,
 }
 

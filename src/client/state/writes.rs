@@ -1,6 +1,9 @@
 //! The write queues of services, which the host drains itself (docs/design/service.md, "Writes").
 //!
 //! They are listed here, and not in the dispatcher, because they outlive a replaced node.
+//!
+//! A queue is *listed* while it has unresolved writes, and *woken* while it needs the host's next
+//! turn. A host is *blocked* while it takes no input, because it waits for its disk or has no node.
 
 use std::{
     collections::BTreeMap,
@@ -23,17 +26,18 @@ use crate::{
 
 /// A service's queue of writes, as its host sees it. The queue alone decides their order.
 pub(crate) trait WriteQueue: Send + Sync {
-    /// Takes in the writes that have arrived, so that the next `advance` may send them.
+    /// Moves the writes that callers have queued to the host's side, so that the next `advance` may
+    /// send them.
     fn accept(&self);
 
     /// Sends the writes that may be sent now, and fails those that have waited for too long.
     /// Returns the number that have failed.
     fn advance(self: Arc<Self>, outlet: Outlet<'_>) -> usize;
 
-    /// Handles the result of a write that was sent, and adds the callers to wake to `wakers`.
+    /// Handles the result of the write at `position`, and adds the callers to wake to `wakers`.
     fn respond(&self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>);
 
-    /// Fails all writes, because no host follows.
+    /// Fails all writes, because the host has stopped for good.
     fn end(&self, gone: &NodeGone);
 }
 
@@ -52,6 +56,7 @@ type Submit<'a> = &'a mut dyn FnMut(&Arc<SessionCell>, Txn, QueuedWrite) -> Resu
 pub(crate) struct QueuedWrite {
     /// Weak, so that a write that has timed out does not keep its service's session open.
     pub(crate) queue: Weak<dyn WriteQueue>,
+    /// The number of the write in its queue.
     pub(crate) position: u64,
 }
 
@@ -72,7 +77,7 @@ pub(crate) struct WriteQueues {
 #[derive(Default)]
 struct QueuesState {
     /// The queues by the id of their service. The flag tells whether the queue is in `woken`.
-    busy: BTreeMap<u64, (Arc<dyn WriteQueue>, bool)>,
+    listed: BTreeMap<u64, (Arc<dyn WriteQueue>, bool)>,
     /// The queues that must be advanced, in the order in which they were woken. Some may have been
     /// removed since.
     woken: Vec<u64>,
@@ -91,20 +96,21 @@ impl WriteQueues {
         if let Some(gone) = &state.gone {
             return Err(gone.error(false));
         }
-        let before = state.busy.insert(id, (queue, false));
+        let before = state.listed.insert(id, (queue, false));
         debug_assert!(before.is_none(), "a queue is listed once");
         Ok(())
     }
 
-    /// Removes a queue that has become idle. The caller must hold a reference to it.
+    /// Removes a queue that has become idle. The caller must hold a reference to it, because
+    /// dropping the last one here would run the service's destructor under the lock.
     pub(crate) fn remove(&self, id: u64) {
-        self.state.lock().busy.remove(&id);
+        self.state.lock().listed.remove(&id);
     }
 
     /// Makes the host advance a queue in its next turn.
     pub(crate) fn wake(&self, id: u64) {
         let mut state = self.state.lock();
-        let Some((_, is_woken)) = state.busy.get_mut(&id) else { return };
+        let Some((_, is_woken)) = state.listed.get_mut(&id) else { return };
         if !mem::replace(is_woken, true) {
             state.woken.push(id);
         }
@@ -122,16 +128,18 @@ impl WriteQueues {
     /// write overtakes an earlier call, such as the release of a permit.
     pub(crate) fn accept(&self) -> Vec<Arc<dyn WriteQueue>> {
         let mut state = self.state.lock();
-        let QueuesState { busy, woken, .. } = &mut *state;
+        let QueuesState { listed, woken, .. } = &mut *state;
         let mut queues = Vec::new();
         for id in woken.drain(..) {
-            let Some((queue, is_woken)) = busy.get_mut(&id) else { continue };
+            let Some((queue, is_woken)) = listed.get_mut(&id) else { continue };
+            // The id can be in the list twice, if the queue was removed and listed again.
             if mem::take(is_woken) {
                 queues.push(Arc::clone(queue));
             }
         }
         drop(state);
 
+        // The lock is released first, because callers take the queue's own lock before this one.
         for queue in &queues {
             queue.accept();
         }
@@ -142,12 +150,12 @@ impl WriteQueues {
     /// Returns the number of writes that have failed.
     pub(crate) fn give_up(&self, why: &Error) -> usize {
         let mut state = self.state.lock();
-        let QueuesState { busy, woken, .. } = &mut *state;
+        let QueuesState { listed, woken, .. } = &mut *state;
         // The list must not grow while nothing drains it.
-        woken.retain(|id| busy.contains_key(id));
+        woken.retain(|id| listed.contains_key(id));
         woken.sort_unstable();
         woken.dedup();
-        let queues: Vec<_> = woken.iter().map(|id| Arc::clone(&busy[id].0)).collect();
+        let queues: Vec<_> = woken.iter().map(|id| Arc::clone(&listed[id].0)).collect();
         drop(state);
 
         for queue in &queues {
@@ -165,15 +173,15 @@ impl WriteQueues {
         let mut state = self.state.lock();
         state.gone.get_or_insert_with(|| gone.clone());
         state.woken.clear();
-        let busy = mem::take(&mut state.busy);
+        let listed = mem::take(&mut state.listed);
         drop(state);
-        for (queue, _) in busy.into_values() {
+        for (queue, _) in listed.into_values() {
             queue.end(gone);
         }
     }
 
     #[cfg(all(test, feature = "sim", feature = "tcp"))]
     pub(crate) fn len(&self) -> usize {
-        self.state.lock().busy.len()
+        self.state.lock().listed.len()
     }
 }

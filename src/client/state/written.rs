@@ -1,4 +1,5 @@
-//! The result of a write.
+//! The result of a write. It is in `state` because the write queues, which import no handle, pass
+//! it on.
 
 use crate::{
     id::Zxid,
