@@ -2,6 +2,10 @@
 //!
 //! This file has the stored count of the attempts, the report of one that fails, and its timeout.
 //! `leader/retries.rs` decides when the count is written.
+//!
+//! The *leader* is the instance that runs the schedule, and its *claim* is its znode in the
+//! election. Each run has a *term* of its own within the leadership. Times in a `u64` are in
+//! milliseconds since the Unix epoch.
 
 use std::{str, sync::Arc, time::Duration};
 
@@ -23,20 +27,22 @@ use crate::{
 
 /// The number of attempts that have started at one due time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Count {
+pub(super) struct AttemptCount {
     pub(super) due: u64,
     pub(super) started: u32,
 }
 
 /// One attempt at a due time.
 #[derive(Clone)]
-pub(super) struct Attempt {
+pub(super) struct RunAttempt {
+    /// The failure policy, and the place to report failures.
     pub(super) supervisor: Supervisor,
-    pub(super) count: Count,
+    /// The due time, and the number of this attempt, from 1.
+    pub(super) count: AttemptCount,
     pub(super) is_at_most_once: bool,
 }
 
-impl Count {
+impl AttemptCount {
     /// The name of the znode.
     pub(super) const NAME: &str = "quorate-attempts";
 
@@ -68,7 +74,7 @@ impl Count {
     }
 }
 
-impl Attempt {
+impl RunAttempt {
     /// Returns whether no attempt may follow this one.
     pub(super) fn is_last(&self) -> bool {
         self.is_at_most_once || self.count.started >= self.supervisor.policy.run_attempts
@@ -77,14 +83,15 @@ impl Attempt {
     /// Reports the failure of this attempt. Returns the delay before the next attempt, which is at
     /// least `least_delay`, or zero if no attempt follows.
     pub(super) fn report(&self, cause: FailureCause, least_delay: Duration) -> Duration {
-        let Count { due, started } = self.count;
+        let AttemptCount { due, started } = self.count;
         let delay = self.supervisor.policy.delay(started).max(least_delay);
         let delay = if self.is_last() { Duration::ZERO } else { delay };
         self.supervisor.report(Subject::Run(system_time(due)), cause, started, delay);
         delay
     }
 
-    /// Ends the term `run` at its timeout, and then gives up the `leadership`.
+    /// Ends the term `run` at its timeout, and then gives up the `leadership`. Returns the task
+    /// that does so, which is cancelled when it is dropped, or `None` if the policy has no timeout.
     ///
     /// This runs on the host, because the job may block the thread of the leader.
     pub(super) fn enforce_timeout(
@@ -97,6 +104,8 @@ impl Attempt {
         let client = &service.client;
         let timeout = client.sleep(self.supervisor.policy.run_timeout?);
         let attempt = self.clone();
+        // The task must not delay the release of the claim, or the end of the report, before the
+        // timeout.
         let leadership = Arc::downgrade(leadership);
         let report = Arc::downgrade(report);
         let service = Arc::clone(service);
@@ -108,6 +117,7 @@ impl Attempt {
             if host.is_stopped() {
                 return;
             }
+            // The run may have ended at the last moment.
             let Some(cause) = run.time_out() else { return };
             if let Some(report) = report.upgrade() {
                 report.fail(cause.clone());
@@ -115,11 +125,11 @@ impl Attempt {
 
             // The job may rely on the claim until the deadline that it was last promised. Its term
             // has ended, so it cannot learn of a later deadline.
-            let promised = match leadership.term().ownership().lease_state() {
+            let promised_until = match leadership.term().ownership().lease_state() {
                 LeaseState::Held { until } if !Mutant::TimeoutBreaksLease.active() => until,
                 _ => Duration::ZERO,
             };
-            let remaining = promised.saturating_sub(host.now());
+            let remaining = promised_until.saturating_sub(host.now());
             attempt.report(cause, remaining);
 
             // The claim is kept only until that deadline. The next leader waits for the rest of the
@@ -145,8 +155,10 @@ pub(super) fn end_of_last_attempt(due: u64, began_at: u64, runs: &[Run]) -> u64 
 /// Releases the claim of `leadership`, even if a blocked call still has a reference to that guard.
 fn release(service: &Arc<Inner>, leadership: Arc<JobGuard>) {
     let term = leadership.term().clone();
-    // The last owner of the guard releases the claim, but a blocked call never does.
+    // Dropping the last reference to the guard releases the claim. If a blocked call has another
+    // reference, it may never drop that, so the claim is released here.
     if Arc::into_inner(leadership).is_none() {
+        // The deletion is deliberate, and must not be reported as a lost claim.
         term.expect_deletion();
         // Unlike a write of the term, a release outlasts a suspended lease. The host warns if the
         // cluster refuses it.

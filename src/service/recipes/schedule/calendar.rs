@@ -42,9 +42,11 @@ pub struct Schedule {
     pub(super) on_loss: Option<Arc<LossReport>>,
 }
 
+/// The source of the due times, before the offset is added.
 #[derive(Clone)]
 enum Times {
     Every(Duration),
+    /// A function that returns the first due time after its argument, or `None` if there is none.
     Custom(Arc<dyn Fn(SystemTime) -> Option<SystemTime> + Send + Sync>),
 }
 
@@ -212,6 +214,8 @@ impl Schedule {
         if after >= TIME_MAX {
             return Ok(None);
         }
+        // The source knows nothing of the offset, so take it off the question, and add it to the
+        // answer.
         let unshifted = after.saturating_sub(self.offset_ms);
         let due = match &self.times {
             Times::Every(interval) => {
@@ -269,9 +273,11 @@ fn ask_for_later_time(
     next: &dyn Fn(SystemTime) -> Option<SystemTime>,
     after: u64,
 ) -> Result<Option<u64>, Error> {
-    // A distance of 1 ms is for a function that returns its argument if that is a due time. The
-    // minutes are for one that returns past times during the hour that occurs twice in autumn.
-    let distances = [0, 1].into_iter().chain((1..=REPEATED_MINUTES_MAX).map(|n| n * 60_000));
+    // The function is asked at these distances from `after`. One of 1 ms is for a function that
+    // returns its argument if that is a due time. The minutes are for one that returns past times
+    // during the hour that occurs twice in autumn.
+    let distances =
+        [0, 1].into_iter().chain((1..=REPEATED_MINUTES_MAX).map(|minutes| minutes * 60_000));
     let mut first_answer = None;
     for distance in distances {
         let argument = after + distance;
@@ -288,9 +294,11 @@ fn ask_for_later_time(
     Err(Error::invalid("due time", due, format!("later than {after}, in ms since the Unix epoch")))
 }
 
-/// No time zone sets its clocks back by more than this.
+/// The longest period that occurs twice. No time zone sets its clocks back by more than this.
 const REPEATED_MINUTES_MAX: u64 = 120;
+/// A year, which is enough for the last run of a yearly job.
 const LOOK_BACK_MAX: Duration = Duration::from_secs(366 * 86_400);
+/// A year, which keeps the deadlines that are computed from a notice from overflowing.
 const NOTICE_MAX: Duration = Duration::from_secs(366 * 86_400);
 
 #[cfg(test)]

@@ -10,7 +10,8 @@
 //! 0.6 on it begins with `v6-`. Earlier releases only compare ids, so they accept that.
 //!
 //! The leader replaces the second `-` of its id with `+` if the runs are long, and with `=` if they
-//! are short. The length stays the same, because a full quota refuses a write that grows.
+//! are short, so that all candidates know whether the schedule is *heavy* (see `share`). The length
+//! stays the same, because a full quota refuses a write that grows.
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
@@ -31,7 +32,9 @@ use crate::{
 /// One candidate's view of the election.
 pub(super) struct Candidates {
     service: Service,
+    /// The unique id of this candidate: `v6-<session>-<number>`, and on a member `@<member>`.
     id: String,
+    /// The local copy of the znodes of all candidates.
     znodes: Followed<Znodes>,
     share: Arc<Share>,
 }
@@ -50,7 +53,9 @@ struct CandidateData<'a> {
 /// The answer of the candidate that would lead next.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Successor {
+    /// The time on its clock, in milliseconds since the Unix epoch.
     pub(super) time: u64,
+    /// Its first due time after `time`: 0 if its times have ended, and `None` from release 0.4.
     pub(super) next_due: Option<u64>,
 }
 
@@ -73,7 +78,7 @@ impl Candidates {
 
     /// Answers the questions of leaders, until the member stops.
     pub(super) async fn answer(&self, schedule: &Schedule) {
-        let mut answered = String::new();
+        let mut last_answered = String::new();
         while let Ok(znodes) = self.znodes.changed().await {
             let queue = queue(&znodes);
             let Some((_, Some(leader))) = queue.first() else { continue };
@@ -82,14 +87,16 @@ impl Candidates {
             }
             let Some(question) = leader.question else { continue };
             // Data with a time is an answer that the leader gave while it was still waiting.
-            if leader.time.is_some() || question == answered {
+            if leader.time.is_some() || question == last_answered {
                 continue;
             }
 
+            // Only a witness answers. After a lost session, an older znode with the same id may
+            // remain, so take the last one.
             let own = witnesses(&znodes).into_iter().rfind(|(_, data)| data.id == self.id);
             if let Some((path, _)) = own {
                 self.write_answer(path, question, schedule);
-                question.clone_into(&mut answered);
+                question.clone_into(&mut last_answered);
             }
         }
     }
@@ -97,6 +104,7 @@ impl Candidates {
     /// Writes this instance's time and next due time to its znode at `path`.
     fn write_answer(&self, path: &Path, question: &str, schedule: &Schedule) {
         let time = unix_ms(self.service.system_time());
+        // 0 stands for a schedule whose times have ended.
         let next_due = schedule.peek(time).unwrap_or(0);
         let data = format!("{MARKER}{} {question} {time} {next_due}", self.id).into();
         let set = Op::Set { path: path.clone(), data, version: None };
@@ -158,6 +166,7 @@ impl Candidates {
         self.znodes.latest().keys().filter(|path| sequence(path.name()).is_some()).count()
     }
 
+    /// Returns whether a candidate runs a release before 0.6, whose id lacks [`ID_PREFIX`].
     pub(super) fn has_release_before_0_6(&self) -> bool {
         self.znodes.latest().iter().any(|(path, data)| ignores_reruns(path.name(), data))
     }
@@ -188,6 +197,7 @@ impl<'a> CandidateData<'a> {
 /// Returns whether the znode with this `name` and `data` is a candidate of a release that does not
 /// know the request for a run of a given time.
 pub(super) fn ignores_reruns(name: &str, data: &[u8]) -> bool {
+    // An eviction puts a placeholder in the place of a claim, which is no instance.
     let is_candidate = sequence(name).is_some() && !is_placeholder_name(name);
     is_candidate && CandidateData::parse(data).is_none_or(|data| !data.id.starts_with(ID_PREFIX))
 }
@@ -218,10 +228,14 @@ fn witnesses(znodes: &Znodes) -> Vec<(&Path, CandidateData<'_>)> {
 }
 
 const MARKER: &str = "quorate:scheduler ";
+/// Marks the id of a candidate of release 0.6 or later.
 const ID_PREFIX: &str = "v6-";
+/// The sign in the leader's id for long runs.
 const HEAVY: char = '+';
+/// The sign in the leader's id for short runs.
 const LIGHT: char = '=';
-/// Enough for two answers that agree, beside a wrong clock and a candidate that has crashed.
+/// The most candidates that are asked. That is enough for two answers that agree, beside a wrong
+/// clock and a candidate that has crashed.
 const WITNESSES_MAX: usize = 4;
 
 #[cfg(test)]

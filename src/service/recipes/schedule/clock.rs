@@ -6,6 +6,10 @@
 //!
 //! Clocks are compared by their *offset*: the wall-clock time minus this instance's monotonic time,
 //! in milliseconds. It stays the same while a clock runs normally.
+//!
+//! The *witnesses* are the other candidates that the leader asks for their time. A clock *steps* if
+//! its offset changes by more than clocks normally differ. The *record* is the stored progress of
+//! the schedule.
 
 use super::{as_millis, unix_ms};
 use crate::service::Service;
@@ -13,9 +17,10 @@ use crate::service::Service;
 /// This machine's wall clock, or the time of others if they have outvoted it.
 pub(super) struct Clock {
     service: Service,
+    /// The clock by which the schedule runs.
     verdict: Verdict,
     /// The offset of this machine's clock when it was last compared or read.
-    own: i128,
+    machine_offset: i128,
     /// Whether this call was the first to lead the schedule, whose record thus began on this clock.
     pub(super) has_begun_record: bool,
 }
@@ -44,7 +49,8 @@ pub(super) struct Verdict {
 pub(super) struct ClockStep {
     /// The distance by which the time has moved forward, or 0 if it has moved back.
     pub(super) ms: u64,
-    /// Whether other machines have outvoted a time that none had confirmed.
+    /// Whether the earlier time is proven wrong: no second machine had confirmed it, and others
+    /// have now outvoted this machine.
     pub(super) is_refutation: bool,
     /// Whether the schedule began on the clock that has moved.
     pub(super) has_begun_record: bool,
@@ -54,16 +60,18 @@ impl Clock {
     pub(super) fn new(service: &Service) -> Self {
         let own = own_offset(service);
         let verdict = Verdict { offset: own, is_confirmed: false };
-        Self { service: service.clone(), verdict, own, has_begun_record: false }
+        Self { service: service.clone(), verdict, machine_offset: own, has_begun_record: false }
     }
 
     /// Runs by `verdict` from now on, which was reached from `readings`. Returns the change.
     pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> ClockStep {
         let ms = u64::try_from(verdict.offset - self.verdict.offset).unwrap_or(0);
+        // If this machine's own clock has made the step, as after a suspension, the earlier time
+        // may have been right.
         let is_outvoted = verdict.is_confirmed && verdict.offset != readings.own;
         let is_refutation = is_outvoted && !self.verdict.is_confirmed;
         self.verdict = verdict;
-        self.own = readings.own;
+        self.machine_offset = readings.own;
         ClockStep { ms, is_refutation, has_begun_record: self.has_begun_record }
     }
 
@@ -71,8 +79,10 @@ impl Clock {
     /// clock, and follows small adjustments.
     pub(super) fn now(&mut self) -> u64 {
         let own = own_offset(&self.service);
-        if self.is_own() && agree(own, self.own) {
-            self.own = own;
+        // A small change is an adjustment, as by NTP, and is followed. After a step, the time goes
+        // on by the monotonic clock until the next verdict.
+        if self.is_own() && agree(own, self.machine_offset) {
+            self.machine_offset = own;
             self.verdict.offset = own;
             return unix_ms(self.service.system_time());
         }
@@ -81,12 +91,12 @@ impl Clock {
 
     /// Returns whether this machine's clock has stepped since the last verdict.
     pub(super) fn has_stepped(&self) -> bool {
-        !agree(own_offset(&self.service), self.own)
+        !agree(own_offset(&self.service), self.machine_offset)
     }
 
     /// Returns whether the time is that of this machine.
     pub(super) fn is_own(&self) -> bool {
-        self.verdict.offset == self.own
+        self.verdict.offset == self.machine_offset
     }
 
     pub(super) fn verdict(&self) -> Verdict {
@@ -116,11 +126,13 @@ impl Readings {
         if let Some((offset, _)) = self.majority() {
             return Verdict { offset, is_confirmed: true };
         }
-        // Of two clocks that disagree, the earlier one does less harm if it is wrong, unless it is
-        // before the last run.
+        // Of two clocks that disagree, the earlier one does less harm if it is wrong, because it
+        // only delays runs. A clock that is before the last run is not considered.
         let offsets = self.witnesses.iter().copied().chain(self.cluster).chain([self.own]);
         let earliest = offsets.filter(|offset| *offset >= record - TOLERANCE_MS).min();
         let offset = match earliest {
+            // This machine's clock is preferred to one that agrees with it, because it can be read
+            // again.
             Some(earliest) if !agree(earliest, self.own) => earliest,
             Some(_) | None => self.own,
         };
@@ -149,6 +161,7 @@ pub(super) fn time_of(service: &Service, offset: i128) -> u64 {
     u64::try_from(time.max(0)).unwrap_or(u64::MAX)
 }
 
+/// Returns the offset of this machine's wall clock.
 pub(super) fn own_offset(service: &Service) -> i128 {
     offset_of(service, unix_ms(service.system_time()))
 }
@@ -158,7 +171,8 @@ pub(super) fn agree(one: i128, other: i128) -> bool {
     (one - other).abs() <= TOLERANCE_MS
 }
 
-/// Clocks agree within this. It covers the time in which a reading reaches the leader.
+/// The greatest difference at which two clocks agree. It covers the time in which a reading reaches
+/// the leader.
 const TOLERANCE_MS: i128 = 10_000;
 
 #[cfg(test)]

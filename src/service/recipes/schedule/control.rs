@@ -2,6 +2,10 @@
 //!
 //! A command is a znode that any client can write. This file writes those znodes, and the leader
 //! obeys them in `leader/controls.rs`.
+//!
+//! The znode `paused` holds `resume` or, for a pause, anything else. `last` has the time up to
+//! which nothing remains to be run, and `notes` lists the next due times. Times in a `u64` are in
+//! milliseconds since the Unix epoch.
 
 use std::{str, time::SystemTime};
 
@@ -54,6 +58,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct ScheduleControl {
     service: Service,
+    /// The path, or the error in it, which each call then returns.
     path: Result<Path, Error>,
 }
 
@@ -84,7 +89,8 @@ impl ScheduleControl {
     /// Fails as [each call](Self#errors) does.
     pub fn status(&self) -> Operation<'static, ScheduleStatus> {
         self.operate(|service, paths| async move {
-            // Read first, so that the notes that a leader has written with it are not older.
+            // A leader writes `last` and `notes` together. Read `last` first, so that the notes are
+            // not older than it.
             let last = service.inner.read(paths.last).await?;
             let (notes, outcomes, runs, paused) = try_join4(
                 service.inner.read(paths.notes),
@@ -95,8 +101,11 @@ impl ScheduleControl {
             .await?;
 
             let upcoming = match last.zip(notes) {
-                // The leader has advanced between the two reads. The times have not ended.
-                Some(((_, earlier), (notes, later))) if earlier.mzxid < later.mzxid => {
+                // The leader has advanced between the two reads. Notes that do not match `last`
+                // would otherwise be ignored, as if the times had ended.
+                Some(((_, last_stat), (notes, notes_stat)))
+                    if last_stat.mzxid < notes_stat.mzxid =>
+                {
                     listed_times(&notes)
                 }
                 Some(((last, _), (notes, _))) => upcoming_times(&last, &notes),
@@ -220,19 +229,23 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
     loop {
         let current = service.inner.read(path.clone()).await?;
         // The time of the write starts or ends the pause, so a second one would move that.
-        if current.as_ref().is_some_and(|(data, _)| data != RESUME) == is_paused {
+        let was_paused = current.as_ref().is_some_and(|(data, _)| data != RESUME);
+        if was_paused == is_paused {
             return Ok(());
         }
         let mzxid = current.as_ref().map(|(_, stat)| stat.mzxid);
         let txn = Txn::all([put(path, command.clone(), current.is_some())]);
         let txn = txn.guard(unchanged(path, mzxid));
 
-        // The time of the first command remains as the ctime, but that of any other would be lost.
-        // The list has the first command already if the pause comes from the previous tree.
+        // This write overwrites the mtime of the previous command, which a leader may not have seen
+        // yet. Save that time in the list of pauses. The first command needs no saving, because its
+        // time remains as the ctime, or is in the list already if the pause comes from the previous
+        // tree.
         if let Some((previous, stat)) = current.filter(|(_, stat)| stat.version > 0) {
             let with_list = async {
                 let stored = service.inner.read(list.clone()).await?;
-                let parsed = stored.as_ref().and_then(|(data, at)| Pauses::from_znode(data, at));
+                let parsed =
+                    stored.as_ref().and_then(|(data, stat)| Pauses::from_znode(data, stat));
                 let mut pauses = parsed.unwrap_or_default();
                 pauses.add(&previous, &stat);
                 service.txn(txn.clone().then(put(&list, pauses.encode(), stored.is_some()))).await
@@ -251,6 +264,7 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
             {
                 return Err(error);
             }
+            // The leader or another operator has written the znode meanwhile.
             Err(error) if is_outdated(&error) => {}
             result => return result.map(drop),
         }
@@ -261,6 +275,7 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
 fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
     let due_ms = unix_ms_rounded_up(due);
     let now_ms = unix_ms_rounded_up(now);
+    // The record uses 0 for "no time", so the epoch itself cannot be requested.
     if (1..=now_ms).contains(&due_ms) {
         return Ok(due_ms);
     }

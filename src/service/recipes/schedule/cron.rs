@@ -1,4 +1,7 @@
 //! Schedules from cron expressions.
+//!
+//! The crate croner parses the expressions and searches for their times, and jiff provides the time
+//! zones. A *gap* is the period that the clocks skip when they go forward in spring.
 
 use std::time::SystemTime;
 
@@ -68,6 +71,7 @@ impl Schedule {
         }
 
         let cron = parse(expression).map_err(|_| invalid_expression(expression, SHAPE))?;
+        // An expression such as `0 0 30 2 *` parses, but would never run.
         if next(&cron, &TimeZone::UTC, SystemTime::UNIX_EPOCH).is_none() {
             let allowed = "due on a day of the month that exists in one of its months";
             return Err(invalid_expression(expression, allowed));
@@ -84,7 +88,9 @@ fn invalid_expression(expression: &str, allowed: &'static str) -> Error {
 fn parse(expression: &str) -> Result<Cron, CronError> {
     let words: Vec<&str> = expression.split_whitespace().collect();
     let needs_both_days =
-        matches!(words[..], [_, _, day, _, weekday] if intersects([day, weekday]));
+        matches!(words[..], [_, _, day, _, weekday] if must_match_both([day, weekday]));
+    // `sloppy_ranges` allows a step after a single value, as in `0/5`. With `dom_and_dow`, a day
+    // must match both the day of the month and the day of the week.
     let parser = CronParser::builder().sloppy_ranges(true).dom_and_dow(needs_both_days);
     // Under the default rule, `30 2,14 * * *` would skip a run in spring and repeat one in autumn.
     parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(expression)
@@ -92,7 +98,9 @@ fn parse(expression: &str) -> Result<Cron, CronError> {
 
 /// Returns whether Debian's cron and Kubernetes agree that a day must match both of these fields.
 /// Each requires that if it takes either field to be unrestricted.
-fn intersects(days: [&str; 2]) -> bool {
+fn must_match_both(days: [&str; 2]) -> bool {
+    // Debian's cron looks only at the first character. Kubernetes looks for an entry that selects
+    // every day.
     let in_debian = days.iter().any(|field| field.starts_with(['*', '?']));
     let in_kubernetes = days.iter().flat_map(|field| field.split(',')).any(|entry| {
         let (range, step) = entry.split_once('/').unwrap_or((entry, "1"));
@@ -140,7 +148,8 @@ fn find_zone(name: &str) -> Result<TimeZone, Error> {
 fn next(cron: &Cron, zone: &TimeZone, after: SystemTime) -> Option<SystemTime> {
     let after = Timestamp::try_from(after).ok()?;
     let mut due = search(cron, zone.clone(), after)?;
-    // The search skips a time in a gap if the day on which the gap ends is not due.
+    // A fixed time in a gap runs when the gap ends. The search misses that time if the gap ends on
+    // the next day, and that day is not due, so look for such a gap before `due`.
     if cron.determine_job_type() == JobType::FixedTime {
         let changes = zone.following(after).map(|transition| transition.timestamp());
         let mut changes = changes.take_while(|change| *change < due);
@@ -151,8 +160,10 @@ fn next(cron: &Cron, zone: &TimeZone, after: SystemTime) -> Option<SystemTime> {
     SystemTime::try_from(due).ok()
 }
 
+/// Returns the first time after `after` that croner finds.
 fn search(cron: &Cron, zone: TimeZone, after: Timestamp) -> Option<Timestamp> {
-    let due = cron.find_next_occurrence(&after.to_zoned_datetime(zone), false).ok()?;
+    let is_inclusive = false;
+    let due = cron.find_next_occurrence(&after.to_zoned_datetime(zone), is_inclusive).ok()?;
     Some(due.timestamp())
 }
 
@@ -160,6 +171,7 @@ fn search(cron: &Cron, zone: TimeZone, after: Timestamp) -> Option<Timestamp> {
 fn skips_due_time(cron: &Cron, zone: &TimeZone, change: Timestamp) -> bool {
     let Ok(before) = change.checked_sub(SignedDuration::from_secs(1)) else { return false };
     let old_offset = zone.to_offset(before);
+    // This is negative if the clocks go back, and then no time is skipped.
     let gap_seconds = zone.to_offset(change).seconds() - old_offset.seconds();
     // A clock that did not jump would show the skipped times right after the change.
     search(cron, TimeZone::fixed(old_offset), before)
@@ -178,6 +190,7 @@ const FIELDS: [(&str, &str); 5] = [
     ("month of a cron expression", "from 1 to 12 or JAN to DEC"),
     ("day of the week of a cron expression", "from 0 to 7 or SUN to SAT"),
 ];
+/// The form of an expression, for the error about one that has another.
 const SHAPE: &str = "five fields: the minute, the hour, the day of the month, the month and the \
     day of the week";
 

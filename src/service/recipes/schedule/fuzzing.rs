@@ -10,7 +10,7 @@ use bytes::BufMut;
 
 use super::{
     Schedule, ScheduleOutcome,
-    attempts::Count,
+    attempts::AttemptCount,
     clock::ClockStep,
     control::{encode_request, parse_request},
     outcomes::Outcomes,
@@ -43,33 +43,42 @@ pub(crate) fn run(input: &[u8]) {
         assert_eq!(parse_request(&encode_request(due)), Some(due), "{:?}", system_time(due));
     }
 
+    // A record that no leader has written has version 0. Its znode is older than all times of the
+    // seeds.
     let stat = Stat { version: u64::from(!has(NEW)), ctime_ms: NOW - 100_000, ..Stat::default() };
     let mut record =
         Record::new(u64::from_be_bytes(*last), &stat, notes, Outcomes::parse(outcomes));
     record.reconcile(&schedule, &runs);
-    record.inherit_attempts(Count::parse(attempts, true));
+    let has_latest_attempt = true;
+    record.inherit_attempts(AttemptCount::parse(attempts, has_latest_attempt));
     if has(RESTORED) {
         record.note_restore(&schedule, NOW);
     }
     let step = ClockStep { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
     record.correct(&schedule, NOW, step, has(CONFIRMED));
-    if record.excessive_lead(NOW).is_some() {
+    if record.too_far_ahead_by(NOW).is_some() {
         // The call ends with an error.
         return;
     }
     record.adopt(&schedule, NOW);
     if has(RESUMED) {
         let mut pauses = Pauses::parse(pauses).unwrap_or_default();
+        // The resumption is newer than the list of the seeds, whose mzxid is 5.
         pauses.add(RESUME, &Stat { mzxid: Zxid::new(9), mtime_ms: NOW - 5_000, ..stat });
-        pauses.convert(-1, 0, NOW);
+        let skew = -1;
+        let running_at = 0;
+        pauses.convert(skew, running_at, NOW);
         pauses.remove_passed(record.last());
         record.skip_pauses(&schedule, &pauses.ended(), 0, NOW).expect("the interval is valid");
         assert_eq!(Pauses::parse(&pauses.encode()), Some(pauses));
     }
-    catch_up(&mut record, &schedule, if has(LIMITED) { NOW - 10_000 } else { 0 });
+    // The times up to `oldest` are too late to run.
+    let oldest = if has(LIMITED) { NOW - 10_000 } else { 0 };
+    catch_up(&mut record, &schedule, oldest);
 }
 
-/// Returns inputs with the znodes that leaders write.
+/// Returns inputs with the znodes that leaders write. Each has a schedule that began 90 s ago, gave
+/// up its first time, and has started its second.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let runs = format!(
         "quorate:runs\n{0}\t{0}\t5\tfailed\tdue\tweb\tno disk\n{1}\t{1}\t5\tok\tdue\tweb\t\n",
@@ -96,7 +105,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         }
         let mut input = vec![options];
         input.put_u64(record.last());
-        let attempts = Count { due: NOW - 87_000, started: 2 }.encode();
+        let attempts = AttemptCount { due: NOW - 87_000, started: 2 }.encode();
         let request = encode_request(NOW - 89_000);
         let pauses = format!("quorate:pauses 0 5 1 {} {}", NOW - 95_000, NOW - 80_000).into();
         for data in [
@@ -158,15 +167,22 @@ fn take_data<'a>(input: &mut &'a [u8]) -> &'a [u8] {
     data
 }
 
+/// The current time of every input, in milliseconds since the Unix epoch.
 const NOW: u64 = 1_700_000_000_000;
-/// More than the times that a record lists.
+/// The most runs of one input. It is more than the times that a record lists.
 const RUNS_MAX: usize = 20;
-/// The interval, and the minute by which a record may be ahead of the clock.
+/// The longest wait without a warning: the interval, and the minute by which a record may be ahead
+/// of the clock.
 const SILENCE_MAX_MS: u64 = 61_000;
-/// The options of an input.
+/// The bits of an input's options follow. With this one, the schedule runs at most once.
 const AT_MOST_ONCE: u8 = 1;
+/// The schedule has a `max_delay` of 10 s.
 const LIMITED: u8 = 2;
+/// Two machines agree on the time.
 const CONFIRMED: u8 = 4;
+/// The record is from before a restore.
 const RESTORED: u8 = 8;
+/// An operator has just resumed the schedule.
 const RESUMED: u8 = 16;
+/// No leader has written the record yet.
 const NEW: u8 = 32;

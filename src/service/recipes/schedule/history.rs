@@ -1,4 +1,7 @@
 //! The list of recent runs, which the leader of a schedule keeps for the operator.
+//!
+//! The list has each attempt with its result. A new leader also uses it to find the result of a run
+//! whose outcome its predecessor could not record.
 
 use std::{
     sync::{
@@ -23,6 +26,7 @@ use crate::{
 /// The leader's copy of the znode `quorate-runs`, which it rewrites after each run.
 pub(super) struct History {
     path: Path,
+    /// The leader's term, which fences the writes of the list.
     leadership: Term,
     meter: Meter,
     runs: Mutex<Vec<Run>>,
@@ -31,16 +35,21 @@ pub(super) struct History {
 /// A run in progress. If it is dropped before it has ended, it was interrupted.
 pub(super) struct RunReport {
     history: Arc<History>,
+    /// The due time, in milliseconds since the Unix epoch.
     due_ms: u64,
+    /// The start of the run by the schedule's clock, in the same unit.
     started_ms: u64,
+    /// Whether an operator has requested the run.
     is_requested: bool,
-    began: Duration,
+    /// The start of the run on the monotonic clock, from which its duration is measured.
+    began_at: Duration,
     has_ended: AtomicBool,
 }
 
 impl History {
     /// Continues the list of `runs` that is stored at `path`.
     pub(super) fn new(path: Path, runs: Vec<Run>, leadership: Term, meter: Meter) -> Arc<Self> {
+        // Create each series of the counter at 0, so that an alert sees its first increase.
         for outcome in RunOutcome::ALL {
             meter.add(&RUNS, Some(("outcome", outcome.name())), 0);
         }
@@ -59,7 +68,7 @@ impl History {
             due_ms,
             started_ms: now_ms,
             is_requested,
-            began: self.leadership.client().now(),
+            began_at: self.leadership.client().now(),
             has_ended: AtomicBool::new(false),
         }
     }
@@ -77,7 +86,9 @@ impl RunReport {
             FailureCause::Panicked { message } | FailureCause::Failed { message } => {
                 self.end(RunOutcome::Failed, message);
             }
-            FailureCause::Returned => unreachable!("a run may return"),
+            // Returning is a failure only for a job that should keep running, such as that of a
+            // partition.
+            FailureCause::Returned => unreachable!("a run that returns has not failed"),
         }
     }
 
@@ -93,7 +104,7 @@ impl RunReport {
         let run = Run {
             due_ms: self.due_ms,
             started_ms: self.started_ms,
-            duration: client.now().saturating_sub(self.began),
+            duration: client.now().saturating_sub(self.began_at),
             outcome,
             is_requested: self.is_requested,
             instance: name::of(client),

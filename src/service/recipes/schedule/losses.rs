@@ -1,4 +1,7 @@
 //! The reports of due times that were not run to their end (docs/design/schedules.md, "Reports").
+//!
+//! Such a time is a *loss*: its outcome is anything but `Done`. One entry of the outcomes covers a
+//! range of times, and is reported once.
 
 use std::time::Duration;
 
@@ -24,6 +27,7 @@ impl Scheduler {
     pub(super) fn report_loss(&self, loss: &Entry) {
         let entry = loss.to_public();
         let logger = self.service.client().shared().logger();
+        // An operator has asked for a pause, so it deserves no warning.
         if entry.outcome == ScheduleOutcome::Paused {
             info!(logger, "a schedule has skipped the times of its pause";
                 "path" => %self.path, "loss" => %entry);
@@ -32,11 +36,14 @@ impl Scheduler {
                 "path" => %self.path, "loss" => %entry);
         }
         self.meter.add(&LOSSES, Some(("outcome", outcome_name(entry.outcome))), 1);
+        // The failure policy also learns of a time that is given up. The delay in its report is
+        // zero, because no attempt follows.
         if let (ScheduleOutcome::GivenUp, Some(supervisor)) = (entry.outcome, &self.supervisor) {
             let subject = Subject::Run(*entry.times.start());
             supervisor.report(subject, FailureCause::GivenUp, loss.attempts, Duration::ZERO);
         }
         if let Some(on_loss) = &self.schedule.on_loss {
+            // A panic in the application's callback must not stop the schedule.
             guarded(|| on_loss(&entry));
         }
     }

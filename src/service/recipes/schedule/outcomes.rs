@@ -1,6 +1,15 @@
 //! The recent outcomes of a schedule, and their stored form (docs/design/schedules.md, "The record
 //! of outcomes").
 //!
+//! Each due time gets one outcome, and an *entry* has that of a range of times. A *loss* is an
+//! outcome other than `Done`, which a leader must report. The *open run* is a run that was recorded
+//! before its start, and has no outcome yet. A *requested* run is an extra one that an operator has
+//! asked for.
+//!
+//! The znode also has some flags of the schedule's record, because the record's other znodes must
+//! keep the format of release 0.5. Most are about a *change* of the due times
+//! (`record/changes.rs`).
+//!
 //! All times are in milliseconds since the Unix epoch.
 
 mod carrying;
@@ -9,7 +18,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::{ScheduleEntry, ScheduleOutcome, TIME_MAX, attempts::Count, system_time};
+use super::{ScheduleEntry, ScheduleOutcome, TIME_MAX, attempts::AttemptCount, system_time};
 use crate::service::operating::{Run, RunOutcome};
 
 /// The contents of the znode `quorate-outcomes`.
@@ -22,7 +31,7 @@ pub(super) struct Outcomes {
     pub(super) open: Option<OpenRun>,
     /// The latest at-least-once time that was started. If that time is skipped later, its outcome
     /// is `GivenUp`, because `Missed` would claim that the job has not run.
-    pub(super) attempted: Count,
+    pub(super) attempted: AttemptCount,
     /// Whether the job has failed or timed out in an attempt at that time.
     pub(super) has_attempt_failed: bool,
     /// The time of the latest restore. An earlier time that is skipped may have run before that.
@@ -31,7 +40,8 @@ pub(super) struct Outcomes {
     pub(super) has_unlisted_times: bool,
     /// Whether a run falls between the old and the new times of the change in progress.
     pub(super) has_dropped_run: bool,
-    /// Whether the change in progress is a rollback, so that all its earlier times have not run.
+    /// Whether the change in progress restores the previous times before any of the others has run.
+    /// The times of the restored schedule since then have not run either.
     pub(super) is_rollback: bool,
     /// Whether the times have changed, and none of the new ones has been run yet.
     pub(super) is_change_untried: bool,
@@ -43,6 +53,7 @@ pub(super) struct Outcomes {
 /// The outcome of all due times in a range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
+    /// The first and the last due time of the range.
     first: u64,
     last: u64,
     outcome: ScheduleOutcome,
@@ -72,7 +83,7 @@ impl Outcomes {
             until,
             entries: Vec::new(),
             open: None,
-            attempted: Count::default(),
+            attempted: AttemptCount::default(),
             has_attempt_failed: false,
             restored_at: 0,
             has_unlisted_times: false,
@@ -85,10 +96,11 @@ impl Outcomes {
 
     /// Reads the stored form. A later release may append to it.
     pub(super) fn parse(data: &[u8]) -> Option<Self> {
+        // With the length checked here, the reads below cannot run out of data.
         let mut data = data.get(..Self::BYTES)?.strip_prefix(MARKER)?;
         let until = take_time(&mut data)?;
         let restored_at = take_time(&mut data)?;
-        let attempted = Count { due: take_time(&mut data)?, started: data.get_u32() };
+        let attempted = AttemptCount { due: take_time(&mut data)?, started: data.get_u32() };
         let due = take_time(&mut data)?;
         let since = take_time(&mut data)?;
         let flags = data.get_u8();
@@ -107,7 +119,7 @@ impl Outcomes {
     }
 
     /// Notes the attempts at a due time.
-    pub(super) fn set_attempted(&mut self, count: Count) {
+    pub(super) fn set_attempted(&mut self, count: AttemptCount) {
         if count.due != self.attempted.due {
             self.has_attempt_failed = false;
         }
@@ -128,13 +140,16 @@ impl Outcomes {
     /// Adds the outcome of the due `times`, which follow those of all other entries.
     pub(super) fn enter(&mut self, times: RangeInclusive<u64>, outcome: ScheduleOutcome) {
         let attempts = self.attempted.of(*times.start()).started;
-        self.push(Entry::new(times, outcome, false, attempts));
+        let is_requested = false;
+        self.push(Entry::new(times, outcome, is_requested, attempts));
     }
 
     /// Gives the open run its outcome, if there is one.
     pub(super) fn close(&mut self, outcome: ScheduleOutcome) {
         if let Some(OpenRun { due, is_requested, .. }) = self.open.take() {
-            self.push(Entry::new(due..=due, outcome, is_requested, 1));
+            // An open run never gets a second attempt.
+            let attempts = 1;
+            self.push(Entry::new(due..=due, outcome, is_requested, attempts));
         }
     }
 
@@ -166,7 +181,8 @@ impl Outcomes {
         self.entries.len() >= ENTRIES_MAX
     }
 
-    /// Removes the outcomes of the times after `time`, which are due again.
+    /// Removes the outcomes of the times after `time`, which are due again. Requested runs have
+    /// taken place whatever the record says, so they stay.
     pub(super) fn set_back(&mut self, time: u64) {
         self.entries.retain(|entry| entry.is_requested || entry.first <= time);
         for entry in &mut self.entries {
@@ -271,6 +287,7 @@ impl Entry {
             last: *times.end(),
             outcome,
             is_requested,
+            // A time that was given up has had an attempt, even if no leader has counted it.
             attempts: if outcome == ScheduleOutcome::GivenUp { attempts.max(1) } else { 0 },
             is_unreported: outcome != ScheduleOutcome::Done,
         }
@@ -359,7 +376,8 @@ pub(super) fn outcome_of_last_attempt(run: &Run) -> ScheduleOutcome {
 /// recent `runs`.
 pub fn schedule_entries(outcomes: &[u8], runs: &[Run]) -> Vec<ScheduleEntry> {
     let Some(mut outcomes) = Outcomes::parse(outcomes) else { return Vec::new() };
-    // If a run has ended with its call, the next leader will enter this outcome.
+    // A failure without a policy ends the call before it can write the outcome. The next leader
+    // will enter it, so show it already.
     if let Some(outcome) = outcomes.result_of_open_run(runs) {
         outcomes.close(outcome);
     }
@@ -380,14 +398,18 @@ fn flag(bit: u8, is_set: bool) -> u8 {
 }
 
 const MARKER: &[u8] = b"quorate:outcomes\n";
+/// The number of entries in the stored form.
 const ENTRIES_MAX: usize = 16;
+/// Five times, the number of attempts, the flags and the number of entries.
 const HEADER_BYTES: usize = 5 * 8 + 4 + 2;
+/// Two times, the number of attempts, the outcome and the flags.
 const ENTRY_BYTES: usize = 2 * 8 + 4 + 2;
 /// A flag of an entry, and of the open run in the header.
 const REQUESTED: u8 = 1;
 /// A flag of an entry.
 const UNREPORTED: u8 = 2;
-/// Flags of the header.
+/// A flag of the header: there is an open run. The further flags are the fields of [`Outcomes`]
+/// that `flags` pairs them with.
 const OPEN: u8 = 2;
 const UNLISTED: u8 = 4;
 const DROPPED: u8 = 8;
@@ -404,7 +426,7 @@ mod tests {
     fn the_format_is_stable() {
         let mut outcomes = Outcomes::new(9);
         outcomes.restored_at = 1;
-        outcomes.attempted = Count { due: 5, started: 3 };
+        outcomes.attempted = AttemptCount { due: 5, started: 3 };
         outcomes.has_unlisted_times = true;
         outcomes.enter(5..=5, ScheduleOutcome::GivenUp);
         outcomes.enter(6..=9, ScheduleOutcome::Done);

@@ -4,6 +4,10 @@
 //! The znode `quorate-paused` has only the time of its creation and that of the latest command,
 //! both by the Raft leader's clock. This list keeps the commands in between, and their times by the
 //! schedule's clock. All times are in milliseconds since the Unix epoch.
+//!
+//! A *command* is the data of `quorate-paused`: `resume` for a resumption, and anything else for a
+//! pause. The *schedule's clock* is the time on which its instances have agreed. A *position* is
+//! the form in which the anchor carries a schedule to the next tree.
 
 use std::{ops::Range, str};
 
@@ -32,6 +36,8 @@ impl Pauses {
 
     /// Parses the marker, and then the fields as decimal numbers.
     pub(super) fn parse(data: &[u8]) -> Option<Self> {
+        // Three fields precede the times. If there are too many times, the last word is not a
+        // number.
         let words = str::from_utf8(data).ok()?.strip_prefix(MARKER)?.splitn(3 + TIMES_MAX, ' ');
         let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
         let (&[czxid, mzxid, converted], times) = numbers.split_first_chunk()?;
@@ -78,6 +84,8 @@ impl Pauses {
     /// Adds the command that `quorate-paused` holds, unless the list has it.
     pub(super) fn add(&mut self, command: &[u8], stat: &Stat) {
         let czxid = stat.czxid.as_u64();
+        // This list is for an earlier znode, or is empty. The creation of the znode began the first
+        // pause.
         if self.czxid != czxid || self.times.is_empty() {
             *self = Self { czxid, mzxid: 0, converted: 0, times: vec![stat.ctime_ms] };
         }
@@ -87,15 +95,19 @@ impl Pauses {
         self.mzxid = stat.mzxid.as_u64();
 
         let resumes = command == RESUME;
-        // The last pause is extended if there is no room for another, or if an earlier release has
-        // left no trace of the start of this one. Running a time of a pause could do more harm.
+        // The last pause is reopened if there is no room for another. So it is after two
+        // resumptions in a row, where an earlier release has left no trace of the pause between
+        // them. Skipping too many times does less harm than running one that was paused.
         if !self.is_open() && (resumes || self.times.len() == TIMES_MAX) {
             self.times.pop();
             self.converted = self.converted.min(self.times.len());
         }
+        // A resumption ends an open pause, and a pause starts a new one. A pause within a pause
+        // changes nothing.
         if self.is_open() == resumes {
             self.times.push(stat.mtime_ms);
         }
+        debug_assert!(self.times.len() <= TIMES_MAX, "the list could not be parsed again");
     }
 
     /// Converts the new times to the schedule's clock, which is `skew` ahead of the Raft leader's.
@@ -112,7 +124,8 @@ impl Pauses {
                 if *time > 0 {
                     *time = u64::try_from(i128::from(*time) + skew).unwrap_or(0);
                 } else if is_end {
-                    // The Raft leader has no wall clock.
+                    // The date is 0 if the Raft leader has no wall clock. The pause then ends now,
+                    // and starts at `running_at`.
                     *time = now;
                 }
                 *time = running_at.max(*time);
@@ -123,8 +136,10 @@ impl Pauses {
         has_resumption
     }
 
-    /// Removes the pauses that have ended by `last`, except the latest.
+    /// Removes the converted pauses that have ended by the time `last`, except the latest, which
+    /// the next command may extend.
     pub(super) fn remove_passed(&mut self, last: u64) {
+        // Each pause takes two times, so `times[1]` is the end of the oldest.
         while self.converted > 2 && self.times[1] <= last {
             self.times.drain(..2);
             self.converted -= 2;

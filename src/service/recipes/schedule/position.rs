@@ -1,6 +1,9 @@
 //! The position of a schedule, which the anchor's record carries from one tree to the next
 //! (docs/design/schedules.md, "A lost tree").
 //!
+//! The *anchor* is a record outside the cluster. If all members are lost, it lets an instance
+//! *found* the next cluster, with an empty tree.
+//!
 //! A position is a short form of the schedule's znodes. `survey` takes it from the tree of a
 //! member, and the founder of the next cluster stores it in a reserved znode. This file turns it
 //! back into the znodes of the schedule, so that a leader continues as after any other handover.
@@ -21,7 +24,7 @@ pub(super) use self::coding::Writer;
 #[cfg(feature = "tcp")]
 pub(crate) use self::survey::Survey;
 use super::{
-    Scheduler, attempts::Count, control::encode_request, outcomes::OpenRun, pauses::Pauses,
+    Scheduler, attempts::AttemptCount, control::encode_request, outcomes::OpenRun, pauses::Pauses,
     record::Record,
 };
 use crate::{
@@ -34,9 +37,10 @@ use crate::{
 /// The state of a schedule at one moment. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Position {
+    /// The progress of the schedule, and its latest outcomes.
     pub(super) record: Record,
     /// The attempts that count against the failure policy.
-    attempts: Count,
+    attempts: AttemptCount,
     /// The time from which the delay before the next attempt counts, if there is such a delay.
     pub(super) attempted_at: Option<u64>,
     commands: Commands,
@@ -47,16 +51,18 @@ pub(super) struct Position {
 struct Commands {
     /// The pauses that the record has not passed. The last one may have no end yet.
     pauses: Pauses,
-    /// The time at which a run was requested, which is also the due time of that run.
+    /// The time at which an operator has asked for a run now, which is also the due time of that
+    /// run.
     request: Option<u64>,
-    /// The time for which a run was requested.
+    /// The due time that an operator has asked to run again.
     rerun: Option<u64>,
 }
 
 /// A position that the previous cluster has left.
 pub(super) struct Inheritance {
     pub(super) position: Position,
-    /// Whether the schedule is known not to have moved since.
+    /// Whether the schedule is known not to have moved since, because that cluster has stopped in
+    /// order. Otherwise it may have made further runs.
     pub(super) is_exact: bool,
 }
 
@@ -93,6 +99,7 @@ impl Position {
         let requested = [self.commands.request.take(), self.commands.rerun.take()];
         for due in requested.into_iter().flatten() {
             let outcomes = &mut self.record.outcomes;
+            // A requested run gets its entry by being opened and closed.
             outcomes.open = Some(OpenRun { due, is_requested: true, since: due });
             outcomes.close(ScheduleOutcome::Unknown);
         }
@@ -102,16 +109,18 @@ impl Position {
 impl Scheduler {
     /// Returns the position that this schedule had in the previous tree, if the anchor has kept it.
     pub(super) async fn read_inheritance(&self) -> Result<Option<Inheritance>, Error> {
-        let path = StoredPosition::path(StoredPosition::key_of(&self.path));
+        let key = StoredPosition::key_of(&self.path);
+        let path = StoredPosition::path(key);
         let data = match self.service.inner.read(path).await {
             Ok(Some((data, _))) => data,
             Ok(None) => return Ok(None),
-            // A refusal must not keep the schedule from starting.
+            // An error of the operation itself, such as a denial, must not keep the schedule from
+            // starting.
             Err(error) if error.op().is_some() => return Ok(None),
             Err(error) => return Err(error),
         };
 
-        let stored = StoredPosition::from_znode(0, &data);
+        let stored = StoredPosition::from_znode(key, &data);
         let position = stored.as_ref().and_then(|stored| Position::decode(&stored.data));
         let (Some(StoredPosition { is_exact, .. }), Some(mut position)) = (stored, position) else {
             warn!(self.service.client().shared().logger(), "a schedule ignores its position from \
@@ -130,9 +139,11 @@ impl Scheduler {
         let Commands { pauses, request, rerun } = &position.commands;
         let mut znodes = Vec::new();
         if !pauses.is_empty() {
+            // Empty data pauses the schedule. A resumption stays until the record has passed its
+            // pauses.
             let command = if pauses.is_open() { Bytes::new() } else { Bytes::from_static(RESUME) };
             znodes.push((self.paths.paused.clone(), command));
-            znodes.push((self.pauses.clone(), pauses.encode()));
+            znodes.push((self.pauses_path.clone(), pauses.encode()));
         }
         if request.is_some() {
             znodes.push((self.paths.request.clone(), Bytes::new()));
@@ -141,8 +152,8 @@ impl Scheduler {
             znodes.push((self.paths.rerun.clone(), encode_request(*due)));
         }
         if position.attempts.started > 0 {
-            znodes.push((self.attempts.clone(), position.attempts.encode()));
-            znodes.push((self.latest_attempt.clone(), Bytes::new()));
+            znodes.push((self.attempts_path.clone(), position.attempts.encode()));
+            znodes.push((self.latest_attempt_path.clone(), Bytes::new()));
         }
         znodes
     }

@@ -14,6 +14,10 @@
 //! A `ClockStep` is the change of the leader's time when it compares its clock with those of other
 //! machines. A *function* is the application's closure that yields the due times of a schedule.
 //!
+//! A *change* replaces the due times with those of another schedule, as a deployment can
+//! (`changes`). The *anchor* is the record outside the cluster that carries a short form of this
+//! record to the next tree, if all members are lost (`carrying`).
+//!
 //! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
 //! 15:00, and runs until 15:10 by that clock. The gap is 10:00 to about 15:00. When the clock is
 //! corrected to 10:10, the record is set back into the gap, whose times have not run. The rewind
@@ -32,7 +36,7 @@ use bytes::Bytes;
 
 use super::{
     Schedule, ScheduleOutcome, TIME_MAX, as_millis,
-    attempts::Count,
+    attempts::AttemptCount,
     clock::ClockStep,
     outcomes::{OpenRun, Outcomes, outcome_of_last_attempt},
 };
@@ -49,7 +53,8 @@ pub(super) struct Record {
     last: u64,
     /// The times after `last`, by the schedule of the leader that wrote the record.
     upcoming: VecDeque<u64>,
-    /// Whether `upcoming` comes from the anchor, which has had no room for all of it.
+    /// Whether `upcoming` lacks its later times, because it comes from the anchor, which keeps only
+    /// those that are evenly spaced.
     is_list_cut: bool,
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
     /// once, `rewinds` cover every time in this period that has been run.
@@ -59,8 +64,10 @@ pub(super) struct Record {
     /// The time from which a changed schedule applies, while `upcoming` has the overdue times of
     /// the old one.
     changed_at: Option<u64>,
-    /// The creation time of the record, unless an operator or release 0.3 has written it since.
-    created: Option<u64>,
+    /// The ctime of the znode `last`, which shows whether the schedule began on a wrong clock.
+    /// `None` if an operator or release 0.3 has made the latest write to that znode, or if the
+    /// record comes from the anchor.
+    created_at: Option<u64>,
     /// Invariant: complete up to `last`, once the record is [reconciled](Self::reconcile).
     pub(super) outcomes: Outcomes,
 }
@@ -70,7 +77,8 @@ pub(super) struct Record {
 enum Fate {
     /// All the times get this outcome.
     Decided(ScheduleOutcome),
-    /// A single time, which is about to get its only attempt. Its run decides the outcome.
+    /// A single time, which is about to get its only attempt. Its run decides the outcome. `since`
+    /// is the current time.
     Open { since: u64 },
 }
 
@@ -85,7 +93,10 @@ struct Rewind {
 }
 
 impl Record {
-    /// Creates a record from its znodes. Notes that belong to another `last` are ignored.
+    /// Creates a record from its znodes. `stat` is that of the znode with `last`.
+    ///
+    /// Notes that belong to another `last` are ignored, because an operator or release 0.3 has then
+    /// written that znode alone.
     pub(super) fn new(last: u64, stat: &Stat, notes: &[u8], outcomes: Option<Outcomes>) -> Self {
         let is_new = stat.version == 0;
         let mut record = Self {
@@ -96,7 +107,7 @@ impl Record {
             gap: if is_new { 0..last } else { 0..0 },
             rewinds: Vec::new(),
             changed_at: None,
-            created: if is_new { Some(stat.ctime_ms) } else { None },
+            created_at: if is_new { Some(stat.ctime_ms) } else { None },
             outcomes: outcomes.unwrap_or(Outcomes::new(last)),
         };
         if let Some(notes) = Notes::parse(notes).filter(|notes| notes.last == last) {
@@ -104,9 +115,11 @@ impl Record {
             record.gap = notes.gap;
             record.rewinds = notes.rewinds;
             record.changed_at = notes.changed_at;
-            record.created = Some(stat.ctime_ms);
+            record.created_at = Some(stat.ctime_ms);
         } else if !is_new && last < stat.ctime_ms {
-            // The next leader finds matching notes, and would take this edit for a wrong clock.
+            // An operator has set `last` to a time before the schedule's creation. Remember that
+            // this is on purpose. The next leader will find matching notes, and would otherwise
+            // conclude that the schedule began on a clock that was behind.
             record.outcomes.is_backdated = true;
         }
         record
@@ -116,9 +129,11 @@ impl Record {
     /// release that enters none. The recent `runs` supply the results that they have.
     pub(super) fn reconcile(&mut self, schedule: &Schedule, runs: &[Run]) {
         let outcomes = &mut self.outcomes;
+        // The previous leader may have stopped during a run that it had recorded as started.
         outcomes.close(outcomes.result_of_open_run(runs).unwrap_or(ScheduleOutcome::Unknown));
 
         let last = self.last.min(TIME_MAX);
+        // An operator has set `last` back, so the later times are due again.
         if outcomes.until > last {
             outcomes.set_back(last);
         }
@@ -150,7 +165,9 @@ impl Record {
     /// start of the `downtime` that has come with the loss of the previous tree. This is only for a
     /// schedule whose position the anchor has not kept.
     pub(super) fn begin(&mut self, schedule: &Schedule, downtime: Option<Downtime>, now: u64) {
+        // The time from which this cluster runs the schedule.
         let mut start = self.last;
+        // The time from which no cluster has run it.
         let mut lost_since = start;
         if let Some(downtime) = downtime {
             // The call may have chosen `last` while the previous cluster still ran the job.
@@ -160,14 +177,19 @@ impl Record {
             return;
         }
 
+        // The due times after `runs_after` are run. Those between the new `last` and it are entered
+        // as unknown.
         let mut runs_after = start.saturating_sub(as_millis(schedule.look_back));
         self.last = runs_after.min(lost_since);
         self.gap = 0..self.last;
         self.upcoming.clear();
         self.outcomes = Outcomes::new(self.last);
+        // A time before the start may have run in another tree, so it must not be reported as
+        // missed.
         self.outcomes.restored_at = start;
         if schedule.is_at_most_once {
-            // The previous cluster may have run later times, if its clocks were a little ahead.
+            // Nothing before the start is run, whatever `look_back` says. The previous cluster may
+            // even have run later times, if its clocks were a little ahead.
             runs_after = lost_since.clamp(start, start.saturating_add(LEAP_MS));
             // After a wrong clock, the schedule must not go back to times that may have run.
             let unrun_from =
@@ -198,9 +220,9 @@ impl Record {
             self.rewind(schedule.is_at_most_once, now, is_confirmed);
         } else if self.is_overdue(schedule, now) {
             if let Some(target) = self.skip_target(schedule, now, step, is_confirmed) {
-                let has_run = self.may_have_run_early(schedule, target);
+                let may_have_run = self.may_have_run_early(schedule, target);
                 let outcome =
-                    if has_run { ScheduleOutcome::Unknown } else { ScheduleOutcome::Missed };
+                    if may_have_run { ScheduleOutcome::Unknown } else { ScheduleOutcome::Missed };
                 self.skip_to(schedule, target, outcome);
                 self.upcoming.clear();
                 return true;
@@ -227,6 +249,7 @@ impl Record {
         // A skip must be a leap, and must not pass the present.
         let targets = self.last.saturating_add(LEAP_MS)..=now;
 
+        // The first case: a rewind whose position the record has not reached again.
         let pending = self.rewinds.iter().filter(|rewind| rewind.reached > self.last);
         if let Some(target) = pending.map(|rewind| rewind.omit_after).min() {
             // The times of a gap may never have been run. They are skipped only if the time was
@@ -236,36 +259,41 @@ impl Record {
             return if is_return && targets.contains(&target) { Some(target) } else { None };
         }
 
-        // The schedule may have begun on a clock that was behind. Its true start is then the
-        // creation time of the record, plus the step if that time came from the same wrong clock.
-        let mut created = self.created?;
+        // The second case: the schedule may have begun on a clock that was behind. Its true start
+        // is then the creation time of the record, plus the step if that time came from the same
+        // wrong clock.
+        let mut created_at = self.created_at?;
         // An operator and `look_back` put the record before its creation on purpose.
         if self.outcomes.is_backdated {
             return None;
         }
         if !schedule.is_at_most_once {
-            created = created.saturating_sub(as_millis(schedule.look_back));
+            created_at = created_at.saturating_sub(as_millis(schedule.look_back));
         }
         // A step alone does not show that the earlier time was wrong, because a machine that
         // resumes from suspension sees the same step, and must then catch up on every at-least-once
         // run. The earlier time was wrong if other machines have outvoted it, or if the step is too
         // long for a suspension.
         let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
+        // The record has followed the wrong clock if it began on that clock, and is not ahead of
+        // it.
         let has_followed_clock =
             step.has_begun_record && !self.is_ahead(now.saturating_sub(step.ms));
+        // An at-most-once schedule needs no proof, because it may lose a run.
         let is_shifted = (was_wrong || schedule.is_at_most_once) && has_followed_clock;
-        let shifted = created.saturating_add(step.ms);
+        let shifted = created_at.saturating_add(step.ms);
         if is_shifted && targets.contains(&shifted) {
             return Some(shifted);
         }
 
-        // `created` comes from the Raft leader's clock, which may itself be ahead, and may be this
-        // machine's. An at-least-once schedule must not skip times in error, so it trusts `created`
-        // only if two machines agree on `now`, or if it is over a year ahead of the record.
+        // `created_at` comes from the Raft leader's clock, which may itself be ahead, and may be
+        // this machine's. An at-least-once schedule must not skip times in error, so it trusts
+        // `created_at` only if two machines agree on `now`, or if it is over a year ahead of the
+        // record.
         let is_trusted = is_confirmed
             || schedule.is_at_most_once
-            || created.saturating_sub(self.last) > SUSPENSION_MAX_MS;
-        if is_trusted && targets.contains(&created) { Some(created) } else { None }
+            || created_at.saturating_sub(self.last) > SUSPENSION_MAX_MS;
+        if is_trusted && targets.contains(&created_at) { Some(created_at) } else { None }
     }
 
     /// Returns the first due time after `oldest`, which is `now` less the schedule's `max_delay`,
@@ -281,6 +309,7 @@ impl Record {
         if self.upcoming.front().is_none_or(|due| *due > now) {
             self.list_upcoming(schedule);
         }
+        // Times that are overdue by more than `max_delay` are missed.
         if oldest > self.last && self.upcoming.front().is_none_or(|due| *due <= oldest) {
             self.skip_to(schedule, oldest, ScheduleOutcome::Missed);
             self.list_upcoming(schedule);
@@ -308,8 +337,9 @@ impl Record {
         }
     }
 
-    /// Skips the times of the `pauses` that no earlier time has to run before. Returns whether all
-    /// of them are now passed. The other arguments are those of [`next_due`](Self::next_due).
+    /// Skips the times within each of the `pauses`, as long as no earlier time remains to be run.
+    /// Returns whether all pauses are now passed. The other arguments are those of
+    /// [`next_due`](Self::next_due).
     pub(super) fn skip_pauses(
         &mut self,
         schedule: &Schedule,
@@ -333,7 +363,7 @@ impl Record {
 
     /// Returns the next due time, if it has had an attempt.
     fn attempted_time(&self) -> Option<u64> {
-        let Count { due, started } = self.outcomes.attempted;
+        let AttemptCount { due, started } = self.outcomes.attempted;
         if started > 0 && self.is_next(due) { Some(due) } else { None }
     }
 
@@ -343,9 +373,9 @@ impl Record {
         if self.outcomes.has_attempt_failed { self.attempted_time() } else { None }
     }
 
-    /// Takes the success of a requested run of `due` as that of the due time, if that has had an
-    /// attempt.
-    pub(super) fn settle(&mut self, schedule: &Schedule, due: u64) {
+    /// Takes the success of a requested run of `due` as that of the due time itself, if that is the
+    /// next time and has had an attempt. It is then not tried again.
+    pub(super) fn count_request_as_run(&mut self, schedule: &Schedule, due: u64) {
         if self.attempted_time() == Some(due) {
             self.complete(schedule, due, ScheduleOutcome::Done);
         }
@@ -371,7 +401,7 @@ impl Record {
     /// Notes the attempts that earlier leaders have counted, because a leader of release 0.5 does
     /// not note them in the outcomes. Returns whether they are those of a time that remains to be
     /// run.
-    pub(super) fn inherit_attempts(&mut self, count: Count) -> bool {
+    pub(super) fn inherit_attempts(&mut self, count: AttemptCount) -> bool {
         let is_pending = count.started > 0 && count.due > self.last;
         if is_pending {
             self.outcomes.set_attempted(count);
@@ -390,12 +420,13 @@ impl Record {
     }
 
     /// Returns the distance by which the record is ahead of `now`, if that is too long to wait.
-    pub(super) fn excessive_lead(&self, now: u64) -> Option<u64> {
-        self.last.checked_sub(now).filter(|lead| *lead > WAIT_MAX_MS)
+    pub(super) fn too_far_ahead_by(&self, now: u64) -> Option<u64> {
+        self.last.checked_sub(now).filter(|distance| *distance > WAIT_MAX_MS)
     }
 
     /// Returns whether the record keeps the schedule from running some of its coming times, so that
-    /// the `next` run is later than it should be. The clocks of two leaders may differ a little.
+    /// the `next` run is later than it should be. Times within the next minute do not count,
+    /// because the clocks of two leaders may differ a little.
     pub(super) fn omits_coming_times(schedule: &Schedule, next: Option<u64>, now: u64) -> bool {
         let expected = schedule.peek(now.saturating_add(LEAP_MS));
         expected.is_some_and(|expected| next.is_none_or(|next| next > expected))
@@ -417,6 +448,8 @@ impl Record {
     fn rewind(&mut self, is_at_most_once: bool, now: u64, is_confirmed: bool) {
         let is_in_gap = self.gap.contains(&now);
         let is_leap_recent = self.last.saturating_sub(self.gap.end) < RECENT_MS;
+        // Either two machines agree on `now`, or `now` undoes a leap that this schedule has just
+        // made.
         let is_record_wrong = is_confirmed || (is_in_gap && is_leap_recent);
         // Within the gap, the rewinds omit every time that has run. Elsewhere a run could repeat.
         let may_repeat_run = is_at_most_once && !is_in_gap;
@@ -427,6 +460,7 @@ impl Record {
         // No later rewind can reach the times before the gap.
         self.rewinds.retain(|earlier| earlier.reached > self.gap.start);
         if !is_at_most_once {
+            // No time is omitted, so one rewind with the furthest position is enough.
             let earlier = self.rewinds.drain(..).map(|earlier| earlier.reached);
             let reached = earlier.fold(self.last, u64::max);
             self.rewinds.push(Rewind { omit_after: reached, reached });
@@ -434,9 +468,12 @@ impl Record {
             // Merging this rewind with an earlier one would also omit all times between the two.
             self.rewinds.push(Rewind { omit_after: self.gap.end, reached: self.last });
         } else {
+            // Another period of early runs cannot be remembered, and so could be repeated.
             return;
         }
+        debug_assert!(self.rewinds.len() <= REWINDS_MAX, "the notes could not be parsed again");
 
+        // The part of the gap before `now` has still not run, and allows another rewind.
         self.gap = if is_in_gap { self.gap.start..now } else { 0..0 };
         self.last = now;
         self.outcomes.set_back(now);
@@ -447,6 +484,8 @@ impl Record {
     /// Moves past the next due time, and lists the times that follow it.
     fn pass(&mut self, schedule: &Schedule, due: u64, fate: Fate) {
         assert!(self.is_next(due), "due times are run in order");
+        // With no change in progress, this is a time of the current schedule, which has thus been
+        // tried.
         if self.changed_at.is_none() {
             self.outcomes.is_change_untried = false;
         }
@@ -457,7 +496,7 @@ impl Record {
     /// Moves forward to `time` without running anything, and records a leap as the gap.
     fn skip_to(&mut self, schedule: &Schedule, time: u64, outcome: ScheduleOutcome) {
         if self.gap.end == self.last {
-            // Nothing has run since the last leap.
+            // Nothing has run since the last leap, so its gap grows.
             self.gap.end = self.last.max(time);
         } else if time.saturating_sub(self.last) >= LEAP_MS {
             self.gap = self.last..time;
@@ -482,8 +521,9 @@ impl Record {
                 self.upcoming.retain(|due| *due > limit);
             }
         }
+        // The attempted time has its outcome now, so its count is no longer needed.
         if attempted.due <= self.last {
-            self.outcomes.set_attempted(Count::default());
+            self.outcomes.set_attempted(AttemptCount::default());
         }
     }
 
@@ -536,6 +576,7 @@ impl Record {
         let last = listed.next_back().or(first);
         let listed_until = last.unwrap_or(self.last);
 
+        // Find the due times up to `limit` that the list does not have.
         let is_before_change = self.changed_at.is_some_and(|changed_at| limit <= changed_at);
         let unlisted = if self.upcoming.back().is_some_and(|due| *due >= limit) {
             // The list reaches the limit, so it has all times.
@@ -546,12 +587,15 @@ impl Record {
             // This instance does not have the old schedule, so it can only name the period.
             Some(listed_until + 1..=limit)
         } else if self.outcomes.is_rollback {
+            // The schedule that is being replaced has made no run, so all times of the restored one
+            // are missed.
             schedule.times_between(listed_until, limit)
         } else if self.outcomes.has_dropped_run {
             // That run has the last time of the new schedule before the change.
             let passed = schedule.times_between(listed_until, self.changed_at?);
             passed.map(|times| *times.end()).filter(|due| *due <= limit).map(|due| due..=due)
         } else {
+            // Before the change, only the listed times of the old schedule were due.
             None
         };
 
@@ -565,6 +609,7 @@ impl Record {
     /// a schedule may have changed its answers.
     fn list_upcoming(&mut self, schedule: &Schedule) {
         if let Some(changed_at) = self.changed_at {
+            // The overdue times of the old schedule run first. After them, the change is complete.
             if !self.upcoming.is_empty() {
                 return;
             }
@@ -620,6 +665,7 @@ impl Record {
 }
 
 impl Rewind {
+    /// Returns whether `due` has run early, and must not run again.
     fn omits(self, due: u64) -> bool {
         self.omit_after < due && due <= self.reached
     }
@@ -674,7 +720,8 @@ pub(super) fn listed_times(notes: &[u8]) -> Vec<u64> {
 }
 
 const MARKER: &str = "quorate:times ";
-/// The most overdue times of an old schedule that are still run after a change.
+/// The most times that the record lists, and so the most overdue times of an old schedule that are
+/// still run after a change.
 const UPCOMING_MAX: usize = 16;
 /// An at-most-once schedule with this many periods of early runs is not set back again.
 const REWINDS_MAX: usize = 16;

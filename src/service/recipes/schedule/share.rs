@@ -1,7 +1,9 @@
 //! The rule for when a handover is worth its writes (docs/design/schedules.md, "Terms and turns").
 //!
 //! A leadership is a *turn*. It is over after a number of runs, or an amount of time in runs. It
-//! ends early if its host leads more than its *share* of the schedules that it takes part in.
+//! ends early if its host leads more than its *share* of the schedules that it takes part in, which
+//! is their number divided by the number of candidates. A *call* is one call of
+//! `Service::schedule`.
 //!
 //! A schedule is *heavy* if its last run has taken a whole turn. Heavy schedules have a share of
 //! their own, so that short jobs do not count as a balance for them.
@@ -15,13 +17,14 @@ use crate::client::{Client, state::services::ScheduleCounts};
 /// Counts one call of `schedule` among those of its host, until it is dropped.
 pub(super) struct Share {
     client: Client,
-    standing: Mutex<Standing>,
+    state: Mutex<CallState>,
+    /// The last time that this call has ended a turn early, which limits how often it does so.
     last_early_handover: Mutex<Option<EarlyHandover>>,
 }
 
 /// The counts of its host in which a call is included, beside [`ScheduleCounts::calls`].
 #[derive(Clone, Copy, Default)]
-struct Standing {
+struct CallState {
     leads: bool,
     is_heavy: bool,
 }
@@ -39,6 +42,7 @@ struct EarlyHandover {
 pub(super) struct Turn<'a> {
     share: &'a Share,
     runs: u64,
+    /// The total duration of the runs.
     run_time: Duration,
 }
 
@@ -46,7 +50,7 @@ impl Share {
     pub(super) fn new(client: &Client) -> Self {
         let share = Self {
             client: client.clone(),
-            standing: Mutex::default(),
+            state: Mutex::default(),
             last_early_handover: Mutex::new(None),
         };
         share.counts().lock().calls += 1;
@@ -58,29 +62,29 @@ impl Share {
         Turn { share: self, runs: 0, run_time: Duration::ZERO }
     }
 
-    /// Notes the length of the last run, on whichever instance it took place.
+    /// Notes whether the last run was long, on whichever instance it took place.
     pub(super) fn set_heavy(&self, is_heavy: bool) {
-        self.recount(&mut self.counts().lock(), |standing| standing.is_heavy = is_heavy);
+        self.recount(&mut self.counts().lock(), |state| state.is_heavy = is_heavy);
     }
 
     pub(super) fn is_heavy(&self) -> bool {
-        self.standing.lock().is_heavy
+        self.state.lock().is_heavy
     }
 
     fn set_leads(&self, leads: bool) {
-        self.recount(&mut self.counts().lock(), |standing| standing.leads = leads);
+        self.recount(&mut self.counts().lock(), |state| state.leads = leads);
     }
 
-    /// Changes the standing of this call, and the `counts` of its host with it.
-    fn recount(&self, counts: &mut ScheduleCounts, change: impl FnOnce(&mut Standing)) {
-        let mut standing = self.standing.lock();
-        counts.leaders -= usize::from(standing.leads);
-        counts.heavy_calls -= usize::from(standing.is_heavy);
-        counts.heavy_leaders -= usize::from(standing.leads && standing.is_heavy);
-        change(&mut standing);
-        counts.leaders += usize::from(standing.leads);
-        counts.heavy_calls += usize::from(standing.is_heavy);
-        counts.heavy_leaders += usize::from(standing.leads && standing.is_heavy);
+    /// Changes the state of this call, and the `counts` of its host with it.
+    fn recount(&self, counts: &mut ScheduleCounts, change: impl FnOnce(&mut CallState)) {
+        let mut state = self.state.lock();
+        counts.leaders -= usize::from(state.leads);
+        counts.heavy_calls -= usize::from(state.is_heavy);
+        counts.heavy_leaders -= usize::from(state.leads && state.is_heavy);
+        change(&mut state);
+        counts.leaders += usize::from(state.leads);
+        counts.heavy_calls += usize::from(state.is_heavy);
+        counts.heavy_leaders += usize::from(state.leads && state.is_heavy);
     }
 
     fn counts(&self) -> &Mutex<ScheduleCounts> {
@@ -92,6 +96,8 @@ impl Drop for Share {
     fn drop(&mut self) {
         self.set_heavy(false);
         let shared = self.client.shared();
+        // With an anchor, the next cluster reports the due times from this moment on as lost. No
+        // run starts once a shutdown has begun, so that time counts if there is one.
         let stopped_at = shared.services.shutdown_began_at().unwrap_or_else(|| shared.clock.wall());
         let mut counts = self.counts().lock();
         counts.calls -= 1;
@@ -114,22 +120,24 @@ impl Turn<'_> {
     /// If so, this turn stops counting as a leadership of its host at once. Otherwise all schedules
     /// that are due together would see the same excess, and all would leave.
     pub(super) fn begin_handover(&mut self, candidates: usize) -> bool {
-        // Early handovers are limited, because instances that run different schedules may all be
-        // above their shares for ever.
+        // Early handovers are limited to one in `TURN_RUNS` runs, unless the candidates have
+        // changed. Instances that run different schedules may otherwise all be above their shares
+        // for ever.
         let last = *self.share.last_early_handover.lock();
         let may_end_early =
             last.is_none_or(|last| last.runs >= TURN_RUNS || last.candidates != candidates);
 
         let mut counts = self.share.counts().lock();
         let ends = if self.share.is_heavy() && counts.heavy_calls > 1 {
-            // If each left after its turn, all would move to the same successor together.
+            // Each run of a heavy schedule ends its turn. If all left for that reason, they would
+            // move to the same successor together, so only their share counts.
             counts.heavy_leaders > counts.heavy_calls.div_ceil(candidates.max(1))
         } else {
             let has_excess = counts.leaders > counts.calls.div_ceil(candidates.max(1));
             self.is_over() || (has_excess && may_end_early)
         };
         if ends {
-            self.share.recount(&mut counts, |standing| standing.leads = false);
+            self.share.recount(&mut counts, |state| state.leads = false);
         }
         ends
     }

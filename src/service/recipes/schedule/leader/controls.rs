@@ -1,4 +1,10 @@
 //! A leader's view of the commands, and its requested runs (docs/design/schedules.md, "Control").
+//!
+//! An operator gives a *command* by writing a znode: a pause, a resumption, or a request for a run.
+//! The *leader* is the instance that has won the schedule's election, and its *record* is the
+//! stored progress of the schedule. A requested run is recorded as the *open run* before it starts,
+//! in the transaction that deletes its request, so that no successor repeats it. Times without a
+//! unit are in milliseconds since the Unix epoch.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,7 +14,8 @@ use futures_util::future::try_join3;
 use slog::{info, warn};
 
 use super::{
-    Attempt, Count, Leader, OpenRun, ScheduleOutcome, Scheduler, parse_request, runs::Occasion,
+    AttemptCount, Leader, OpenRun, RunAttempt, ScheduleOutcome, Scheduler, parse_request,
+    runs::Occasion,
 };
 use crate::{
     client::Error,
@@ -25,6 +32,7 @@ use crate::{
 
 /// The followed values of the znodes through which an operator controls the schedule.
 pub(in crate::service::recipes::schedule) struct Controls {
+    /// A pause, or a resumption that the leader has yet to carry out.
     pub(super) paused: Followed<Option<Bytes>>,
     /// A request for a run now.
     request: Followed<Option<Bytes>>,
@@ -33,7 +41,7 @@ pub(in crate::service::recipes::schedule) struct Controls {
 }
 
 /// A request for a run.
-pub(super) struct Request {
+pub(super) struct RunRequest {
     path: Path,
     stat: Stat,
     /// The time to pass to the job, or `None` if the data of the request is invalid.
@@ -42,6 +50,7 @@ pub(super) struct Request {
 
 /// A command that the leader has failed to delete.
 pub(super) struct Undeletable {
+    /// The version of the command. One that is written again gets another try.
     pub(super) mzxid: Zxid,
     /// The time at which the leader last found that it cannot delete the command.
     checked_at: Duration,
@@ -62,8 +71,8 @@ impl Controls {
         Ok(Self { paused, request, rerun })
     }
 
-    /// Finds the end of a pause that an ACL has hidden, and never completes. A schedule that is not
-    /// paused costs no read.
+    /// Reads the znode of a pause periodically, because an ACL can hide the event of its end. Never
+    /// completes. A schedule that is not paused costs no read.
     pub(in crate::service::recipes::schedule) async fn recheck<T>(
         &self,
         scheduler: &Scheduler,
@@ -76,6 +85,7 @@ impl Controls {
         recheck(service.client(), REST_INTERVAL, subjects, |error| retrier.report(error)).await
     }
 
+    /// Waits for a change of any command.
     pub(super) async fn changed(&self) -> Result<(), Error> {
         or(self.paused.changed(), or(self.request.changed(), self.rerun.changed())).await.map(drop)
     }
@@ -83,7 +93,7 @@ impl Controls {
 
 impl Leader<'_> {
     /// Returns a request for a run, if there is one.
-    pub(super) async fn find_request(&mut self) -> Result<Option<Request>, Error> {
+    pub(super) async fn find_request(&mut self) -> Result<Option<RunRequest>, Error> {
         let Scheduler { service, paths, .. } = self.scheduler;
         let Controls { request, rerun, .. } = self.controls;
         for (followed, path) in [(request, &paths.request), (rerun, &paths.rerun)] {
@@ -97,7 +107,7 @@ impl Leader<'_> {
             }
             let is_for_now = *path == paths.request;
             let due = if is_for_now { Some(self.modified_at(&stat)) } else { parse_request(&data) };
-            return Ok(Some(Request { path: path.clone(), stat, due }));
+            return Ok(Some(RunRequest { path: path.clone(), stat, due }));
         }
         Ok(None)
     }
@@ -117,22 +127,26 @@ impl Leader<'_> {
         // `max_delay`. This transaction has no effect: if the first delete works, the second fails.
         let delete = Op::Delete { path: path.clone(), version: None };
         let result = self.guard.term().txn(Txn::all([delete.clone(), delete])).await;
-        // Counted from its start, a check that outlasts the interval would precede every run.
+        // The interval counts from the end of the check. Otherwise a check that takes longer than
+        // the interval would precede every run.
         command.checked_at = self.scheduler.service.now();
-        !result.is_err_and(|error| matches!(error.op_cause(), Some(OpError::NoNode { .. })))
+        let first_delete_worked =
+            result.is_err_and(|error| matches!(error.op_cause(), Some(OpError::NoNode { .. })));
+        !first_delete_worked
     }
 
     /// Gives a requested run its one attempt. Returns whether this instance can go on.
     pub(super) async fn run_requested<J: Future<Output = ()>>(
         &mut self,
-        request: Request,
+        request: RunRequest,
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, path, supervisor, .. } = self.scheduler;
+        // A shutdown waits for the run, for up to its notice.
         let _running = service.inner.shutdown.delay_for_run(schedule.notice)?;
         self.save_losses().await?;
 
-        let before = self.record.clone();
+        let record_before = self.record.clone();
         let now = self.clock.now();
         let outcomes = &mut self.record.outcomes;
         outcomes.open = request.due.map(|due| OpenRun { due, is_requested: true, since: now });
@@ -140,7 +154,7 @@ impl Leader<'_> {
             // The request is from before a restore, and may have run after the backup was taken.
             outcomes.close(ScheduleOutcome::Unknown);
         } else if request.due.is_some_and(|due| due > now.saturating_add(REQUEST_AHEAD_MAX_MS)) {
-            // The clock of the caller is wrong.
+            // The requested time is in the future, so the caller's clock is wrong.
             outcomes.close(ScheduleOutcome::Missed);
         }
 
@@ -148,7 +162,7 @@ impl Leader<'_> {
             self.save().await?;
         } else if !self.save_and_delete(&request.path, &request.stat).await? {
             // A request that cannot be deleted is not run, or each later leader would run it again.
-            self.record = before;
+            self.record = record_before;
             return Ok(true);
         }
         if request.due.is_none() {
@@ -160,8 +174,9 @@ impl Leader<'_> {
         let Some(OpenRun { due, .. }) = self.record.outcomes.open else { return Ok(true) };
         info!(self.guard.term().logger(), "starting a requested run";
             "path" => %path, "due_ms" => due);
-        let count = Count { due, started: 1 };
-        let attempt = supervisor.clone().map(|supervisor| Attempt {
+        let count = AttemptCount { due, started: 1 };
+        // A requested run is never repeated, whatever the schedule does with its due times.
+        let attempt = supervisor.clone().map(|supervisor| RunAttempt {
             supervisor,
             count,
             is_at_most_once: true,

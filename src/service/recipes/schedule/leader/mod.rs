@@ -10,6 +10,11 @@
 //! - `retries` counts the attempts, and delays the next one.
 //! - `storage` writes the record.
 //! - `turns` decides when another instance takes over.
+//!
+//! The *record* is the stored progress of the schedule, and a *loss* is a due time with another
+//! outcome than `Done`. The *witnesses* are the candidates that the leader asks for their time.
+//! Times in a `u64` are in milliseconds since the Unix epoch by the agreed clock, and those in a
+//! `Duration` are on the monotonic clock.
 
 mod controls;
 mod pausing;
@@ -31,14 +36,14 @@ use slog::warn;
 
 pub(super) use self::controls::Controls;
 use self::{
-    controls::{Request, Undeletable},
+    controls::{RunRequest, Undeletable},
     pausing::Pausing,
     retries::Backoff,
     takeover::{Takeover, read_downtime},
 };
 use super::{
     ScheduleOutcome, Scheduler, as_millis,
-    attempts::{Attempt, Count, end_of_last_attempt},
+    attempts::{AttemptCount, RunAttempt, end_of_last_attempt},
     candidates::Candidates,
     clock::{self, Clock, Readings, Verdict},
     control::parse_request,
@@ -71,16 +76,18 @@ pub(super) struct Leader<'a> {
     clock: &'a mut Clock,
     candidates: &'a Candidates,
     controls: &'a Controls,
+    /// The claim on the leadership. Its term fences all writes of the record.
     guard: &'a Arc<JobGuard>,
+    /// The list of recent runs, for the operator.
     history: Arc<History>,
     record: Record,
-    /// The values of the record's znodes, as last read or written. `None` means that the znode does
-    /// not exist.
+    /// The value of the znode `last`, as last read or written. The next three fields are the same
+    /// for the other znodes of the record, and are `None` if the znode does not exist.
     stored_last: u64,
     stored_notes: Option<Bytes>,
     stored_outcomes: Option<Bytes>,
-    stored_attempts: Option<Count>,
-    /// Whether the znode that stands for the latest attempt exists. See [`Count::parse`].
+    stored_attempts: Option<AttemptCount>,
+    /// Whether the znode that stands for the latest attempt exists. See [`AttemptCount::parse`].
     has_latest_attempt: bool,
     /// Whether the record may lack runs, because it is from before a restore, a rescue or the loss
     /// of all instances.
@@ -88,7 +95,8 @@ pub(super) struct Leader<'a> {
     /// The zxid of the last write to the leader's own znode, which fences the next run.
     fence_zxid: Zxid,
     /// The fencing token of the next run. It is `None` before the first write. It is neither set
-    /// nor raised while a 0.3 instance is a candidate, because that would issue a lower token.
+    /// nor raised while an instance of release 0.3 is a candidate, because that would later issue a
+    /// lower token.
     token: Option<Zxid>,
     /// The time of the last comparison of clocks.
     compared_at: Duration,
@@ -96,6 +104,7 @@ pub(super) struct Leader<'a> {
     asked: Vec<Path>,
     /// The time at which this leader began, or last looked for a successor.
     tenure_began_at: Duration,
+    /// Counts the runs of this leadership, which decide when it is over.
     turn: Turn<'a>,
     /// An operator's commands that this leader has failed to delete, and now ignores.
     undeletable_commands: SmallMap<Path, Undeletable>,
@@ -105,6 +114,7 @@ pub(super) struct Leader<'a> {
     /// The time at which an earlier leader's last attempt at the next due time ended, or began if
     /// its end is unknown. The delay before the next attempt is counted from then.
     inherited_attempt_at: Option<u64>,
+    /// The wait before the next attempt at a time that has failed.
     backoff: Option<Backoff>,
     /// Whether the record made the schedule omit times at the last check. The warning is logged
     /// only when this becomes true.
@@ -116,7 +126,7 @@ enum Next {
     /// This time is due.
     Due(u64),
     /// An operator has requested a run.
-    Requested(Request),
+    Requested(RunRequest),
     /// Another instance should make the next attempt.
     Handover,
 }
@@ -142,12 +152,14 @@ impl<'a> Leader<'a> {
             inner.read(paths.last.clone()),
             inner.read(paths.notes.clone()),
             inner.read(paths.outcomes.clone()),
-            inner.read(scheduler.attempts.clone()),
+            inner.read(scheduler.attempts_path.clone()),
             runs,
         );
         let (last, notes, outcomes, attempts, runs) = reads.await?;
 
         let leadership = guard.term().clone();
+        // The schedule was deleted. `PlaceLost` is transient, and the next campaign creates it
+        // again.
         let (data, stat) = last.ok_or(Error::PlaceLost)?;
         let bytes = data[..].try_into();
         let bytes = bytes.map_err(|_| conflict(&paths.last, &data, "a time of 8 bytes"))?;
@@ -167,11 +179,14 @@ impl<'a> Leader<'a> {
         }
 
         let is_unwritten = stat.version == 0 && stored_notes.is_none();
+        // A new record continues from the position that the anchor has kept of a lost tree, if any.
         let inheritance = if is_unwritten { scheduler.read_inheritance().await? } else { None };
+        // A restore makes zxids jump, so a token far above the last write of the record reveals
+        // one.
         let is_in_doubt = may_have_been_restored(stat.mzxid, guard.term().token())
             || inheritance.as_ref().is_some_and(|inheritance| !inheritance.is_exact);
         let is_restored = is_in_doubt && !Mutant::RepeatsAfterRestore.active();
-        // A restored record may have had leaders whose writes are lost.
+        // A restored record that looks unwritten may have had leaders whose writes are lost.
         let is_first = is_unwritten && !is_restored && inheritance.is_none();
         let takeover = Takeover {
             is_first,
@@ -196,7 +211,7 @@ impl<'a> Leader<'a> {
             stored_outcomes,
             stored_attempts: attempts
                 .as_ref()
-                .map(|(data, _)| Count::parse(data, has_latest_attempt)),
+                .map(|(data, _)| AttemptCount::parse(data, has_latest_attempt)),
             has_latest_attempt,
             is_restored,
             tenure_began_at: scheduler.service.now(),
@@ -223,8 +238,9 @@ impl<'a> Leader<'a> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<(), Error> {
         let scheduler = self.scheduler;
-        // An instance of release 0.3 that took over later would have a lower token than the runs
-        // before it. It therefore goes first.
+        // A candidate of release 0.3 uses the czxid of its znode as its token, which would be lower
+        // than those of the runs that this leader makes. This leader therefore resigns, and queues
+        // behind it.
         if self.candidates.has_release_0_3() {
             return Ok(());
         }
@@ -234,6 +250,8 @@ impl<'a> Leader<'a> {
         }
         self.resume_backoff();
 
+        // There is no token if the agreement was interrupted, or a candidate of release 0.3 has
+        // joined. Each wait below ends with `Err` when this instance must resign.
         while self.token.is_some() {
             let Ok(next) = self.wait_until_due().until(scheduler.must_resign()).await else {
                 break;
@@ -264,17 +282,17 @@ impl<'a> Leader<'a> {
         let schedule = &self.scheduler.schedule;
         // The time that is being waited for. It is not chosen again after each sleep, because
         // oversleeping by a moment must not skip it for being later than `max_delay`.
-        let mut due = None;
+        let mut awaited = None;
         loop {
             if self.must_compare_clocks() {
                 self.agree_on_time().await?;
-                due = None;
+                awaited = None;
             }
             if let Some(request) = self.find_request().await? {
                 return Ok(Next::Requested(request));
             }
             if self.check_pause().await? {
-                due = None;
+                awaited = None;
                 // The run that would have reported skipped times does not take place.
                 self.save_losses().await?;
                 self.sleep(SLEEP_MAX).await?;
@@ -282,11 +300,13 @@ impl<'a> Leader<'a> {
             }
 
             let now = self.clock.now();
+            // The times up to `oldest` are too late to run.
             let oldest = now.saturating_sub(as_millis(schedule.max_delay));
+            // After a write, the time and the commands may have changed, so start over.
             if self.skip_pauses(oldest, now).await? {
                 continue;
             }
-            let next = match due {
+            let next = match awaited {
                 // The end of a pause may have skipped the time that was being waited for.
                 Some(due) if self.record.is_next(due) => Some(due),
                 Some(_) | None => self.choose_next_due(oldest, now)?,
@@ -301,13 +321,14 @@ impl<'a> Leader<'a> {
                         return Ok(Next::Due(next));
                     }
                     // The time may pass its `max_delay` during the wait, so it is chosen again.
-                    due = None;
+                    awaited = None;
                     remaining
                 }
                 Some(next) => {
-                    due = Some(next);
+                    awaited = Some(next);
                     Duration::from_millis(next - now)
                 }
+                // The times have ended, but the application's function may yield more later.
                 None => SLEEP_MAX,
             };
 
@@ -315,7 +336,7 @@ impl<'a> Leader<'a> {
             // An at-most-once run begins with a write, though. If writes are slow, another one just
             // before it would delay the run, and so make the schedule miss the following time.
             let write_time = self.scheduler.service.client().shared().write_latency.allowance(1);
-            let is_saved_soon = schedule.is_at_most_once && due.is_some() && wait < write_time;
+            let is_saved_soon = schedule.is_at_most_once && awaited.is_some() && wait < write_time;
             if self.record.outcomes.has_unreported() && !is_saved_soon {
                 self.save().await?;
                 continue;
@@ -340,7 +361,7 @@ impl<'a> Leader<'a> {
         Ok(next)
     }
 
-    /// Sleeps, unless an operator intervenes.
+    /// Sleeps, but wakes early if an operator gives a command.
     async fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let (Ok(result) | Err(result)) =
             self.scheduler.service.sleep(duration).until(self.controls.changed()).await;
@@ -350,9 +371,13 @@ impl<'a> Leader<'a> {
     /// Returns whether the last comparison of clocks may no longer be valid.
     fn must_compare_clocks(&self) -> bool {
         let is_stale = self.scheduler.service.now() >= self.compared_at + COMPARISON_INTERVAL;
-        self.clock.has_stepped()
-            || (is_stale && !self.clock.is_own())
-            || (!self.clock.verdict().is_confirmed && self.has_new_witness())
+        // The clock of another machine may have been corrected since it was asked.
+        let must_ask_again = is_stale && !self.clock.is_own();
+        if self.clock.has_stepped() || must_ask_again {
+            return true;
+        }
+        // A new witness may confirm or refute a time on which no two machines have agreed.
+        !self.clock.verdict().is_confirmed && self.has_new_witness()
     }
 
     /// Returns whether a candidate can be asked that the last comparison did not include.
@@ -385,7 +410,7 @@ impl<'a> Leader<'a> {
         if self.record.correct(schedule, now, step, verdict.is_confirmed) {
             self.scheduler.meter.increment(&SKIPS);
         }
-        if let Some(ahead) = self.record.excessive_lead(now) {
+        if let Some(ahead) = self.record.too_far_ahead_by(now) {
             return Err(Error::Conflict {
                 path: self.scheduler.paths.last.clone(),
                 found: format!("a last run {} s in the future", ahead / 1_000),
@@ -425,7 +450,7 @@ impl<'a> Leader<'a> {
         let service = &self.scheduler.service;
         let end = service.now() + GLITCH_MAX;
         while service.now() < end {
-            service.sleep(GLITCH_MAX / 16).await?;
+            service.sleep(GLITCH_MAX / GLITCH_SAMPLES).await?;
             if !clock::agree(clock::own_offset(service), offset) {
                 return Ok(false);
             }
@@ -438,6 +463,7 @@ impl<'a> Leader<'a> {
     async fn read_clocks(&mut self) -> Result<Readings, Error> {
         let service = &self.scheduler.service;
         let (question, data) = self.candidates.question();
+        // The question goes into the leader's znode, which all candidates follow.
         let stat = self.write(Txn::all([self.set_own_data(data)])).await?;
         // The Raft leader has dated the write. If the application drives its host, it may have no
         // wall clock.
@@ -460,6 +486,7 @@ impl<'a> Leader<'a> {
             readings.witnesses = offsets.values().copied().collect();
             let is_complete = answers.iter().all(|(_, time)| time.is_some());
             self.asked = answers.into_iter().map(|(witness, _)| witness).collect();
+            // The leader votes too.
             let voters = self.asked.len() + 1;
             if is_complete || readings.majority().is_some_and(|(_, votes)| 2 * votes > voters) {
                 break;
@@ -493,5 +520,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// The time for which a surprising reading must last before the schedule acts on it.
 const GLITCH_MAX: Duration = Duration::from_secs(4);
+/// The number of times that the clock is read during [`GLITCH_MAX`].
+const GLITCH_SAMPLES: u32 = 16;
 /// The interval at which a leader whose clock was outvoted asks again.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);

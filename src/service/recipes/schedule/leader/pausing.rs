@@ -2,6 +2,12 @@
 //!
 //! Times that were due before a pause still run after it. A resumption therefore stays in its znode
 //! until the record has reached the pause, and has skipped it.
+//!
+//! The *leader* is the instance that has won the schedule's election, and its *record* is the
+//! stored progress of the schedule. The znode `paused` has the operator's latest *command*, a pause
+//! or a resumption. A separate *list* ([`Pauses`]) has the start and end of each pause. The Raft
+//! leader dates the commands, so the leader *converts* those dates to the schedule's clock. Times
+//! without a unit are in milliseconds since the Unix epoch.
 
 use slog::info;
 
@@ -16,15 +22,17 @@ use crate::{
 /// A leader's knowledge of the pauses.
 #[derive(Default)]
 pub(super) struct Pausing {
+    /// The latest read of the command, which holds until the followed value changes.
     check: Option<PauseCheck>,
     /// The leader's own copy of the list, because a quota or an ACL may refuse the stored one.
     pauses: Pauses,
     /// The stat of a resumption whose pauses the record has yet to pass.
     resumption: Option<Stat>,
-    /// The latest time at which this leader has found the schedule not to be paused.
+    /// The latest time at which this leader has found the schedule not to be paused. No new pause
+    /// can have started before it.
     running_at: u64,
     /// The zxid at which an earlier leader has last counted an attempt.
-    pub(super) inherited_attempt: Option<Zxid>,
+    pub(super) inherited_attempt_zxid: Option<Zxid>,
 }
 
 /// The result of the latest read of the znode that pauses the schedule.
@@ -36,7 +44,8 @@ struct PauseCheck {
 }
 
 impl Pausing {
-    /// Makes the leader read the pauses again, because they may now lie in the future.
+    /// Makes the leader read the pauses again after a change of its clock, because they may now lie
+    /// in the future.
     pub(super) fn note_new_time(&mut self) {
         self.check = None;
     }
@@ -67,7 +76,7 @@ impl Leader<'_> {
     /// Skips the pauses that the record has reached, and deletes the resumption after the last.
     /// Returns whether it has waited for a write. The times up to `oldest` are too late to run.
     pub(super) async fn skip_pauses(&mut self, oldest: u64, now: u64) -> Result<bool, Error> {
-        let Scheduler { paths, pauses, schedule, .. } = self.scheduler;
+        let Scheduler { paths, pauses_path, schedule, .. } = self.scheduler;
         let Some(stat) = self.pausing.resumption else { return Ok(false) };
         if !self.record.skip_pauses(schedule, &self.pausing.pauses.ended(), oldest, now)? {
             return Ok(false);
@@ -75,10 +84,12 @@ impl Leader<'_> {
 
         self.pausing.resumption = None;
         if self.save_and_delete(&paths.paused, &stat).await? {
-            let delete = Txn::new(Op::Delete { path: pauses.clone(), version: None });
-            // If this fails, the list is void, and the next pause replaces it.
+            let delete = Txn::new(Op::Delete { path: pauses_path.clone(), version: None });
+            // The guard keeps the list if a new pause has begun. If the delete fails, the list is
+            // void without its command, and the next pause replaces it.
             drop(self.guard.term().txn(delete.guard(unchanged(&paths.paused, None))));
         } else {
+            // The resumption cannot be deleted, but the skipped times must still be stored.
             self.save().await?;
         }
         Ok(true)
@@ -91,7 +102,8 @@ impl Leader<'_> {
         let (command, stat) = match service.inner.read(paths.paused.clone()).await {
             Ok(Some(znode)) => znode,
             Ok(None) => return Ok(false),
-            // The pause may be over, but running the job during a pause could do more harm.
+            // An ACL hides the command. The pause may be over, but running the job during a pause
+            // could do more harm than staying paused.
             Err(error) if matches!(error.op_cause(), Some(OpError::NoAuth { .. })) => {
                 retrier.report(&error);
                 return Ok(true);
@@ -113,27 +125,30 @@ impl Leader<'_> {
 
     /// Adds a command to the list of pauses, dates it, and stores the list for later leaders.
     async fn update_pauses(&mut self, command: &[u8], stat: &Stat) -> Result<(), Error> {
-        let Scheduler { service, path, paths, pauses: list, schedule, .. } = self.scheduler;
-        let stored = match service.inner.read(list.clone()).await {
+        let Scheduler { service, path, paths, pauses_path, schedule, .. } = self.scheduler;
+        let stored = match service.inner.read(pauses_path.clone()).await {
             // The schedule can do without the list, so its ACL must not stop the schedule.
             Err(error) if error.op().is_some() => None,
             read => read?,
         };
-        let mut pauses = match stored.as_ref().and_then(|(data, at)| Pauses::from_znode(data, at)) {
-            Some(pauses) if pauses.is_newer_than(&self.pausing.pauses) => pauses,
-            Some(_) | None => self.pausing.pauses.clone(),
-        };
-        let before = pauses.clone();
+        let mut pauses =
+            match stored.as_ref().and_then(|(data, stat)| Pauses::from_znode(data, stat)) {
+                Some(pauses) if pauses.is_newer_than(&self.pausing.pauses) => pauses,
+                Some(_) | None => self.pausing.pauses.clone(),
+            };
+        let pauses_before = pauses.clone();
         pauses.add(command, stat);
 
         let skew = if pauses.is_converted() { 0 } else { self.measure_skew().await? };
-        if pauses.convert(skew, self.pausing.running_at, self.clock.now()) {
+        let has_new_resumption = pauses.convert(skew, self.pausing.running_at, self.clock.now());
+        if has_new_resumption {
             let until = pauses.ended().last().map_or(0, |pause| pause.end);
             info!(self.guard.term().logger(), "a schedule resumes";
                 "path" => %path, "until_ms" => until);
-            // If the list could not be stored, an earlier leader may have obeyed this resumption
-            // already. A time that has begun to fail since then keeps its attempts.
-            let is_obeyed = self.pausing.inherited_attempt > Some(stat.mzxid);
+            // A resumption gives up a due time that was failing before the pause. But if the list
+            // could not be stored, an earlier leader may have obeyed this resumption already. An
+            // attempt that was counted after it shows that, and its time keeps its attempts.
+            let is_obeyed = self.pausing.inherited_attempt_zxid > Some(stat.mzxid);
             let failing = if is_obeyed { None } else { self.record.failing_time() };
             if let Some(due) = failing.filter(|due| *due <= until) {
                 self.record.skip_pause(schedule, due);
@@ -142,9 +157,9 @@ impl Leader<'_> {
             }
         }
 
-        if pauses != before {
+        if pauses != pauses_before {
             pauses.remove_passed(self.stored_last);
-            let write = Txn::new(put(list, pauses.encode(), stored.is_some()));
+            let write = Txn::new(put(pauses_path, pauses.encode(), stored.is_some()));
             // If this fails, a successor dates the commands again.
             drop(self.guard.term().txn(write.guard(unchanged(&paths.paused, Some(stat.mzxid)))));
         }
@@ -152,15 +167,18 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Returns the least distance by which the schedule's clock is ahead of the Raft leader's.
+    /// Returns the distance by which the schedule's clock is ahead of the Raft leader's, in
+    /// milliseconds. It makes a write, which the Raft leader dates.
     async fn measure_skew(&mut self) -> Result<i128, Error> {
-        let before = self.clock.now();
+        let sent_at = self.clock.now();
         let stat = self.write(Txn::all([self.set_own_data(self.candidates.data())])).await?;
         if stat.mtime_ms == 0 {
             // The Raft leader has no wall clock.
             return Ok(0);
         }
-        let written_at = stat.mtime_ms.max(before).min(self.clock.now());
+        // The write took place between `sent_at` and now. Assume the moment that gives the smallest
+        // skew, which is 0 if the clocks agree.
+        let written_at = stat.mtime_ms.max(sent_at).min(self.clock.now());
         Ok(i128::from(written_at) - i128::from(stat.mtime_ms))
     }
 }

@@ -1,11 +1,17 @@
 //! How a leader counts the attempts at a due time, and delays the next one
 //! (docs/design/schedules.md, "Attempts").
+//!
+//! Under a failure *policy*, the attempts at an at-least-once time are counted in a znode, so that
+//! the limit holds across leaders and crashes. The latest attempt is a child of that znode, so that
+//! a deletion can take it back. The *outcomes* note the attempt too, with or without a policy,
+//! because a time that has started must not be reported as missed. Times in a `u64` are in
+//! milliseconds since the Unix epoch.
 
 use std::{thread, time::Duration};
 
 use bytes::Bytes;
 
-use super::{ANSWER_MAX, Attempt, Count, Leader, Scheduler, end_of_last_attempt, put};
+use super::{ANSWER_MAX, AttemptCount, Leader, RunAttempt, Scheduler, end_of_last_attempt, put};
 use crate::{
     client::Error,
     op::{Op, Txn},
@@ -36,12 +42,12 @@ pub(super) struct Refund<'a> {
 
 impl Leader<'_> {
     /// Returns the attempts at `due` so far, if there is a failure policy.
-    pub(super) fn attempts_so_far(&self, due: u64) -> Option<Attempt> {
+    pub(super) fn attempts_so_far(&self, due: u64) -> Option<RunAttempt> {
         let supervisor = self.scheduler.supervisor.clone()?;
         let is_at_most_once = self.scheduler.schedule.is_at_most_once;
         // The attempts of an at-most-once schedule are not stored, because each time has only one.
         let stored = if is_at_most_once { None } else { self.stored_attempts };
-        Some(Attempt { supervisor, count: stored.unwrap_or_default().of(due), is_at_most_once })
+        Some(RunAttempt { supervisor, count: stored.unwrap_or_default().of(due), is_at_most_once })
     }
 
     /// Records an attempt at `due` before it starts, because its process may not survive it.
@@ -49,12 +55,13 @@ impl Leader<'_> {
     pub(super) async fn begin_attempt(
         &mut self,
         due: u64,
-        previous: Option<Attempt>,
-    ) -> Result<Option<Attempt>, Error> {
-        let Scheduler { schedule, attempts, latest_attempt, .. } = self.scheduler;
+        previous: Option<RunAttempt>,
+    ) -> Result<Option<RunAttempt>, Error> {
+        let Scheduler { schedule, attempts_path, latest_attempt_path, .. } = self.scheduler;
         let started = previous.as_ref().map_or(0, |attempt| attempt.count.started) + 1;
-        let count = Count { due, started };
-        let attempt = previous.map(|previous| Attempt { count, ..previous });
+        let count = AttemptCount { due, started };
+        let attempt = previous.map(|previous| RunAttempt { count, ..previous });
+        // The record has already passed an at-most-once time, so there is nothing to count.
         if schedule.is_at_most_once {
             return Ok(attempt);
         }
@@ -62,9 +69,10 @@ impl Leader<'_> {
         self.record.outcomes.set_attempted(count);
         let mut txn = Txn::all([self.set_own_data(self.candidates.data())]);
         if attempt.is_some() {
-            txn = txn.then(put(attempts, count.encode(), self.stored_attempts.is_some()));
+            txn = txn.then(put(attempts_path, count.encode(), self.stored_attempts.is_some()));
             if !self.has_latest_attempt {
-                txn = txn.then(put(latest_attempt, Bytes::new(), false));
+                let exists = false;
+                txn = txn.then(put(latest_attempt_path, Bytes::new(), exists));
             }
             self.write_with_outcomes(txn).await?;
             self.stored_attempts = Some(count);
@@ -94,6 +102,7 @@ impl Leader<'_> {
         let Some(attempt_at) = self.inherited_attempt_at else { return };
         let due = self.stored_attempts.unwrap_or_default().due;
         let Some(attempt) = self.attempts_so_far(due) else { return };
+        // There is no delay before a first attempt, or if no further attempt follows.
         if attempt.count.started == 0 || attempt.is_last() {
             return;
         }
@@ -107,6 +116,8 @@ impl Leader<'_> {
     /// Ends the fence of an attempt that has failed, and makes the next one wait for `delay`.
     pub(super) fn back_off(&mut self, due: u64, delay: Duration) {
         let service = &self.scheduler.service;
+        // Setting the leader's znode changes the mzxid that fences the failed attempt, so that its
+        // late writes are refused.
         let session = Origin::Session(self.guard.term().session().clone());
         // If this fails, the next write ends the fence.
         drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
@@ -130,7 +141,9 @@ impl Leader<'_> {
     pub(super) async fn should_hand_over_attempt(&mut self, due: u64) -> Result<bool, Error> {
         match self.backoff.take() {
             Some(backoff) if backoff.due == due && backoff.has_failed_here => {
-                self.has_successor(ANSWER_MAX, Duration::MAX).await
+                // The time is overdue anyway, so any clock that agrees with this one will do.
+                let ahead_max = Duration::MAX;
+                self.has_successor(ANSWER_MAX, ahead_max).await
             }
             Some(_) | None => Ok(false),
         }
@@ -141,7 +154,7 @@ impl<'a> Refund<'a> {
     pub(super) fn new(
         scheduler: &'a Scheduler,
         leadership: &'a Term,
-        attempt: Option<&Attempt>,
+        attempt: Option<&RunAttempt>,
     ) -> Self {
         let is_counted = attempt.is_some_and(|attempt| !attempt.is_at_most_once);
         let leadership = if is_counted { Some(leadership) } else { None };
@@ -164,6 +177,7 @@ impl Drop for Refund<'_> {
         // The run may have failed or timed out just before its leader was dropped.
         let has_failed = self.run.as_ref().is_some_and(|run| run.take_failure().is_some());
         let service = &self.scheduler.service.inner;
+        // A shutdown, a drain and a full disk all give the run notice.
         let had_notice =
             service.shutdown.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
         // The run itself may have caused the loss of the lease, so that counts as a crash does.
@@ -172,7 +186,7 @@ impl Drop for Refund<'_> {
             return;
         }
 
-        let delete = Op::Delete { path: self.scheduler.latest_attempt.clone(), version: None };
+        let delete = Op::Delete { path: self.scheduler.latest_attempt_path.clone(), version: None };
         // The release of the claim waits for this write. If it fails, the attempt counts, as it
         // does after a crash.
         drop(leadership.txn(delete.into()));

@@ -1,4 +1,10 @@
 //! One attempt at a due time or a requested run, and its outcome (docs/design/schedules.md).
+//!
+//! The *leader* is the instance that has won the schedule's election, and its *record* is the
+//! stored progress of the schedule. An at-most-once time and a requested run are recorded before
+//! they start, as the *open run*, and get only one attempt. An at-least-once time is recorded after
+//! its run. A *policy* is the application's failure policy, which limits the attempts. Times
+//! without a unit are in milliseconds since the Unix epoch.
 
 use std::{
     sync::Arc,
@@ -6,7 +12,7 @@ use std::{
 };
 
 use super::{
-    Attempt, Leader, ScheduleOutcome, Scheduler, is_outdated, retries::Refund, system_time,
+    Leader, RunAttempt, ScheduleOutcome, Scheduler, is_outdated, retries::Refund, system_time,
 };
 use crate::{
     client::Error,
@@ -18,14 +24,19 @@ use crate::{
 /// The reason for a run, with its time.
 #[derive(Clone, Copy)]
 pub(super) enum Occasion {
+    /// A time of the schedule has come.
     Due(u64),
+    /// An operator has asked for a run with this time.
     Requested(u64),
 }
 
 /// The end of one attempt.
 enum Ended {
+    /// The job has returned.
     Complete,
+    /// The job was asked to stop, has lost its term, or was not started.
     Interrupted,
+    /// The job has failed, panicked or timed out.
     Failed(Failure),
 }
 
@@ -37,7 +48,9 @@ impl Leader<'_> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
+        // A shutdown waits for the run, for up to its notice.
         let _running = service.inner.shutdown.delay_for_run(schedule.notice)?;
+        // This instance is drained or cannot write, so another must make the run.
         if service.inner.fitness.is_lost(&self.scheduler.path) {
             return Ok(false);
         }
@@ -51,14 +64,15 @@ impl Leader<'_> {
         // its duration must not extend the `max_delay`.
         let slack = SLACK + service.client().shared().write_latency.allowance(1);
         if records_first {
-            let mut before = self.record.clone();
-            // The write below also stores and reports the times that were skipped.
-            before.outcomes.take_unreported();
+            let mut record_before = self.record.clone();
+            // The write below also reports the times that were skipped. If the copy is put back, it
+            // must not report them again.
+            record_before.outcomes.take_unreported();
             self.record.open(schedule, due, self.clock.now());
             self.save().await?;
             if service.inner.shutdown.begun.get().is_some() {
                 // The run has not begun, so the next leader can have it.
-                self.record = before;
+                self.record = record_before;
                 self.save().await?;
                 return Ok(false);
             }
@@ -69,7 +83,7 @@ impl Leader<'_> {
 
         let was_attempted = self.record.outcomes.attempted.of(due).started > 0;
         let attempt = match self.attempts_so_far(due) {
-            Some(used) if used.count.started > 0 && used.is_last() => {
+            Some(previous) if previous.count.started > 0 && previous.is_last() => {
                 // The last attempt has ended without an outcome, for example in a crash.
                 self.give_up(due).await?;
                 return Ok(true);
@@ -96,7 +110,7 @@ impl Leader<'_> {
     pub(super) async fn attempt<J: Future<Output = ()>>(
         &mut self,
         occasion: Occasion,
-        attempt: Option<Attempt>,
+        attempt: Option<RunAttempt>,
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, path, .. } = self.scheduler;
@@ -111,8 +125,8 @@ impl Leader<'_> {
             // must end even if the cluster cannot be written. The next leader finds the failure in
             // the list of runs.
             (Ended::Failed(failure), None) => Err(failure.raise(service, path)),
-            // In both cases this leader resigns. The host has already reported a timeout, and keeps
-            // the claim for as long as the job may rely on it.
+            // After an interruption or a timeout, this leader resigns. The host has already
+            // reported a timeout, and keeps the claim for as long as the job may rely on it.
             (Ended::Interrupted, _) | (Ended::Failed(Failure::Timeout), Some(_)) => {
                 if is_only_attempt {
                     self.conclude(due, ScheduleOutcome::GivenUp).await?;
@@ -120,7 +134,8 @@ impl Leader<'_> {
                 Ok(false)
             }
             (Ended::Failed(failure), Some(attempt)) => {
-                let delay = attempt.report(failure.cause(), Duration::ZERO);
+                let least_delay = Duration::ZERO;
+                let delay = attempt.report(failure.cause(), least_delay);
                 if is_only_attempt {
                     self.conclude(due, ScheduleOutcome::GivenUp).await?;
                 } else if attempt.is_last() {
@@ -135,7 +150,9 @@ impl Leader<'_> {
 
     /// Skips a time whose attempts are used up.
     async fn give_up(&mut self, due: u64) -> Result<(), Error> {
-        self.history.begin(due, self.clock.now(), false).fail(FailureCause::GivenUp);
+        // The list of runs gets an entry, although the job is not started.
+        let is_requested = false;
+        self.history.begin(due, self.clock.now(), is_requested).fail(FailureCause::GivenUp);
         self.conclude(due, ScheduleOutcome::GivenUp).await
     }
 
@@ -144,7 +161,8 @@ impl Leader<'_> {
         if self.record.outcomes.open.is_some() {
             self.record.outcomes.close(outcome);
             if outcome == ScheduleOutcome::Done {
-                self.record.settle(&self.scheduler.schedule, due);
+                // If an operator has requested the time that is failing, that time is now done too.
+                self.record.count_request_as_run(&self.scheduler.schedule, due);
             }
         } else {
             self.record.complete(&self.scheduler.schedule, due, outcome);
@@ -166,7 +184,7 @@ impl Leader<'_> {
     async fn run_job<J: Future<Output = ()>>(
         &mut self,
         occasion: Occasion,
-        attempt: Option<&Attempt>,
+        attempt: Option<&RunAttempt>,
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<Ended, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
@@ -174,6 +192,8 @@ impl Leader<'_> {
         let is_requested = matches!(occasion, Occasion::Requested(_));
         // A request or an at-most-once time is recorded already, so no other leader would run it.
         let is_recorded = self.record.outcomes.open.is_some();
+        // Unless it is cancelled below, this takes the attempt back, so that an interruption does
+        // not use up the attempts.
         let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
         if !is_recorded && service.inner.shutdown.begun.get().is_some() {
             return Ok(Ended::Interrupted);
@@ -185,6 +205,7 @@ impl Leader<'_> {
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
         let token = self.token.expect("a leader without a token resigns");
+        // There is no term for the run if the lease has run out.
         let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
         refund.set_run(run.term());
         run.term().set_notice(schedule.notice);
@@ -192,12 +213,13 @@ impl Leader<'_> {
 
         let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
         let report = Arc::new(self.history.begin(due, self.clock.now(), is_requested));
+        // Dropping this cancels the timeout.
         let _timeout = attempt.and_then(|attempt| {
             attempt.enforce_timeout(&service.inner, self.guard, run.term().clone(), &report)
         });
-        let began = service.now();
+        let began_at = service.now();
         let output = run.run(|| job(system_time(due), term.clone())).await;
-        self.turn.add_run(service.now().saturating_sub(began));
+        self.turn.add_run(service.now().saturating_sub(began_at));
 
         Ok(match (run.term().take_failure(), output) {
             (Some(failure), _) => {

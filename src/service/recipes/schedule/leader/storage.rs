@@ -2,13 +2,18 @@
 //!
 //! Every write goes through the leader's term, so a deposed leader cannot change the record. A loss
 //! is reported after the write that stores it, and is then marked as reported.
+//!
+//! The record has these znodes: `last`, the time up to which nothing remains to be run; the
+//! *notes*, which list the next times; and the *outcomes*. A *loss* is an outcome other than
+//! `Done`. Each write that the leader waits for also sets the leader's own znode in the election,
+//! whose mzxid is the *fence* of the next run.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use slog::warn;
 
-use super::{Count, Leader, Outcomes, Scheduler, encode_time, is_outdated, put};
+use super::{AttemptCount, Leader, Outcomes, Scheduler, encode_time, is_outdated, put};
 use crate::{
     client::Error,
     op::{Check, Guard, Op, Outcome, Relation, Stat, Txn},
@@ -47,10 +52,11 @@ impl Leader<'_> {
     /// transaction. That fails if the command has changed since it had the given stat.
     pub(super) async fn save_with(&mut self, command: Option<(&Path, &Stat)>) -> Result<(), Error> {
         let SchedulePaths { last, notes, .. } = &self.scheduler.paths;
-        let data = self.record.notes();
-        let write_notes = put(notes, data.clone(), self.stored_notes.is_some());
+        let notes_data = self.record.notes();
+        let write_notes = put(notes, notes_data.clone(), self.stored_notes.is_some());
         let write_last =
             Op::Set { path: last.clone(), data: encode_time(self.record.last()), version: None };
+        // The transaction fails if an operator has edited `last`, and the leader then resigns.
         let check = Check::Value { is: Relation::Equal, to: encode_time(self.stored_last) };
         let mut txn =
             Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
@@ -59,15 +65,21 @@ impl Leader<'_> {
         if attempts.is_some_and(|count| count.started > 0 && count.due <= self.record.last()) {
             // The counted time has been passed. Its count is cleared, so that it gets new attempts
             // if an operator sets the record back.
-            attempts = Some(Count::default());
-            txn = txn.then(put(&self.scheduler.attempts, Count::default().encode(), true));
+            attempts = Some(AttemptCount::default());
+            let exists = true;
+            txn = txn.then(put(
+                &self.scheduler.attempts_path,
+                AttemptCount::default().encode(),
+                exists,
+            ));
         }
         if let Some((path, stat)) = command {
             let delete = Op::Delete { path: path.clone(), version: None };
             txn = txn.then(delete).guard(unchanged(path, Some(stat.mzxid)));
         }
 
-        // No successor would find the losses that do not fit, so they are reported first.
+        // The znode of the outcomes has a fixed size. No successor would find the losses that do
+        // not fit, so they are reported before the write.
         for loss in self.record.outcomes.trim() {
             self.scheduler.report_loss(&loss);
         }
@@ -75,7 +87,7 @@ impl Leader<'_> {
 
         self.stored_attempts = attempts;
         self.stored_last = self.record.last();
-        self.stored_notes = Some(data);
+        self.stored_notes = Some(notes_data);
         self.report_losses();
         Ok(())
     }
@@ -95,11 +107,13 @@ impl Leader<'_> {
     /// Writes the outcomes without waiting for the result. They must have no entry for a time after
     /// the stored `last`.
     pub(super) fn write_outcomes_in_background(&mut self) {
+        // Creating the znode may be refused, which only a write that is awaited can handle.
         if !self.has_room_for_outcomes() {
             return;
         }
         let data = self.record.outcomes.encode();
-        let write = put(&self.scheduler.paths.outcomes, data.clone(), true);
+        let exists = true;
+        let write = put(&self.scheduler.paths.outcomes, data.clone(), exists);
         // If this fails, the next save writes the outcomes again.
         drop(self.guard.term().txn(write.into()));
         self.stored_outcomes = Some(data);
@@ -119,6 +133,7 @@ impl Leader<'_> {
         let write = put(&paths.outcomes, data.clone(), self.stored_outcomes.is_some());
         match self.write(txn.clone().then(write)).await {
             Ok(_) => self.stored_outcomes = Some(data),
+            // A quota or an ACL has refused to create the znode, or to bring it to its full size.
             Err(error) if !has_room && error.op().is_some() && !is_outdated(&error) => {
                 self.write(txn).await?;
                 *outcomes_retry_at.lock() = service.now() + CREATION_INTERVAL;
@@ -134,15 +149,19 @@ impl Leader<'_> {
     /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
     /// That ends the fence of the last run, and yields the fence and the token of the next.
     pub(super) async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
+        // While this exists, the service warns if the cluster keeps the write waiting for too long.
         let _wait = self.scheduler.retrier.wait();
         let written = loop {
             match self.guard.term().txn(txn.clone()).await {
-                // A full disk must not make the job run again and again.
+                // Repeat the write without resigning. At a full disk, each successor would
+                // otherwise run the job again, and fail to record that too.
                 Err(error) if error.is_retryable() => self.retry(error).await?,
                 result => break result?,
             }
         };
 
+        // Only a faulty member returns another outcome. `PlaceLost` makes the leader campaign
+        // again.
         let Outcome::Txn { results, .. } = written.outcome else { return Err(Error::PlaceLost) };
         let Some(Outcome::Set { stat }) = results.first() else { return Err(Error::PlaceLost) };
         self.fence_zxid = stat.mzxid;
@@ -154,7 +173,8 @@ impl Leader<'_> {
         Ok(*stat)
     }
 
-    /// Waits to repeat a refused write without resigning. Fails if this instance must give way.
+    /// Waits before a refused write is repeated. Fails if the error is permanent, or if this
+    /// instance is drained or cannot write, and so must resign.
     pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
         let Scheduler { service, retrier, .. } = self.scheduler;
         let unfit = service.inner.fitness.lost(&self.scheduler.path);

@@ -1,5 +1,11 @@
 //! The steps by which a new leader makes the record its own
 //! (docs/design/schedules.md, "A lost tree" and "Changed times").
+//!
+//! The *leader* is the instance that has won the schedule's election, and its *record* is the
+//! stored progress of the schedule. If all members were lost, the new cluster has an empty tree.
+//! The anchor, a record outside the cluster, then provides either the schedule's position, which
+//! the leader *inherits*, or only the *downtime* between the two clusters. Times without a unit are
+//! in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -24,8 +30,9 @@ pub(super) struct Takeover {
 }
 
 impl Leader<'_> {
-    /// Completes what the previous leader has left undone, in this tree or in the one before.
-    /// `attempts` is the stat of the znode that counts the attempts.
+    /// Completes the work that the previous leader has left undone, in this tree or in the one
+    /// before. `attempts` is the stat of the znode that counts the attempts at the next due time,
+    /// and `runs` is the list of recent runs.
     pub(super) fn catch_up(
         &mut self,
         inheritance: Option<Inheritance>,
@@ -34,7 +41,8 @@ impl Leader<'_> {
     ) {
         if let Some(Inheritance { position, .. }) = &inheritance {
             self.record = position.record.clone();
-            // The stored `last` has the time of the call, which says nothing about any clock.
+            // The record has not begun on this machine's clock, although this call has created its
+            // znode.
             self.clock.has_begun_record = false;
         }
         // The last leader may have failed between storing a loss and reporting it.
@@ -42,11 +50,12 @@ impl Leader<'_> {
         self.record.reconcile(&self.scheduler.schedule, runs);
         if let Some(stat) = attempts {
             self.inherit_attempts(stat.mtime_ms, runs);
-            self.pausing.inherited_attempt = Some(stat.mzxid);
+            self.pausing.inherited_attempt_zxid = Some(stat.mzxid);
         }
         self.record.outcomes.note_failure(runs);
         if let Some(Inheritance { position, .. }) = inheritance {
-            // The znode of the attempts is new, so its time would start the delay again.
+            // The znode of the attempts was created with this tree. Counting from its mtime would
+            // start the delay before the next attempt again.
             self.inherited_attempt_at = position.attempted_at;
         }
     }
@@ -69,7 +78,7 @@ impl Leader<'_> {
         }
         self.record.adopt(schedule, now);
         if let Some(due) = takeover.successful_request {
-            self.record.settle(schedule, due);
+            self.record.count_request_as_run(schedule, due);
         }
     }
 }
@@ -82,13 +91,16 @@ pub(super) async fn read_downtime(
 ) -> Result<Option<Downtime>, Error> {
     let path = Path::new(reserved::DOWNTIME).expect("reserved paths are valid");
     let znode = match scheduler.service.inner.read(path).await {
-        // A refusal must not keep the schedule from starting.
+        // An error of the operation itself, such as a denial, must not keep the schedule from
+        // starting.
         Err(error) if error.op().is_some() => None,
         read => read?,
     };
     let Some(downtime) = znode.and_then(|(data, _)| Downtime::parse(&data)) else {
         return Ok(None);
     };
+    // Nothing says whether the previous tree had this schedule. One that starts soon after the
+    // cluster is assumed to have existed, and a later one to be new.
     if Duration::from_millis(created_ms).saturating_sub(downtime.until) > Downtime::RESTART_MAX {
         info!(scheduler.service.client().shared().logger(), "a schedule has started long after its \
             cluster, so it counts as new and reports no earlier times"; "path" => %scheduler.path);

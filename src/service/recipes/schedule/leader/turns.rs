@@ -2,6 +2,10 @@
 //!
 //! After a run, the leader resigns if there is time for a handover, its turn is over (`share.rs`),
 //! and the next candidate proves to be alive and to have the same times.
+//!
+//! A *turn* is the leadership of one instance, and its *tenure* is the time since it began, or
+//! since it last looked for a successor. `max_delay` is the lateness beyond which the schedule
+//! skips a due time. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -14,18 +18,25 @@ impl Leader<'_> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let now = self.clock.now();
         let tenure = service.now().saturating_sub(self.tenure_began_at);
-        // A successor would first wait for the record's distance from its clock to pass.
-        if tenure < TENURE || self.record.is_surprising(schedule, now) {
+        // While the record is far from the current time, as during a catch-up, a successor would
+        // first spend seconds on checking its clock.
+        if tenure < TENURE_MIN || self.record.is_surprising(schedule, now) {
             return Ok(false);
         }
 
+        // `idle` is the time until the next run. It is zero if that is overdue, or if there is
+        // none.
         let next_due = schedule.peek(self.record.last()).unwrap_or(0);
         let idle = Duration::from_millis(next_due.saturating_sub(now));
         let latency = &service.client().shared().write_latency;
+        // `allowance` doubles the measured time of each write, so this is the expected time of a
+        // handover.
         let handover = latency.allowance(HANDOVER_WRITES / 2).max(RETRY_DELAY);
-        // The question and the handover each get half of the time. No time may be skipped for them.
+        // Asking the successor and handing over take about `handover` each. A schedule that never
+        // has that much time between two runs may be late once in a while, but only with a margin
+        // of two against `max_delay`, so that no time is skipped.
         let may_be_late =
-            tenure >= BUSY_TENURE && idle.saturating_add(schedule.max_delay) >= 4 * handover;
+            tenure >= BUSY_TENURE_MIN && idle.saturating_add(schedule.max_delay) >= 4 * handover;
         if idle < 2 * handover && !may_be_late {
             return Ok(false);
         }
@@ -38,7 +49,10 @@ impl Leader<'_> {
         }
 
         self.tenure_began_at = service.now();
+        // The answer may take half of the time until the next run, within limits.
         let patience = (idle / 2).min(ANSWER_MAX).max(handover);
+        // A successor whose clock is ahead finds the next time that much later. A quarter of the
+        // idle time is left for that, beyond `max_delay`.
         let ahead_max = schedule.max_delay.saturating_add(idle / 4);
         let has_successor = self.has_successor(patience, ahead_max).await?;
         if has_successor {
@@ -58,6 +72,8 @@ impl Leader<'_> {
         ahead_max: Duration,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
+        // Only a candidate on another machine can be asked, and one of release 0.3 would not
+        // answer.
         if self.candidates.witness_paths().is_empty() || self.candidates.has_release_0_3() {
             return Ok(false);
         }
@@ -67,12 +83,13 @@ impl Leader<'_> {
         self.write(Txn::all([self.set_own_data(data)])).await?;
         loop {
             if let Some(successor) = self.candidates.successor(&question) {
+                // Clocks are compared by their offsets from the monotonic clock of this machine.
                 let offset = clock::offset_of(service, successor.time);
                 // A candidate whose times have ended answers 0.
                 let next_due = schedule.peek(successor.time).unwrap_or(0);
-                let own = self.clock.verdict().offset;
-                return Ok(clock::agree(offset, own)
-                    && offset - own <= i128::from(as_millis(ahead_max))
+                let own_offset = self.clock.verdict().offset;
+                return Ok(clock::agree(offset, own_offset)
+                    && offset - own_offset <= i128::from(as_millis(ahead_max))
                     && successor.next_due == Some(next_due));
             }
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
@@ -86,8 +103,8 @@ impl Leader<'_> {
 
 /// The least time after which a leader hands over between two runs. It bounds the writes that a
 /// frequent schedule spends on that.
-const TENURE: Duration = Duration::from_secs(5);
+const TENURE_MIN: Duration = Duration::from_secs(5);
 /// The least time after which a leader hands over although that delays the next run.
-const BUSY_TENURE: Duration = Duration::from_secs(60);
+const BUSY_TENURE_MIN: Duration = Duration::from_secs(60);
 /// The writes and reads that a handover takes, one after another.
 const HANDOVER_WRITES: u32 = 8;

@@ -1,4 +1,8 @@
 //! The part of a schedule's [position](super::super::position) that comes from its outcomes.
+//!
+//! A position is the short form of a schedule's state that the anchor carries to the next tree, if
+//! all members are lost. A *loss* is an outcome other than `Done`. `read_position` reads the
+//! numbers in the order in which `write_position` writes them.
 
 use super::{ENTRIES_MAX, Entry, Outcomes, ScheduleOutcome};
 use crate::service::recipes::schedule::position::Reader;
@@ -8,12 +12,15 @@ impl Outcomes {
     /// it must report, and the latest due time, from which it judges a change of the times.
     #[cfg(feature = "tcp")]
     pub(in super::super) fn write_position(&self, writer: &mut super::super::position::Writer) {
+        // A position cannot hold a run that has started and has no outcome. The caller closes it
+        // first.
         assert!(self.open.is_none(), "the open run has got its outcome");
         writer.number(self.flags().into());
         writer.time(self.until);
         writer.time(self.restored_at);
         writer.count(self.attempted);
 
+        // An operator's requested run may name any time, so it does not count as the latest.
         let latest = self.entries.iter().rposition(|entry| !entry.is_requested);
         let mut entries = Vec::new();
         for (index, entry) in self.entries.iter().enumerate() {
@@ -23,7 +30,8 @@ impl Outcomes {
         }
         writer.number(entries.len() as u64);
         for entry in entries {
-            writer.number(u64::from(entry.outcome_code() << FLAG_BITS | entry.flags()));
+            let header = (entry.outcome_code() << FLAG_BITS) | entry.flags();
+            writer.number(header.into());
             writer.time(entry.first);
             writer.time(entry.last);
             if entry.outcome == ScheduleOutcome::GivenUp {
@@ -38,11 +46,15 @@ impl Outcomes {
         let mut outcomes = Self::new(reader.time()?).with_flags(flags);
         outcomes.restored_at = reader.time()?;
         outcomes.attempted = reader.count()?;
-        // The open run and the requests that were given up may each have added an entry.
+        // There can be a few more entries than the znode holds, because the open run and the
+        // requests that were given up may each have added one.
         for _ in 0..reader.number_up_to(2 * ENTRIES_MAX)? {
             let header = reader.number_up_to(u8::MAX)?;
             let times = reader.time()?..=reader.time()?;
-            let mut entry = Entry::from_parts(times, 0, header >> FLAG_BITS, header)?;
+            // Only a time that was given up has attempts, which are read below.
+            let attempts = 0;
+            let outcome_code = header >> FLAG_BITS;
+            let mut entry = Entry::from_parts(times, attempts, outcome_code, header)?;
             if entry.outcome == ScheduleOutcome::GivenUp {
                 entry.attempts = reader.number_up_to(u32::MAX)?;
             }

@@ -1,11 +1,14 @@
 //! The numbers of which a position consists.
 //!
-//! Each is a varint, as in Protocol Buffers. The first is the *base*, a time from which all other
-//! times are stored as a distance, because the room in the anchor's record is scarce.
+//! A position is the short form of a schedule's state that the anchor carries to the next tree. Its
+//! times are in milliseconds since the Unix epoch, and at most [`TIME_MAX`].
+//!
+//! Each number is a varint, as in Protocol Buffers. The first is the *base*, a time from which all
+//! other times are stored as a distance, because the room in the anchor's record is scarce.
 
 use prost::encoding::decode_varint;
 
-use crate::service::recipes::schedule::{TIME_MAX, attempts::Count};
+use crate::service::recipes::schedule::{TIME_MAX, attempts::AttemptCount};
 
 /// Writes the numbers of one position.
 #[cfg(feature = "tcp")]
@@ -16,6 +19,7 @@ pub(in super::super) struct Writer {
 
 /// Reads the numbers of one position. Each method returns `None` if the data is invalid.
 pub(in super::super) struct Reader<'a> {
+    /// The data that has not been read yet.
     rest: &'a [u8],
     base: u64,
 }
@@ -45,11 +49,13 @@ impl Writer {
         }
     }
 
+    /// Writes `None` as the time 0.
     pub(in super::super) fn optional_time(&mut self, time: Option<u64>) {
         self.time(time.unwrap_or(0));
     }
 
-    pub(in super::super) fn count(&mut self, count: Count) {
+    /// Writes the number of attempts, and their due time if there are any.
+    pub(in super::super) fn count(&mut self, count: AttemptCount) {
         self.number(count.started.into());
         if count.started > 0 {
             self.time(count.due);
@@ -72,6 +78,7 @@ impl<'a> Reader<'a> {
         self.base
     }
 
+    /// Reads a number, which is invalid if it exceeds `max`.
     pub(in super::super) fn number_up_to<T: TryFrom<u64> + PartialOrd>(
         &mut self,
         max: T,
@@ -80,6 +87,7 @@ impl<'a> Reader<'a> {
         if number <= max { Some(number) } else { None }
     }
 
+    /// Reads a time: 0, or twice its distance from the base, plus 1 if it is not before the base.
     pub(in super::super) fn time(&mut self) -> Option<u64> {
         let number = self.number_up_to(2 * TIME_MAX + 1)?;
         if number == 0 {
@@ -97,9 +105,9 @@ impl<'a> Reader<'a> {
         Some(if time == 0 { None } else { Some(time) })
     }
 
-    pub(in super::super) fn count(&mut self) -> Option<Count> {
+    pub(in super::super) fn count(&mut self) -> Option<AttemptCount> {
         let started = self.number_up_to(u32::MAX)?;
         let due = if started > 0 { self.time()? } else { 0 };
-        Some(Count { due, started })
+        Some(AttemptCount { due, started })
     }
 }

@@ -1,7 +1,12 @@
 //! The positions of all schedules in a tree, for the anchor's record.
 //!
-//! They come from the znodes, so it does not matter which instance or client runs a schedule, or
-//! which release that has.
+//! The *anchor* is a record outside the cluster, which survives the loss of all members. It has a
+//! limited number of *places*, each for the *position* of one schedule: a short form of its state,
+//! under a *key* that is a hash of its path. A position that this tree has got from the previous
+//! one is *inherited*. It is *exact* if the schedule is known not to have moved since.
+//!
+//! The positions come from the znodes, so it does not matter which instance or client runs a
+//! schedule, or which release that has.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -19,7 +24,7 @@ use crate::{
         ScheduleOutcome,
         operating::{Run, SchedulePaths},
         recipes::schedule::{
-            attempts::{Count, end_of_last_attempt},
+            attempts::{AttemptCount, end_of_last_attempt},
             control::parse_request,
             outcomes::Outcomes,
             pauses::Pauses,
@@ -32,7 +37,7 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) zxid: Zxid,
-    /// At most [`StoredPosition::PLACES`], the most deserving first.
+    /// At most [`StoredPosition::PLACES`], in the order of their priority for a place.
     pub(crate) positions: Vec<StoredPosition>,
     /// The number of schedules that some instance takes part in, and that have no place.
     pub(crate) without_place: usize,
@@ -42,7 +47,7 @@ pub(crate) struct Survey {
 }
 
 /// A schedule that competes for a place.
-struct Contender {
+struct Applicant {
     key: u64,
     /// `None` if no instance has called the schedule in this tree.
     znodes: Option<Znodes>,
@@ -50,9 +55,11 @@ struct Contender {
     presence: Presence,
 }
 
-/// Whether any instance has a schedule.
+/// Whether any instance takes part in a schedule. A later variant has the higher priority for a
+/// place.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Presence {
+    /// Its election does not exist.
     Gone,
     /// Its election is empty, and the cluster has not deleted that yet, as during a shutdown.
     JustLeft,
@@ -63,7 +70,9 @@ enum Presence {
 struct Znodes {
     path: Path,
     paths: SchedulePaths,
+    /// The time up to which nothing remains to be run.
     last: u64,
+    /// The stat of the znode that stores `last`.
     stat: Stat,
     /// Whether a leader has written the record.
     has_begun: bool,
@@ -75,11 +84,12 @@ impl Survey {
     pub(crate) fn take(view: &View, placed: &BTreeSet<u64>) -> Self {
         let mut survey = Self { zxid: view.zxid(), ..Self::default() };
         let mut inherited = view.inherited_positions();
-        let mut contenders = Vec::new();
+        let mut applicants = Vec::new();
         for path in view.schedules() {
             let Some(znodes) = Znodes::find(view, path) else { continue };
             let key = StoredPosition::key_of(&znodes.path);
             let mut position = inherited.remove(&key);
+            // Once a leader has written the record, the znodes replace the inherited position.
             if znodes.has_begun && position.take().is_some() {
                 survey.obsolete.push(StoredPosition::path(key));
             }
@@ -92,24 +102,27 @@ impl Survey {
                     None => Presence::Gone,
                 };
                 let znodes = Some(znodes);
-                contenders.push(Contender { key, znodes, inherited: position, presence });
+                applicants.push(Applicant { key, znodes, inherited: position, presence });
             }
         }
-        // These schedules may start later, perhaps only in the next cluster.
+        // The remaining inherited schedules have no znodes. They may start later, perhaps only in
+        // the next cluster.
         for (key, position) in inherited {
             let inherited = Some(position);
-            contenders.push(Contender { key, znodes: None, inherited, presence: Presence::Gone });
+            applicants.push(Applicant { key, znodes: None, inherited, presence: Presence::Gone });
         }
 
-        collections::sort_by_key(&mut contenders, |contender| {
-            let written_at = contender.znodes.as_ref().map(|znodes| znodes.stat.mzxid);
-            let has_place = placed.contains(&contender.key);
-            Reverse((contender.presence, has_place, written_at, contender.key))
+        // Schedules in use come first, then those that have a place already, and then the latest
+        // write. The key only breaks ties.
+        collections::sort_by_key(&mut applicants, |applicant| {
+            let write_zxid = applicant.znodes.as_ref().map(|znodes| znodes.stat.mzxid);
+            let has_place = placed.contains(&applicant.key);
+            Reverse((applicant.presence, has_place, write_zxid, applicant.key))
         });
-        for contender in contenders {
+        for applicant in applicants {
             if survey.positions.len() < StoredPosition::PLACES {
-                survey.positions.extend(contender.position(view));
-            } else if contender.presence == Presence::HasCandidates {
+                survey.positions.extend(applicant.position(view));
+            } else if applicant.presence == Presence::HasCandidates {
                 survey.without_place += 1;
             }
         }
@@ -117,13 +130,15 @@ impl Survey {
     }
 }
 
-impl Contender {
+impl Applicant {
+    /// Returns the position to store, or `None` if the inherited one is invalid.
     fn position(self, view: &View) -> Option<StoredPosition> {
         let Some(znodes) = self.znodes else { return self.inherited };
         // After a recovery from a survivor, the znodes may lack runs until a leader has seen them.
         let is_restored = may_have_been_restored(znodes.stat.mzxid, view.zxid());
         let mut is_exact = !is_restored;
         let mut position = match self.inherited {
+            // No leader has taken the inherited position over yet, so it is passed on.
             Some(inherited) => {
                 is_exact &= inherited.is_exact;
                 let mut position = Position::decode(&inherited.data)?;
@@ -134,6 +149,7 @@ impl Contender {
             }
             None => znodes.progress(view),
         };
+        // An operator may have given commands since, so these always come from the znodes.
         position.commands = znodes.commands(view, position.record.last());
         Some(StoredPosition { key: self.key, is_exact, data: position.encode() })
     }
@@ -145,6 +161,7 @@ impl Znodes {
         let paths = SchedulePaths::of(&path).ok()?;
         let (data, stat) = view.read(&paths.last).ok()?;
         let last = u64::from_be_bytes(data[..].try_into().ok()?);
+        // A leader rewrites `last`, and creates the notes with the upcoming times.
         let has_begun = stat.version > 0 || view.read(&paths.notes).is_ok();
         Some(Self { path, paths, last, stat, has_begun })
     }
@@ -159,11 +176,13 @@ impl Znodes {
         let result = record.outcomes.result_of_open_run(&runs);
         record.outcomes.close(result.unwrap_or(ScheduleOutcome::Unknown));
 
-        let mut attempts = Count::default();
+        let mut attempts = AttemptCount::default();
         let mut attempted_at = None;
-        if let Some((data, stat)) = self.read_child(view, Count::NAME) {
+        if let Some((data, stat)) = self.read_child(view, AttemptCount::NAME) {
+            // The latest attempt is stored as a child, which is deleted if the attempt is taken
+            // back.
             let has_latest = stat.children > 0;
-            let count = Count::parse(&data, has_latest);
+            let count = AttemptCount::parse(&data, has_latest);
             if record.inherit_attempts(count) {
                 attempts = count;
                 if has_latest {

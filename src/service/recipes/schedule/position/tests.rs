@@ -31,7 +31,7 @@ fn position_of(schedule: &Schedule) -> Position {
     }
     Position {
         record,
-        attempts: Count::default(),
+        attempts: AttemptCount::default(),
         attempted_at: None,
         commands: Commands::default(),
     }
@@ -45,7 +45,7 @@ fn troubled_position() -> Position {
     let due = record.next_due(&daily(), 0, NOW).unwrap().unwrap();
     record.complete(&daily(), due, ScheduleOutcome::GivenUp);
     record.note_restore(&daily(), due - DAY);
-    position.attempts = Count { due: due + DAY, started: 3 };
+    position.attempts = AttemptCount { due: due + DAY, started: 3 };
     record.inherit_attempts(position.attempts);
     record.outcomes.has_attempt_failed = true;
     position.attempted_at = Some(due + DAY + 9);
@@ -139,7 +139,10 @@ fn a_call_restores_the_pause_and_the_attempts_and_only_exact_requests() {
         let mut get = |name: &str| testbed.wait(service.get(format!("/job/{name}"))).unwrap();
         assert_eq!(get("quorate-paused"), Some(Bytes::new()));
         let has_latest = get("quorate-attempts/latest").is_some();
-        assert_eq!(Count::parse(&get(Count::NAME).unwrap(), has_latest), position.attempts);
+        assert_eq!(
+            AttemptCount::parse(&get(AttemptCount::NAME).unwrap(), has_latest),
+            position.attempts
+        );
         assert_eq!(get("quorate-run").is_some(), is_exact);
         assert_eq!(
             get("quorate-rerun"),

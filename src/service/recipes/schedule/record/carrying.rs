@@ -1,4 +1,8 @@
 //! The part of a schedule's [position](super::super::position) that comes from its record.
+//!
+//! A position is the short form of a schedule's state that the anchor carries to the next tree, if
+//! all members are lost. `read_position` reads the numbers in the order in which `write_position`
+//! writes them. The record's `last` is the base of the reader, and is not written here.
 
 use std::collections::VecDeque;
 
@@ -10,16 +14,19 @@ impl Record {
     /// next cluster whether its deployment has changed the times.
     #[cfg(feature = "tcp")]
     pub(in super::super) fn write_position(&self, writer: &mut super::super::position::Writer) {
+        // The list is stored as its first time, a step and a count.
         let first = self.upcoming.front().copied().unwrap_or(0);
         let step = self.upcoming.get(1).map_or(0, |second| second - first);
         let mut count = 0;
         for (index, &due) in (0..).zip(&self.upcoming) {
+            // `min` keeps the product from overflowing if the stored list is invalid.
             if due > TIME_MAX || due != first + index * step.min(TIME_MAX) {
                 break;
             }
             count += 1;
         }
         let is_cut = self.is_list_cut || count < self.upcoming.len();
+        // The lowest bit says whether times were left out, and the other bits have the count.
         writer.number(2 * count as u64 + u64::from(is_cut));
         if count > 0 {
             writer.time(first);
@@ -49,6 +56,7 @@ impl Record {
         let step = if count > 1 { reader.number_up_to(TIME_MAX)? } else { 0 };
         let mut upcoming = VecDeque::new();
         for _ in 0..count {
+            // The times must ascend from `last`.
             if due <= upcoming.back().copied().unwrap_or(last) || due > TIME_MAX {
                 return None;
             }
@@ -74,7 +82,7 @@ impl Record {
             gap,
             rewinds,
             changed_at,
-            created: None,
+            created_at: None,
             outcomes,
         })
     }

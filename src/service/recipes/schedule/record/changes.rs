@@ -1,4 +1,12 @@
 //! A change of the due times (docs/design/schedules.md, "Changed times").
+//!
+//! A deployment can give a schedule other due times. A new leader does not have the *old* schedule,
+//! but only the next times that the record lists for it. It runs those that are overdue, and its
+//! own *new* times from the moment of the change.
+//!
+//! A run is *dropped* if neither schedule makes it: its old time is still to come, and its new time
+//! has passed. A *rollback* is a change back to the previous times, before any of the others has
+//! run. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::ops::RangeInclusive;
 
@@ -11,8 +19,9 @@ impl Record {
     pub(in super::super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
         if self.is_changed_by(schedule) {
             let overdue = self.upcoming.iter().filter(|due| **due <= now).count();
-            let listed = if self.is_list_cut { self.upcoming.len() } else { UPCOMING_MAX };
-            self.outcomes.has_unlisted_times = overdue == listed;
+            // If a full list is overdue, the old schedule may have had further overdue times.
+            let capacity = if self.is_list_cut { self.upcoming.len() } else { UPCOMING_MAX };
+            self.outcomes.has_unlisted_times = overdue == capacity;
             self.changed_at = Some(now);
             self.note_dropped_runs(schedule, now);
             self.outcomes.is_change_untried = true;
@@ -24,6 +33,7 @@ impl Record {
             if *changed_at > now.saturating_add(LEAP_MS) {
                 *changed_at = now;
             }
+            // The old times after the change no longer apply.
             self.upcoming.retain(|due| *due <= *changed_at);
         }
         self.list_upcoming(schedule);
@@ -48,9 +58,10 @@ impl Record {
     /// Returns whether the leader that has written `notes` has other times than `schedule`.
     pub(in super::super) fn has_other_times(notes: &[u8], schedule: &Schedule) -> bool {
         let Some(Notes { last, .. }) = Notes::parse(notes) else { return false };
+        // Only the list and the rewinds matter here, so the record needs no real stat or outcomes.
         let record = Self::new(last, &Stat::default(), notes, None);
         if record.upcoming.is_empty() {
-            // The times of the leader have ended.
+            // The leader's times have ended, so any further time of `schedule` is a difference.
             return record.look_ahead(schedule, last).is_some();
         }
         record.is_changed_by(schedule)
@@ -60,19 +71,24 @@ impl Record {
     fn note_dropped_runs(&mut self, schedule: &Schedule, now: u64) {
         self.outcomes.is_rollback = false;
         self.outcomes.has_dropped_run = false;
+        // The *previous* time is the last old time that has run, or that is still going to run.
         let overdue = self.upcoming.iter().copied().rfind(|due| *due <= now);
         let previous = overdue.or(self.outcomes.latest_time());
         let after = previous.unwrap_or_else(|| self.idle_since());
+        // The times that the new schedule would have had since then.
         let Some(passed) = schedule.times_between(after, now) else { return };
-        let has_previous =
+        // Whether the previous time is also a time of the new schedule.
+        let shares_previous =
             previous.is_some_and(|due| schedule.peek(due.saturating_sub(1)) == Some(due));
 
         // The outgoing schedule has made no run, and the new one continues from the last run.
-        let is_rollback = self.outcomes.is_change_untried && (has_previous || previous.is_none());
+        let is_rollback =
+            self.outcomes.is_change_untried && (shares_previous || previous.is_none());
+        // A rollback drops all passed times, and any other change at most the last of them.
         let dropped_after = if is_rollback {
             self.outcomes.is_rollback = true;
             after
-        } else if self.drops_run(schedule, after, has_previous, &passed, now) {
+        } else if self.drops_run(schedule, after, shares_previous, &passed, now) {
             self.outcomes.has_dropped_run = true;
             passed.end() - 1
         } else {
@@ -86,12 +102,13 @@ impl Record {
     }
 
     /// Returns whether the last of the `passed` times of the new `schedule` stands for a run whose
-    /// old time has not come. `has_previous` is whether that schedule has the `previous` time too.
+    /// old time has not come. `shares_previous` is whether that schedule has the `previous` time
+    /// too.
     fn drops_run(
         &self,
         schedule: &Schedule,
         previous: u64,
-        has_previous: bool,
+        shares_previous: bool,
         passed: &RangeInclusive<u64>,
         now: u64,
     ) -> bool {
@@ -101,17 +118,20 @@ impl Record {
             // The change does not postpone the next run.
             return false;
         }
-        // Both times directly follow the previous run, or each is the other's nearest.
+        // The passed new time and the next old time stand for the same run if both directly follow
+        // the previous run, or if they are closer to each other than to their other neighbors.
         let distance = old_next - passed.end();
-        (has_previous && passed.start() == passed.end())
+        let both_follow_previous = shares_previous && passed.start() == passed.end();
+        both_follow_previous
             || (distance < passed.end() - previous && distance < new_next - old_next)
     }
 
     /// Returns a time since which nothing has been due, if no due time has an entry.
     fn idle_since(&self) -> u64 {
-        match self.created {
-            // The Raft leader may have had no wall clock, and requested runs may have displaced the
-            // entries of the due times.
+        match self.created_at {
+            // Nothing has been due since the creation, with two exceptions. The ctime is 0 if the
+            // Raft leader had no wall clock. And if the entries are full, requested runs may have
+            // displaced those of the due times.
             Some(created) if created > 0 && !self.outcomes.is_full() => created.min(self.last),
             Some(_) | None => self.last,
         }

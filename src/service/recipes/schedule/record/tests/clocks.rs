@@ -51,8 +51,8 @@ fn a_record_is_surprising_only_if_it_is_off_by_over_a_minute() {
 #[test]
 fn a_lead_is_excessive_only_beyond_an_hour() {
     let record = Job::new(every(1)).record;
-    assert_eq!(record.excessive_lead(ms(540)), None);
-    assert_eq!(record.excessive_lead(ms(540) - 1), Some(ms(60) + 1));
+    assert_eq!(record.too_far_ahead_by(ms(540)), None);
+    assert_eq!(record.too_far_ahead_by(ms(540) - 1), Some(ms(60) + 1));
 }
 
 #[test]

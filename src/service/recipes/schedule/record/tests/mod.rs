@@ -300,22 +300,22 @@ fn a_skipped_time_is_given_up_if_an_earlier_leader_has_attempted_it() {
     for (due, started, is_pending) in [(602, 2, true), (602, 0, false), (601, 2, false)] {
         let mut job = Job::new(every(1));
         job.run_at(601);
-        let count = Count { due: ms(due), started };
+        let count = AttemptCount { due: ms(due), started };
         assert_eq!(job.record.inherit_attempts(count), is_pending, "{count:?}");
         // A pause that ends before the time keeps its attempts.
         job.resume(601);
         job.resume(602);
         let outcome = if is_pending { GivenUp } else { Paused };
         assert_eq!(job.entries()[1..], [(602, 602, outcome)], "{count:?}");
-        assert_eq!(job.record.outcomes.attempted, Count::default());
+        assert_eq!(job.record.outcomes.attempted, AttemptCount::default());
     }
 }
 
 #[test]
 fn a_count_of_a_passed_time_does_not_replace_the_attempt_at_the_next() {
     let mut job = Job::new(every(1));
-    job.record.outcomes.attempted = Count { due: ms(601), started: 1 };
-    job.record.inherit_attempts(Count { due: ms(599), started: 1 });
+    job.record.outcomes.attempted = AttemptCount { due: ms(601), started: 1 };
+    job.record.inherit_attempts(AttemptCount { due: ms(599), started: 1 });
     job.resume(603);
     assert_eq!(job.entries(), [(601, 601, GivenUp), (602, 603, Paused)]);
 }
