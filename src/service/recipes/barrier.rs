@@ -3,6 +3,8 @@
 //! The version of the barrier's znode numbers the rounds. A participant adds an ephemeral znode,
 //! and the last one instead deletes all of those and starts the next round, in the same
 //! transaction. A participant learns of that from a watch, so it needs no quorum to return.
+//!
+//! An *arrival* is that transaction of one participant, and a *round* is one use of the barrier.
 
 use std::{future::pending, sync::Arc};
 
@@ -55,14 +57,16 @@ impl Service {
         self.barrier_at(path.as_ref(), participants)
     }
 
-    /// Is not generic, so that it is not compiled again in the application's crate.
+    /// Implements [`barrier`](Self::barrier). It is not generic, so that it is not compiled again
+    /// in the application's crate.
     fn barrier_at(&self, path: &str, participants: u32) -> Operation<'static, u64> {
         let service = self.clone();
         let path = parse_path(path);
         Operation::new(self.client(), async move {
             let mut participant = Participant::new(service, path?, participants)?;
             participant.pass().await.map_err(|error| match error {
-                // The others may have counted the arrival.
+                // The others may have counted the arrival, so the error must say that the outcome
+                // is unknown.
                 Error::Closed { why, .. } if participant.arrival.is_some() => {
                     Error::Closed { why, submitted: true }
                 }
@@ -78,6 +82,7 @@ struct Participant {
     definition: Definition,
     /// The parent of the participants' znodes.
     waiting: Path,
+    /// The number of participants that complete a round.
     size: u32,
     /// The last arrival, if it may have been counted in a round that is still open.
     arrival: Option<Arrival>,
@@ -85,7 +90,9 @@ struct Participant {
 
 /// A participant's attempt to be counted in a round.
 struct Arrival {
+    /// The participant's ephemeral znode.
     znode: Path,
+    /// The session that owns `znode`.
     session: Arc<SessionCell>,
     round: Round,
     /// Reports the end of the round, once the arrival is known to be counted.
@@ -96,7 +103,7 @@ struct Arrival {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Round {
     /// The czxid of the barrier, which changes if that is deleted and created again.
-    barrier: Zxid,
+    barrier_czxid: Zxid,
     /// The version of the barrier's znode, which is the number of the round.
     version: u64,
 }
@@ -122,14 +129,17 @@ impl Participant {
         let inner = Arc::clone(&self.service.inner);
         let meter = Meter::new("barrier", &self.definition.path);
         let _waiter = meter.count(&WAITERS);
-        let start = inner.client.now();
+        let started_at = inner.client.now();
         loop {
             match self.attend().until(inner.closing.wait()).await? {
                 Ok(Some(round)) => {
-                    meter.record(&WAIT, inner.client.now().saturating_sub(start));
+                    meter.record(&WAIT, inner.client.now().saturating_sub(started_at));
                     return Ok(round);
                 }
+                // The participant is not counted, or its round may have ended. The next call finds
+                // out.
                 Ok(None) => {}
+                // This waits after a transient error, and returns any other.
                 Err(error) => inner.back_off(error).await?,
             }
         }
@@ -142,16 +152,24 @@ impl Participant {
         let read = async {
             inner.check_open()?;
             self.definition.ensure(&inner).await?;
+            // `PlaceLost` is transient, so a barrier that was just deleted is created again.
             inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)
         };
+        // The read needs a quorum, but the watch does not. The other participants may stop their
+        // members as soon as they have passed, so the watch must be able to end this call.
         let round = match round_ended(self.arrival.as_mut()).until(read).await {
-            Ok(()) => return Ok(self.complete()),
-            Err(read) => Round::of(&read?.1),
+            Ok(()) => return Ok(self.finish()),
+            Err(read) => {
+                let (_, stat) = read?;
+                Round::of(&stat)
+            }
         };
         if let Some(arrival) = &self.arrival {
             // The round has ended without a report from the watch, as after a lost session.
-            if arrival.round.barrier == round.barrier && arrival.round.version < round.version {
-                return Ok(self.complete());
+            if arrival.round.barrier_czxid == round.barrier_czxid
+                && arrival.round.version < round.version
+            {
+                return Ok(self.finish());
             }
         }
 
@@ -186,13 +204,15 @@ impl Participant {
         let txn = self.transaction(&attempt, &znode, round);
         let session = Arc::clone(attempt.session.cell());
         let arrival = Arrival { znode: znode.clone(), session, round, watcher: None };
-        let earlier = self.arrival.replace(arrival);
+        let earlier_arrival = self.arrival.replace(arrival);
 
         match inner.client.run(attempt.write_and_adopt(txn)).await {
             Ok((results, adoption)) => self.wait_as_counted(&results, adoption).await,
             // The round has ended without this arrival, or the earlier znode still exists.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
-                self.arrival = earlier;
+                self.arrival = earlier_arrival;
+                // The znode of the earlier arrival may live on in a lost session, and would fail
+                // each further arrival until that expires.
                 if self.arrival.is_some() {
                     let delete = Op::Delete { path: znode, version: None };
                     match inner.txn(Origin::Service, delete.into()).await {
@@ -203,9 +223,10 @@ impl Participant {
                 Ok(None)
             }
             Err(error) => {
-                // The znode may have been created before the session was lost.
+                // After an unknown outcome or a lost session, the new arrival may have been
+                // counted, so it is kept. Any other error has had no effect.
                 if !(error.outcome_unknown() || error.is_session_lost()) {
-                    self.arrival = earlier;
+                    self.arrival = earlier_arrival;
                 }
                 Err(error)
             }
@@ -221,13 +242,14 @@ impl Participant {
         adoption: Adoption,
     ) -> Result<Option<u64>, Error> {
         let arrival = self.arrival.as_mut().expect("it was just set");
-        // A first arrival may have counted in a later round than the one that it had read.
+        // A first arrival may have counted in a later round than the one that it had read. The
+        // first operation of the transaction has returned the barrier's stat at that time.
         if let Some(Outcome::Exists(Some(stat))) = results.first() {
             arrival.round = Round::of(stat);
         }
         let Some(Outcome::Created { stat: created, .. }) = results.last() else {
             // This was the last arrival, whose transaction ends by starting the next round.
-            return Ok(self.complete());
+            return Ok(self.finish());
         };
         let claim = match adoption {
             // The last arrival may already have deleted the znode. The watch must still report
@@ -236,16 +258,19 @@ impl Participant {
             adoption => adoption?,
         };
 
+        // The next change of the barrier's data ends the round, so one event is enough.
+        let credit = 1;
         let watch = Watch {
             kinds: vec![EventKind::DataChanged],
             once: true,
             from: Some(created.czxid),
-            ..Watch::of(Filter::Node(self.definition.path.clone()), 1)
+            ..Watch::of(Filter::Node(self.definition.path.clone()), credit)
         };
         // Without the watch, a read reveals the end of the round.
         let watcher = self.service.inner.client.watch_with(watch).await.ok();
         arrival.watcher = watcher.map(Watcher::without_view);
 
+        // The znode is deleted at the end of the round, or with its session.
         if let Some(claim) = claim {
             claim.ownership().states().lost().await;
         }
@@ -254,7 +279,7 @@ impl Participant {
 
     /// Returns the number of the round that has ended. Forgets the arrival, so that dropping the
     /// participant does not withdraw it.
-    fn complete(&mut self) -> Option<u64> {
+    fn finish(&mut self) -> Option<u64> {
         self.arrival.take().map(|arrival| arrival.round.version)
     }
 
@@ -264,7 +289,7 @@ impl Participant {
         let path = &self.definition.path;
         let mut checks = vec![
             Op::Exists { path: path.clone() },
-            check(path, Check::Czxid(round.barrier)),
+            check(path, Check::Czxid(round.barrier_czxid)),
             check(&self.waiting, Check::Exists(true)),
             check(znode, Check::Exists(false)),
         ];
@@ -274,20 +299,21 @@ impl Participant {
             checks.push(check(path, Check::Version(round.version)));
         }
 
-        let wait = attempt.create(znode.clone(), CreateMode::Ephemeral);
-        let open = [
+        let add_participant = attempt.create(znode.clone(), CreateMode::Ephemeral);
+        let start_next_round = [
             Op::DeleteTree { path: self.waiting.clone() },
             attempt.create(self.waiting.clone(), CreateMode::Persistent),
+            // This keeps the data, and raises the version, which is the number of the round.
             Op::Set { path: path.clone(), data: self.definition.data(), version: None },
         ];
         let mut others = u64::from(self.size - 1);
         if Mutant::BarrierOpensEarly.active() {
             others = others.saturating_sub(1);
         }
-        let is_early = Check::Compare { field: Field::Children, is: Relation::Less, to: others };
-        Txn::all(checks.clone().into_iter().chain([wait]))
-            .guard(Guard { path: self.waiting.clone(), check: is_early })
-            .or_else(checks.into_iter().chain(open))
+        let is_not_last = Check::Compare { field: Field::Children, is: Relation::Less, to: others };
+        Txn::all(checks.clone().into_iter().chain([add_participant]))
+            .guard(Guard { path: self.waiting.clone(), check: is_not_last })
+            .or_else(checks.into_iter().chain(start_next_round))
     }
 }
 
@@ -301,7 +327,7 @@ async fn round_ended(arrival: Option<&mut Arrival>) {
     if let Some(Arrival { watcher: Some(watcher), round, .. }) = arrival {
         if let Some(Ok(changes)) = watcher.next_async().await {
             // An event with another czxid belongs to a later barrier at the same path.
-            if changes.events.into_iter().any(|event| event.czxid == round.barrier) {
+            if changes.events.into_iter().any(|event| event.czxid == round.barrier_czxid) {
                 return;
             }
         }
@@ -311,7 +337,7 @@ async fn round_ended(arrival: Option<&mut Arrival>) {
 
 impl Round {
     fn of(stat: &Stat) -> Self {
-        Self { barrier: stat.czxid, version: stat.version }
+        Self { barrier_czxid: stat.czxid, version: stat.version }
     }
 }
 
@@ -328,5 +354,6 @@ impl Drop for Participant {
     }
 }
 
-/// The default limit on the znodes that one transaction deletes.
+/// The most participants. The last arrival deletes all their znodes, and this is the default limit
+/// on the znodes that one transaction deletes.
 const SIZE_MAX: u32 = 10_000;

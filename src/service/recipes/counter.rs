@@ -1,4 +1,6 @@
-//! A shared counter.
+//! A shared counter, which is a znode whose data is a decimal number.
+//!
+//! kazoo, the Python client of ZooKeeper, has a counter with the same format.
 
 use std::{fmt, str};
 
@@ -35,7 +37,9 @@ impl Service {
 /// ```
 #[derive(Clone)]
 pub struct Counter {
+    /// Makes the writes, with the fence of a term if the counter comes from one.
     writer: Writer,
+    /// The path, or the error in it, which each call then returns.
     path: Result<Path, Error>,
 }
 
@@ -54,6 +58,8 @@ impl Counter {
         let Self { writer, path } = self.clone();
         Operation::new(self.writer.client(), async move {
             let path = path?;
+            // `modify` repeats the read and the write until there is no conflict. Its outer error
+            // is that of a request, and its inner one that of `add_to`.
             writer.modify(&path, |old| add_to(&path, old, delta)).await?
         })
     }

@@ -4,6 +4,9 @@
 //! a size, as in `quorate:barrier 12`. The fixed znodes that belong to it are its *parts*. A caller
 //! that finds another marker or size fails with [`Error::Conflict`] (docs/design/recipes.md,
 //! "Znodes").
+//!
+//! A *container* is a znode that the cluster deletes once it has been without children for a grace
+//! period. That happens only if it has ever had a child.
 
 use std::{fmt, str, sync::Arc};
 
@@ -26,13 +29,16 @@ pub(super) struct Definition {
     pub(super) marker: &'static str,
     /// The size that the caller expects. It follows the marker.
     pub(super) size: Option<u32>,
-    /// Whether the cluster deletes the znodes when they are unused.
+    /// Whether the znodes are containers, which the cluster deletes when they are unused.
     pub(super) is_container: bool,
-    /// Whether other libraries create the `parts` without the marker.
+    /// Whether clients of other libraries, such as Curator, use the same znodes. They create the
+    /// `parts` without the marker, which is then no conflict.
     pub(super) is_shared: bool,
     /// The other znodes, with their initial data.
     pub(super) parts: Vec<(Path, Bytes)>,
-    /// Znodes that are created in one transaction with missing `parts`, and may be deleted later.
+    /// Further znodes with their data, such as the pause that a schedule inherits from a lost tree.
+    /// They are created in one transaction with missing `parts`, but are not missed if they are
+    /// deleted later.
     pub(super) companions: Vec<(Path, Bytes)>,
 }
 
@@ -42,6 +48,7 @@ struct Found {
     own: Option<(Bytes, Stat)>,
     /// The path of each existing part, and its stat.
     present: Vec<(Path, Stat)>,
+    /// The parts that do not exist, with their initial data.
     missing: Vec<(Path, Bytes)>,
 }
 
@@ -58,11 +65,13 @@ impl Definition {
     /// Like [`ensure`](Self::ensure), with the fence of `writer` if it has one.
     pub(super) fn ensure_with(&self, writer: Writer) -> Completion<Bytes> {
         let definition = self.clone();
+        // The outer task is cancelled with its result. The inner one, which writes, runs to its
+        // end.
         writer.client().clone().await_write(async move {
             let mut found = definition.read(&writer).await?;
             let creating = writer.client().clone().run(async move {
                 loop {
-                    if let Some(data) = definition.complete(found, &writer).await? {
+                    if let Some(data) = definition.create_missing(found, &writer).await? {
                         return Ok(data);
                     }
                     found = definition.read(&writer).await?;
@@ -92,12 +101,13 @@ impl Definition {
 
     /// Returns the transaction that creates all znodes, and fails if any of them exists.
     pub(super) fn creation(&self) -> Result<Txn, Error> {
-        let mark = if self.is_container {
+        // `Put` creates a persistent znode, with its missing parents.
+        let write_marker = if self.is_container {
             create(&self.path, self.data(), CreateMode::Container)
         } else {
             Op::Put { path: self.path.clone(), data: self.data() }
         };
-        let mut ops = vec![mark];
+        let mut ops = vec![write_marker];
         ops.extend(self.create_parts(&self.parts)?);
         let is_absent = Guard { path: self.path.clone(), check: Check::Exists(false) };
         Ok(Txn::all(ops).guard(is_absent).with_parents(self.is_container))
@@ -105,17 +115,21 @@ impl Definition {
 
     /// Creates the znodes that were not `found`. Returns the data at `path`, or `None` if the
     /// znodes must be read again.
-    async fn complete(&self, found: Found, writer: &Writer) -> Result<Option<Bytes>, Error> {
+    async fn create_missing(&self, found: Found, writer: &Writer) -> Result<Option<Bytes>, Error> {
         let service = &writer.service()?;
         let Found { own, present, missing } = found;
         let (stored, stat) = own.unzip();
 
+        // `data` is the marker that `path` has afterwards, and `txn` writes it if that is
+        // necessary.
         let (data, txn) = match stored.filter(|data| !data.is_empty()) {
             Some(data) if !self.accepts(&data) => {
                 return Err(conflict(&self.path, &data, describe(&self.data())));
             }
             Some(data) if missing.is_empty() => return Ok(Some(data)),
+            // The marker is there, and only parts are missing.
             Some(data) => (data, Txn::all([])),
+            // The znode is absent, or is empty because it was created as a parent.
             None => {
                 // Without a marker, an existing part was not created by this recipe.
                 if !self.is_shared {
@@ -133,27 +147,30 @@ impl Definition {
                 }
                 let path = self.path.clone();
                 let data = self.data();
-                let mark = match (self.is_container, stat) {
+                let write_marker = match (self.is_container, stat) {
+                    // A persistent marker gets a write of its own, which also creates its parents.
+                    // The next round creates the parts.
                     (false, _) => {
                         return writer.compare_and_put(path, stat, data).await.map(|_| None);
                     }
                     (true, None) => create(&path, data, CreateMode::Container),
                     (true, Some(stat)) => Op::Set { path, data, version: Some(stat.version) },
                 };
-                (self.data(), Txn::all([mark]))
+                (self.data(), Txn::all([write_marker]))
             }
         };
 
         let mut ops = self.create_parts(&missing)?;
         for (path, data) in &self.companions {
-            // One that an operator has created must not make this transaction fail for ever.
+            // A companion that an operator has already created must not make this transaction fail
+            // for ever.
             if service.client.exists(path, Consistency::Linearizable).await?.is_none() {
                 ops.push(create(path, data.clone(), CreateMode::Persistent));
             }
         }
         for (part, stat) in &present {
-            // An empty container could expire before the caller uses it. On a long link, the caller
-            // would then create the parts in turn for ever.
+            // An empty container could expire before the caller uses it. Over a slow link, one part
+            // would then expire whenever the caller has created another, for ever.
             if self.is_container && stat.children == 0 {
                 ops.extend(restart_grace(part)?);
             }
@@ -162,7 +179,7 @@ impl Definition {
         let Err(error) = writer.txn(txn).await else { return Ok(Some(data)) };
 
         match (error.op_cause(), self.path.parent()) {
-            // The parent of a new recipe is missing too.
+            // The parent of a new recipe is missing too. Create it, and then start again.
             (Some(OpError::NoNode { .. }), Some(parent)) if stat.is_none() => {
                 writer.create_all(parent, Bytes::new(), CreateMode::Container).await.map(|_| None)
             }
@@ -210,11 +227,13 @@ impl Definition {
         }
     }
 
+    /// Returns the operations that create `parts`.
     fn create_parts(&self, parts: &[(Path, Bytes)]) -> Result<Vec<Op>, Error> {
         let mut ops = Vec::new();
         for (path, data) in parts {
             if self.is_container {
                 ops.push(create(path, data.clone(), CreateMode::Container));
+                // A container that has never had a child would never be deleted.
                 ops.extend(restart_grace(path)?);
             } else {
                 ops.push(create(path, data.clone(), CreateMode::Persistent));
@@ -227,6 +246,7 @@ impl Definition {
 /// Returns the operations that create and delete a child of `container`. The cluster deletes an
 /// empty container a grace period after its last child, so this starts that period anew.
 fn restart_grace(container: &Path) -> Result<[Op; 2], Error> {
+    // The name does not matter, because no client ever sees this child.
     let child = container.join("first")?;
     Ok([
         create(&child, Bytes::new(), CreateMode::Persistent),
@@ -238,7 +258,8 @@ fn restart_grace(container: &Path) -> Result<[Op; 2], Error> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::service) struct Size {
     pub(in crate::service) value: u32,
-    /// Whether it was set explicitly, and so overrides the number in the source of each program.
+    /// Whether a call such as `set_semaphore_limit` has set it. It then overrides the number that
+    /// each caller names, and is stored with the suffix ` set`.
     pub(super) is_set: bool,
 }
 
@@ -261,24 +282,25 @@ fn create(path: &Path, data: Bytes, mode: CreateMode) -> Op {
     Op::Create { path: path.clone().into(), data, mode, acl: None }
 }
 
-/// Fails if the empty znode at `path`, where the caller wants to write `wanted`, is ephemeral or is
+/// Fails if the empty znode at `path`, where the caller wants to write `marker`, is ephemeral or is
 /// in use by a lock or an election.
 pub(super) async fn check_unused(
     service: &Inner,
     path: &Path,
     stat: &Stat,
-    wanted: &[u8],
+    marker: &[u8],
 ) -> Result<(), Error> {
     if stat.owner.is_some() {
-        return Err(foreign(path, wanted));
+        return Err(foreign(path, marker));
     }
     let page = match service.client.list(List::of(path.clone()), Consistency::Linearizable).await {
         Err(error) if error.is_no_node() => return Ok(()),
         page => page?,
     };
+    // Locks and elections have no marker, but their contenders have sequence numbers.
     if page.children.iter().any(|child| sequence(&child.name).is_some()) {
         let found = "a lock or an election".into();
-        return Err(Error::Conflict { path: path.clone(), found, expected: describe(wanted) });
+        return Err(Error::Conflict { path: path.clone(), found, expected: describe(marker) });
     }
     Ok(())
 }
@@ -307,12 +329,18 @@ pub(super) fn foreign(path: &Path, marker: &[u8]) -> Error {
 /// large or secret.
 fn describe(data: &[u8]) -> String {
     match str::from_utf8(data) {
-        Ok(text) if (is_marker(data) && data.len() < 256) || text.parse::<i32>().is_ok() => {
+        Ok(text)
+            if (is_marker(data) && data.len() < QUOTED_BYTES_LIMIT)
+                || text.parse::<i32>().is_ok() =>
+        {
             format!("{text:?}")
         }
         _ => format!("a value of {} bytes", data.len()),
     }
 }
+
+/// An error does not quote a marker of this length or more, which no recipe has written.
+const QUOTED_BYTES_LIMIT: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -359,8 +387,9 @@ mod tests {
 
         for is_created_again in [false, true] {
             testbed.wait(definition.ensure(&service.inner)).unwrap();
-            let mut attempt =
-                pin!(async { definition.complete(definition.read(&writer).await?, &writer).await });
+            let mut attempt = pin!(async {
+                definition.create_missing(definition.read(&writer).await?, &writer).await
+            });
             // Each poll sends the next read: that of the parts, and then that of the marker.
             assert_eq!(attempt.as_mut().now_or_never(), None);
             testbed.run(Duration::from_millis(50));

@@ -54,7 +54,7 @@ impl Service {
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// # async fn poll_the_queue(term: quorate::service::Term) {}
+    /// # async fn poll_the_queue(term: quorate::Term) {}
     /// service.lead("/leader", |term| poll_the_queue(term)).await?;
     /// # Ok(())
     /// # }

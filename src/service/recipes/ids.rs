@@ -2,6 +2,10 @@
 //!
 //! The znode stores the first id that no source has reserved. A source raises that number by a
 //! block, and then hands out the ids of the block from memory.
+//!
+//! A cluster with an anchor can be replaced by one with an empty tree, which has forgotten that
+//! number. Each such cluster therefore has an *allotment*, a range of ids that no other cluster
+//! uses.
 
 use std::{
     fmt,
@@ -44,6 +48,7 @@ impl Service {
     /// Instances may use different block sizes.
     #[doc(alias = "sequence", alias = "allocator", alias = "unique_id")]
     pub fn ids(&self, path: impl AsRef<str>, block: u32) -> Ids {
+        // An invalid argument is kept in place of the path, and `next` reports it.
         let path = check_range("block size", block, u32::MAX).and(parse_path(path));
         Ids {
             service: Arc::clone(&self.inner),
@@ -80,7 +85,9 @@ impl Service {
 pub struct Ids {
     service: Arc<Inner>,
     path: Result<Path, Error>,
+    /// The number of ids in a block.
     block: u32,
+    /// The lowest id that this source may hand out.
     first: u64,
     state: Arc<Mutex<State>>,
     /// Whether the cluster is known to have no anchor. It can never gain one.
@@ -94,7 +101,7 @@ struct State {
     reserved: Range<u64>,
     /// The result of the reservation in progress, which all callers wait for.
     reserving: Option<Latch<Result<(), Error>>>,
-    /// The number of those callers, including any that were cancelled.
+    /// The number of callers that wait for that reservation, including any that were cancelled.
     waiting: u64,
 }
 
@@ -103,6 +110,7 @@ impl Ids {
     /// another system. The default is 1.
     #[must_use]
     pub fn starting_at(self, first: u64) -> Self {
+        // The new source must not share the current block, which may have lower ids.
         Self { first, state: Arc::default(), ..self }
     }
 
@@ -129,7 +137,12 @@ impl Ids {
                 let stopped = ids.service.client.sleep(Duration::MAX);
                 match reserving.wait().until(stopped).await {
                     Ok(reserved) => reserved?,
-                    Err(()) => return Err(Error::stopped(false)),
+                    Err(()) => {
+                        // A reservation that was applied only wastes its ids, so its outcome does
+                        // not matter to the caller.
+                        let was_submitted = false;
+                        return Err(Error::stopped(was_submitted));
+                    }
                 }
             }
         })
@@ -143,6 +156,7 @@ impl Ids {
         let result = done.clone();
         self.service.client.spawn(async move {
             let reserved = ids.reserve().await;
+            // After an error there are no ids, and the next caller starts another reservation.
             *ids.state.lock() =
                 State { reserved: reserved.clone().unwrap_or_default(), ..State::default() };
             done.set(reserved.map(drop));
@@ -169,10 +183,13 @@ impl Ids {
     /// of the cluster and that of any successor.
     async fn allotment(&self) -> Result<Range<u64>, Error> {
         if !self.lacks_anchor.load(Ordering::Relaxed) {
+            // Only a cluster with an anchor has this znode, which is written at its founding.
             let founded = Path::new(reserved::FOUNDED).expect("reserved paths are valid");
             match self.service.client.exists(&founded, Consistency::Linearizable).await? {
                 Some(stat) => {
                     let first = stat.mzxid.as_u64();
+                    // The next cluster starts at least `RESTORE_JUMP` later. Half of that leaves a
+                    // safe margin.
                     return Ok(first..first.saturating_add(RESTORE_JUMP / 2));
                 }
                 None => self.lacks_anchor.store(true, Ordering::Relaxed),
@@ -181,15 +198,17 @@ impl Ids {
         Ok(0..u64::MAX)
     }
 
+    /// Raises the stored number by a block within `allotment`, and returns that block.
     async fn reserve_within(&self, allotment: &Range<u64>) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
         let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
+        // An empty znode has no marker yet, but may be the path of a lock or an election.
         if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
             check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }
 
-        // The reads may have waited for a quorum. If the source and all its callers have gone
-        // since, nobody could use the block.
+        // The reads may have waited for a quorum. If this task has the only reference to the state,
+        // the source and all its callers have gone since, and nobody could use the block.
         if Arc::strong_count(&self.state) == 1 {
             return Ok(0..0);
         }
@@ -225,6 +244,7 @@ impl Ids {
 
         // One write serves all waiting callers, even if they need several blocks.
         let needed = self.state.lock().waiting.next_multiple_of(size).max(size);
+        // Near the end of the allotment, reserve a single block, which is known to fit.
         let end = start + if needed <= left { needed } else { size };
         let block = if Mutant::BlocksOverlap.active() { start..end + 1 } else { start..end };
         Ok((format!("{MARKER}{end}").into(), block))
@@ -242,6 +262,7 @@ fn parse(data: &[u8]) -> Option<u64> {
     str::from_utf8(data).ok()?.strip_prefix(MARKER)?.parse().ok()
 }
 
+/// The start of the data of the znode. The first id that is not reserved follows it.
 const MARKER: &str = "quorate:ids ";
 
 #[cfg(test)]

@@ -3,6 +3,12 @@
 //! In an overloaded queue, the first waiter is always about to time out. If each left on time, the
 //! next would have left too before it saw that, and nobody would get the free lock. A caller
 //! therefore either gives up before it joins the queue, or leaves it in a batch with the others.
+//!
+//! A caller is *blocked* while it is known to wait for other holders. Until then it waits for the
+//! cluster, and its timeout does not end the call.
+//!
+//! Several times here scale with the measured latency of writes. `allowance(n)` is twice the time
+//! that `n` consecutive writes take at that latency.
 
 use std::{
     sync::{
@@ -24,9 +30,11 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct Timeout {
     duration: Duration,
+    /// The end of the timeout, on the client's monotonic clock.
     expires_at: Duration,
     /// Whether the caller is known to wait for other holders, rather than for the cluster.
     is_blocked: Arc<AtomicBool>,
+    /// Notified when `is_blocked` is set.
     on_blocked: Notify,
 }
 
@@ -40,7 +48,8 @@ impl Timeout {
         }
     }
 
-    /// Returns whether the timeout may be over before the caller has joined a queue.
+    /// Returns whether the timeout may be over before the caller has joined a queue, which takes
+    /// one write.
     pub(super) fn is_brief(&self, client: &Client) -> bool {
         self.duration <= client.shared().write_latency.allowance(1)
     }
@@ -63,12 +72,17 @@ impl Timeout {
         let client = service.client();
         client.sleep(self.duration).await;
         // A free lock is acquired even if its requests take longer than the timeout.
-        let waited = self.blocked_at_batch(service).until(requests_time_out(client)).await;
+        let batch = self.blocked_at_batch(service).until(requests_time_out(client)).await;
         if client.is_stopped() {
-            Error::stopped(false)
-        } else if waited.is_ok() || self.is_blocked() {
+            // A sleep also ends when the host stops. The call leaves no write whose outcome
+            // matters.
+            let was_submitted = false;
+            Error::stopped(was_submitted)
+        } else if batch.is_ok() || self.is_blocked() {
             self.error(path)
         } else {
+            // The cluster has not said whether the lock is free. If the member is still starting,
+            // the error says why.
             client.shared().start.timeout_error(RequestError::TimedOut)
         }
     }
@@ -83,6 +97,7 @@ impl Timeout {
                 return;
             }
             service.client().sleep(delay_to_batch(service)).await;
+            // The caller may have reached the front of the queue during the sleep.
             if self.is_blocked() {
                 return;
             }
@@ -113,9 +128,11 @@ async fn requests_time_out(client: &Client) {
 ///
 /// Periods are powers of two in wall-clock time, so that those of different instances coincide.
 fn delay_to_batch(service: &Service) -> Duration {
-    let wanted = service.client().shared().write_latency.sustained_allowance(2);
+    // The period is at least the time of four writes. `sustained_allowance` ignores a single slow
+    // write, which would otherwise lengthen a whole wait.
+    let period_min = service.client().shared().write_latency.sustained_allowance(2);
     let mut period = BATCH_PERIOD_MIN;
-    while period < wanted {
+    while period < period_min {
         period *= 2;
     }
     let now = service.system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -123,8 +140,9 @@ fn delay_to_batch(service: &Service) -> Duration {
     u64::try_from(delay).map_or(period, Duration::from_nanos)
 }
 
-/// The writes for which a claim gets time after the request timeout, if they keep succeeding. Each
-/// missing parent takes two.
+/// The number of writes for which a call gets time after the request timeout, if writes keep
+/// succeeding. A call may have to create the parents of its lock, and each takes two writes.
 const FURTHER_WRITES_MAX: u32 = 8;
-/// 1/256 s, so that whole seconds are among the periods.
+/// The shortest period between two batches. It is 1/256 s, so that doubling it reaches whole
+/// seconds.
 const BATCH_PERIOD_MIN: Duration = Duration::from_nanos(3_906_250);

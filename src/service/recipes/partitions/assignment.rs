@@ -1,4 +1,7 @@
 //! The current owners of the partitions, for routing.
+//!
+//! The owner of partition `N` has the ephemeral znode `owners/N`, its *claim*, whose data is the
+//! owner's address.
 
 use std::{fmt, sync::Arc};
 
@@ -18,6 +21,8 @@ pub struct Assignment(
 );
 
 impl Assignment {
+    /// Follows the owners of the partitions at `path`, with the checks for changes that an ACL
+    /// hides.
     pub(super) fn follow(client: &Client, path: &str) -> Completion<Followed<Self>> {
         match Paths::new(path) {
             Ok(paths) => Followed::checked(client, paths.owners, Scope::Subtree, |znodes| {

@@ -1,5 +1,9 @@
 //! Runs the jobs of partitions without knowing their types, so that the recipe is compiled in this
 //! crate and not again for each call in the application.
+//!
+//! A *group* is the set of instances that share the partitions. A job's output is wrapped in a
+//! closure, its [`Output`]. The recipe *accepts* the one output that ends the call, which moves the
+//! value into the caller's [`ResultSlot`].
 
 use std::{future::ready, sync::Arc, thread};
 
@@ -19,14 +23,16 @@ pub(super) fn run<'a>(
     partitioning: Partitioning,
     job: BoxedJob<'a>,
 ) -> BoxFuture<'a, Result<(), Error>> {
-    // The application's closure may own the member, whose destructor would wait for this call. This
-    // reference is dropped only after the call.
+    // The application's closure may own the `Member`, whose destructor waits for this call. If the
+    // call dropped the last clone of the closure, it would wait for itself, so this clone outlives
+    // it.
     let last_reference = job.clone();
     let accept = move |output: Output<'a>| {
         drop(last_reference);
         output.accept();
     };
     let start = move |partition, guard: Arc<JobGuard>| {
+        // An async job always starts, and its guard catches a panic, so there is always an output.
         job.start(partition, guard.term().clone()).map(|output| Ok(Some(output)))
     };
     match GroupMember::new(service, path, partitioning) {
@@ -53,6 +59,7 @@ pub(super) fn run_blocking<'a>(
             let thread = thread::Builder::new().name(format!("partition-{partition}"));
             // The thread owns the guard, so the claim is released only once the job returns.
             let spawned = thread.spawn_scoped(scope, move || {
+                // After a panic, this is `None`, and the term has recorded the failure.
                 let result = guard.term().catch(|| job(partition, guard.term().clone()));
                 *slot.lock() = result;
                 promise.fill(Ok(()));

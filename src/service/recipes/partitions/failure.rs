@@ -25,6 +25,8 @@ impl PartitionFailure {
     pub(super) fn policy(report: impl Fn(&Self) + Send + Sync + 'static) -> FailurePolicy {
         FailurePolicy::restart(move |failure| {
             let JobFailure { partition, cause, failures, delay, .. } = failure.clone();
+            // A failure without a partition is not that of a partition's job, and has no such
+            // report.
             if let Some(partition) = partition {
                 report(&Self { partition, cause, failures, delay });
             }

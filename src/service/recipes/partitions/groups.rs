@@ -12,19 +12,23 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::{plan::loads, roster::session_of};
 use crate::{path::Path, service::Term, task::Notify};
 
+/// The terms and loads of all groups in which one service takes part.
 #[derive(Default)]
 pub(in crate::service) struct Groups {
     /// The terms of the running jobs, by the path of the group and the partition.
     terms: RwLock<BTreeMap<Path, BTreeMap<u32, Term>>>,
     loads: Mutex<Loads>,
     loads_changed: Notify,
+    /// Held while a planner of this service chooses from the loads and records its new plan.
     planning: Mutex<()>,
 }
 
-/// The number of partitions of each session, according to the plans.
+/// The number of partitions of each instance, according to the plans. An instance is identified by
+/// the id of its session, which is the same in all its groups.
 #[derive(Default)]
 struct Loads {
     by_group: BTreeMap<Path, BTreeMap<u64, usize>>,
+    /// The sum of `by_group` for each session. It has no entries of 0.
     total: BTreeMap<u64, usize>,
     /// Grows with each change of a load.
     version: u64,
@@ -44,11 +48,13 @@ impl Groups {
     pub(super) fn own<'a>(&'a self, group: &'a Path, partition: u32, term: &Term) -> Owned<'a> {
         let mut terms = self.terms.write();
         let replaced = terms.entry(group.clone()).or_default().insert(partition, term.clone());
+        // Release the lock before the term of an earlier job is dropped.
         drop(terms);
         drop(replaced);
         Owned { groups: self, group, partition, term: term.clone() }
     }
 
+    /// Returns the term of the job that runs here for `partition`, if any.
     pub(super) fn term(&self, group: &str, partition: u32) -> Option<Term> {
         self.terms.read().get(group)?.get(&partition).cloned()
     }
@@ -62,6 +68,8 @@ impl Groups {
     pub(super) fn set_plan(&self, group: &Path, plan: &[u8]) {
         let mut new = BTreeMap::new();
         for (name, load) in loads(plan) {
+            // A name without a session, as in a plan that was edited by hand, counts for session 0,
+            // which does not exist.
             *new.entry(session_of(name).unwrap_or(0)).or_default() += load;
         }
 
@@ -118,7 +126,8 @@ impl Drop for Owned<'_> {
         self.term.end();
         let mut terms = self.groups.terms.write();
         let Some(owned) = terms.get_mut(self.group) else { return };
-        // After a lost session, the next job may have begun already.
+        // After a lost session, the next job of this partition may have begun already, and its
+        // entry must stay.
         if owned.get(&self.partition).is_some_and(|term| term.token() == self.term.token()) {
             owned.remove(&self.partition);
         }

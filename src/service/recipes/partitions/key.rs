@@ -19,11 +19,15 @@
 /// ```
 #[doc(alias = "shard_of", alias = "partitioner", alias = "consistent_hash")]
 pub fn partition_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
+    // This is the jump consistent hash of Lamping and Veach. The key seeds a random number
+    // generator, which draws the numbers of partitions at which the key would move to the newest
+    // one.
     let mut state = fnv1a(key.as_ref());
     let mut partition = 0;
     // The partition grows in each round, and a key takes about ln(count) rounds.
     loop {
         state = state.wrapping_mul(JUMP_MULTIPLIER).wrapping_add(1);
+        // The top 31 bits give a number in (0, 1], and `stride` is its inverse.
         let stride = f64::from(1_u32 << 31) / ((state >> 33) + 1) as f64;
         let next = f64::from(partition + 1) * stride;
         if next >= f64::from(count) {
@@ -33,6 +37,7 @@ pub fn partition_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
     }
 }
 
+/// Returns the 64-bit FNV-1a hash of `bytes`.
 fn fnv1a(bytes: &[u8]) -> u64 {
     let mut hash = FNV_OFFSET_BASIS;
     for byte in bytes {
@@ -43,6 +48,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 
 const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x100_0000_01b3;
+/// The multiplier of the linear congruential generator in the published algorithm.
 const JUMP_MULTIPLIER: u64 = 2_862_933_555_777_941_757;
 
 #[cfg(test)]

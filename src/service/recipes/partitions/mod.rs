@@ -1,7 +1,9 @@
 //! Partition assignment (docs/design/recipes.md, "Partitions").
 //!
-//! The oldest member writes a plan, and each member claims the partitions that the plan gives it.
-//! Safety rests on the claims alone, so an outdated plan only costs time.
+//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
+//! them, not a member of the cluster. The oldest member writes a *plan*, which assigns each
+//! partition to a member. Each member then *claims* its partitions by creating an ephemeral znode
+//! for each. Safety rests on the claims alone, so an outdated plan only costs time.
 //!
 //! This file has the public API. A call runs a `member`, which starts an `owner` for each of its
 //! partitions, and a `planner`. The planner reads the `roster` of members, leaves out those on
@@ -105,6 +107,8 @@ impl Service {
         F: FnOnce(u32, Term) -> J + Clone + Send + 'a,
         J: Future<Output: Send> + Send + 'a,
     {
+        // The jobs and their outputs are boxed, so that the recipe is not compiled again for the
+        // application's types. The output that ends the call comes back through the slot.
         let result = ResultSlot::new();
         let slot = result.clone();
         let job = BoxedJob::new(move |partition, term| {
@@ -200,6 +204,7 @@ impl Service {
 }
 
 impl Writer {
+    /// Implements [`Service::grow_partitions`], for a service or with the fence of a term.
     pub(in crate::service) fn grow_partitions(
         self,
         path: &str,
@@ -229,6 +234,7 @@ fn grown_count(owners: &Path, old: Option<Bytes>, count: u32) -> Result<Bytes, E
         let allowed = format!("at least the current {current}");
         return Err(Error::invalid("number of partitions", count, allowed));
     }
+    // `is_set` lets instances that still name the old number join.
     Ok(format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into())
 }
 
@@ -246,7 +252,9 @@ pub struct Partitioning {
     address: Bytes,
     identity: Bytes,
     notice: Duration,
+    /// `None` for the default strategy.
     strategy: Option<Arc<Strategy>>,
+    /// A failure policy that replaces that of the service.
     on_failure: Option<FailurePolicy>,
 }
 
@@ -346,8 +354,11 @@ impl fmt::Debug for Partitioning {
 /// The znodes of one group.
 #[derive(Clone)]
 struct Paths {
+    /// The path of the call. Its data marks it as a group.
     root: Path,
+    /// The parent of the members' znodes (see `roster`).
     members: Path,
+    /// The znode with the plan (see `plan`).
     plan: Path,
     /// The parent of the claims. Its data has the number of partitions.
     owners: Path,
@@ -363,6 +374,7 @@ impl Paths {
     }
 }
 
+/// Reads the number of partitions from the `data` of the znode `owners`.
 fn parse_count(owners: &Path, data: &[u8]) -> Result<Size, Error> {
     let count = Size::parse(COUNT_MARKER, data).filter(|count| count.value <= COUNT_MAX);
     count.ok_or_else(|| conflict(owners, data, "a number of partitions"))
@@ -370,6 +382,7 @@ fn parse_count(owners: &Path, data: &[u8]) -> Result<Size, Error> {
 
 /// Reads the number of partitions from the data of [`Part::Owners`].
 pub fn partition_count(data: &[u8]) -> Option<u32> {
+    // The path only appears in the error, which is discarded.
     parse_count(&Path::root(), data).ok().map(|count| count.value)
 }
 
@@ -378,8 +391,10 @@ pub fn is_group_member(name: &str) -> bool {
     roster::is_member(name)
 }
 
+/// The start of the data of the znode `owners`. The number of partitions follows it.
 const COUNT_MARKER: &str = "quorate:count ";
-/// The plan for this many partitions fits into one znode, and their claims into one session.
+/// The most partitions. The plan for this many fits into one znode, and their claims into one
+/// session.
 const COUNT_MAX: u32 = 1 << 16;
 
 #[cfg(test)]

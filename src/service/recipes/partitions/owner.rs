@@ -1,4 +1,8 @@
 //! The claim on one partition, and the task that runs its job.
+//!
+//! A *claim* is the ephemeral znode `owners/<partition>`. The *plan* assigns partitions to the
+//! *members* of the group, and a partition is *revoked* when the plan takes it away. A *term* is
+//! one run of the job under a claim.
 
 use std::sync::Arc;
 
@@ -30,8 +34,10 @@ use crate::{
 
 /// Claims a partition by creating its ephemeral znode, as soon as the previous owner's is gone.
 pub(super) struct Owner {
+    /// The znode of the claim.
     pub(super) path: Path,
-    /// Stops a member that has left from acting on its old plan.
+    /// The guard that this member's znode exists. It stops a member that has left from acting on
+    /// its old plan.
     pub(super) membership: Guard,
 }
 
@@ -58,7 +64,8 @@ impl Owner {
             match error.op_cause() {
                 // The previous owner has not released the partition yet.
                 Some(OpError::NodeExists { .. }) => {}
-                // The member is about to join again.
+                // The membership or the whole group is gone. The member is about to join again, and
+                // revokes this task.
                 Some(OpError::GuardFailed { .. } | OpError::NoNode { .. }) => {
                     return Err(Error::PlaceLost);
                 }
@@ -73,7 +80,8 @@ impl Owner {
             }
 
             attempt.set_blocked(true);
-            // A denial needs no report, because the deletion is found even then.
+            // An ACL can hide the deletion from the follower, so look periodically too. A denial
+            // needs no report, because the deletion is found even then.
             let rechecks = recheck(client, WAITER_INTERVAL, || vec![followed.subject()], |_| {});
             or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;
             attempt.set_blocked(false);
@@ -81,11 +89,11 @@ impl Owner {
     }
 }
 
-/// Waits for a change after the initial load, or until the member stops. A follower may skip a
+/// Waits for a change after the initial load, or until the host stops. A follower may skip a
 /// deletion if another znode, which need not be a claim, takes the place at once.
 async fn replaced(followed: Followed<Option<Bytes>>) {
     if followed.changed().await.is_ok() {
-        // The next attempt reports a stopped member.
+        // The next attempt reports a stopped host.
         let _ = followed.changed().await;
     }
 }
@@ -101,6 +109,7 @@ pub(super) enum Exit<T> {
 /// The task for one partition that the plan gives this instance.
 pub(super) struct Task<'a> {
     pub(super) member: &'a GroupMember,
+    /// The request for the partition's claim.
     pub(super) request: ClaimRequest,
     pub(super) partition: u32,
     /// Set when the partition is taken away.
@@ -120,19 +129,22 @@ impl Task<'_> {
         let GroupMember { service, paths, supervisor, meter, .. } = self.member;
         let retrier = Retrier::new(service, Role::Membership, &paths.root);
         let mut is_first_term = true;
+        // The consecutive failures of the job, from which the delay of a restart follows.
         let mut streak = Streak::default();
         while let Some(mut guard) = self.acquire().await.map_err(Exit::Failed)? {
+            // Later terms are restarts on the same instance, and not moves.
             if std::mem::take(&mut is_first_term) {
                 meter.increment(&MOVES);
             }
 
-            let began = service.now();
+            let began_at = service.now();
             let released = guard.released();
             let term = guard.term().clone();
             let output = self.run_term(Arc::new(guard), start.clone()).await;
             let output = match output {
                 Ok(output) => output,
-                // The job could not be started.
+                // The job could not be started, for lack of a thread. Wait and try again, unless
+                // the error ends the call or the partition is revoked first.
                 Err(error) => {
                     let retry = retrier.retry(error).until(self.revoked.wait());
                     if let Ok(Err(error)) = retry.await {
@@ -156,6 +168,8 @@ impl Task<'_> {
                 continue;
             };
 
+            // With a policy, the job is restarted after a delay, during which the partition is
+            // free.
             check_released(released.await).map_err(Exit::Failed)?;
             let cause = match term.take_failure() {
                 Some(failure) => failure.cause(),
@@ -163,7 +177,7 @@ impl Task<'_> {
                 // The job was asked to stop, or has lost its claim. Neither is a failure.
                 None => continue,
             };
-            let ran_for = service.now().saturating_sub(began);
+            let ran_for = service.now().saturating_sub(began_at);
             meter.increment(&FAILURES);
             let subject = Subject::Partition(self.partition);
             let delay = supervisor.restart(subject, cause, &mut streak, ran_for);
@@ -183,14 +197,15 @@ impl Task<'_> {
 
         let revoked = self.revoked.clone();
         let term = guard.term().clone();
-        let cause = async move {
+        let revocation = async move {
             revoked.wait().await;
             if Mutant::MovesUnderJob.active() {
                 // The deliberate bug needs no result.
                 drop(term.txn(Op::Delete { path: term.fence().path, version: None }.into()));
             }
         };
-        guard.stop_on(cause, self.member.options.notice);
+        // The job gets notice when the partition is revoked.
+        guard.stop_on(revocation, self.member.options.notice);
 
         // No job starts for a partition that was revoked just as its claim was granted.
         if self.is_revoked() {
@@ -228,9 +243,11 @@ impl Task<'_> {
         start: impl FnOnce(u32, Arc<JobGuard>) -> J,
     ) -> Result<Option<T>, Error> {
         let GroupMember { service, paths, meter, .. } = self.member;
+        // While this exists, `Service::partition_term` returns the term.
         let _owned = service.inner.groups.own(&paths.root, self.partition, guard.term());
         let _counted = meter.count(&OWNED);
         let output = guard.run(|| start(self.partition, Arc::clone(&guard))).await;
+        // There is no output if the term has ended first, or the job has panicked.
         match output.transpose()?.flatten() {
             Some(output) if !self.is_revoked() => Ok(Some(output)),
             Some(_) | None => Ok(None),

@@ -1,7 +1,14 @@
 //! The plan, which says who should own each partition.
 //!
 //! It is text with one line per member: the name of its znode, and then its partitions in the order
-//! in which it got them. Release 0.3 rewrites a plan that does not list exactly the members.
+//! in which it got them. Every member has a line, even without partitions, because release 0.3
+//! rewrites a plan that does not list exactly the members.
+//!
+//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
+//! them, not a member of the cluster. A member's *share* is its partitions. A member is on
+//! *probation* if its instance has failed recently, and is otherwise *proven*. Its *identity* is
+//! the name that it keeps across restarts, and its *predecessor* is the earlier member with that
+//! identity.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,6 +39,7 @@ pub(super) enum Placement<'a> {
 }
 
 impl<'a> Plan<'a> {
+    /// Returns `None` if `data` is not a plan. Empty data is a plan without members.
     pub(super) fn parse(data: &'a [u8]) -> Option<Self> {
         let lines = str::from_utf8(data).ok()?.lines().map(|line| {
             let mut words = line.split(' ');
@@ -44,6 +52,7 @@ impl<'a> Plan<'a> {
     /// Returns whether the plan was made for these members and `count` partitions.
     pub(super) fn covers(&self, members: &[Member<'_>], count: u32) -> bool {
         let planned: usize = self.0.values().map(Vec::len).sum();
+        // Both lists are sorted by name.
         planned == count as usize && self.0.keys().eq(members.iter().map(|member| &member.name))
     }
 
@@ -98,6 +107,7 @@ impl<'a> Plan<'a> {
             let identity = identity_of(member.name);
             let mut share = self.0.get(member.name).filter(|share| !share.is_empty());
             if !member.is_proven() {
+                // A newer member has the same identity, so this one has most likely crashed.
                 if newest.get(&identity) != Some(&member.name) {
                     continue;
                 }
@@ -108,6 +118,7 @@ impl<'a> Plan<'a> {
                         share = vacant.remove(identity);
                     }
                 }
+                // Without a proven member, those on probation must do the work.
                 if share.is_none() && is_any_proven {
                     continue;
                 }
@@ -192,9 +203,11 @@ pub(super) fn share_of(data: &[u8], name: &str) -> BTreeSet<u32> {
 /// Returns the number of partitions of each member that has any, without parsing them.
 pub(super) fn loads(data: &[u8]) -> impl Iterator<Item = (&str, usize)> {
     let shares = lines(data).filter_map(|line| line.split_once(' '));
+    // Spaces separate the partitions, so there is one more partition than there are spaces.
     shares.map(|(name, share)| (name, 1 + share.bytes().filter(|byte| *byte == b' ').count()))
 }
 
+/// Returns the lines of a plan. Data that is not text has none, and the planner reports it.
 fn lines(data: &[u8]) -> str::Lines<'_> {
     str::from_utf8(data).unwrap_or_default().lines()
 }

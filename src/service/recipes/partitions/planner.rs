@@ -2,6 +2,10 @@
 //!
 //! Every member runs a planner, but normally only the oldest one writes. A write is guarded by the
 //! plan that it replaces, so two planners that act at once cannot overwrite each other.
+//!
+//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
+//! them, not a member of the cluster. The *plan* is the znode that assigns the partitions to the
+//! members. The *load* of a member is the number of partitions that its instance has in all groups.
 
 use std::{future::pending, time::Duration};
 
@@ -26,6 +30,7 @@ use crate::{
     task::Until,
 };
 
+/// One member's planner, with the local copies of the znodes from which it plans.
 pub(super) struct Planner<'a> {
     pub(super) service: &'a Service,
     pub(super) retrier: &'a Retrier,
@@ -34,6 +39,7 @@ pub(super) struct Planner<'a> {
     /// The term of the membership.
     pub(super) term: &'a Term,
     pub(super) plan: Followed<Option<Bytes>>,
+    /// The data of the znode `owners`, which has the number of partitions.
     pub(super) count: Followed<Option<Bytes>>,
     pub(super) members: Followed<Znodes>,
 }
@@ -44,30 +50,34 @@ impl Planner<'_> {
     /// The oldest member does so at once. Each of the others waits longer, and so acts only if all
     /// older ones have stalled.
     pub(super) async fn run(self) -> Result<(), Error> {
-        // The first change of each is its initial value.
+        // The first change of each is its initial value. While a `wait` exists, the service warns
+        // if the cluster keeps the planner waiting for too long.
         let loading = self.retrier.wait();
         self.plan.changed().await?;
         self.count.changed().await?;
         self.members.changed().await?;
         drop(loading);
 
-        let own = self.term.fence().path;
+        let own_znode = self.term.fence().path;
         loop {
-            let Some((old, stored)) = self.plan.get().zip(self.count.get()) else {
+            let Some((old_plan, count_data)) = self.plan.get().zip(self.count.get()) else {
                 // The group was deleted. The member joins again, which creates it anew.
                 return self.service.sleep(RETRY_DELAY).await;
             };
-            let count = parse_count(&self.paths.owners, &stored)?.value;
-            self.groups().set_plan(&self.paths.root, &old);
+            let count = parse_count(&self.paths.owners, &count_data)?.value;
+            self.groups().set_plan(&self.paths.root, &old_plan);
 
             let znodes = self.members.get();
             let members = roster(&znodes);
-            let Some(rank) = members.iter().position(|member| member.name == own.name()) else {
+            let Some(rank) = members.iter().position(|member| member.name == own_znode.name())
+            else {
                 // The followed list does not show this member's own znode.
                 let _wait = self.retrier.wait();
                 self.changed().await?;
                 continue;
             };
+            // `rank` is the number of older members. Any change restarts the wait, because it may
+            // be the revision by one of them.
             let takeover = self.service.sleep(TAKEOVER_DELAY * rank as u32);
             if let Err(changed) = takeover.until(self.changed()).await {
                 changed?;
@@ -77,8 +87,9 @@ impl Planner<'_> {
             // Only the oldest member moves partitions to even out the loads across groups. Members
             // take part in different groups, so they could disagree and undo each other's moves.
             let balances_groups = rank == 0 && self.options.strategy.is_none();
+            // Subscribe before planning, so that no later change of a load is missed.
             let loads_changed = self.groups().loads_changed();
-            if let Some(txn) = self.revise(&old, &members, count, balances_groups)? {
+            if let Some(txn) = self.revise(&old_plan, &members, count, balances_groups)? {
                 self.write(txn).await?;
                 continue;
             }
@@ -92,6 +103,7 @@ impl Planner<'_> {
                 // loads are likely to change.
                 self.service.client().sleep(SETTLE_DELAY).await;
             };
+            // The plan is up to date. Wait until there is a reason to look at it again.
             if let Ok(changed) = self.changed().until(reconsider).await {
                 changed?;
             }
@@ -115,6 +127,8 @@ impl Planner<'_> {
             .map(|(path, _)| Op::Delete { path: path.clone(), version: None })
             .take(DELETES_MAX)
             .collect();
+        // The end of a probation, or a change of the loads, can change a plan that still has the
+        // right members and partitions.
         if deletions.is_empty() && !balances_groups && plan.covers(members, count) {
             return Ok(None);
         }
@@ -125,6 +139,7 @@ impl Planner<'_> {
             let _planning = self.groups().lock_planning();
             let load_elsewhere = |name: &str| self.groups().load_elsewhere(root, name);
             let data = plan.revise(members, count, &Placement::Balanced(&load_elsewhere))?;
+            // Record the new loads before the write, so that this service's next planner sees them.
             self.groups().set_plan(root, &data);
             data
         };
@@ -139,6 +154,7 @@ impl Planner<'_> {
         ))
     }
 
+    /// Writes a revised plan. Returns `Ok` after a failure too, if planning again can help.
     async fn write(&self, txn: Txn) -> Result<(), Error> {
         let _wait = self.retrier.wait();
         match self.term.txn(txn).await {
@@ -166,6 +182,7 @@ impl Planner<'_> {
 
 impl Drop for Planner<'_> {
     fn drop(&mut self) {
+        // This service no longer sees the group's plan, so its loads must not count.
         self.groups().set_plan(&self.paths.root, &[]);
     }
 }
@@ -174,5 +191,6 @@ impl Drop for Planner<'_> {
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 /// The time for which the oldest member waits after the loads in other groups have changed.
 const SETTLE_DELAY: Duration = Duration::from_millis(500);
-/// The most probations that one revision ends. The next revision ends the rest.
+/// The most probations that one revision ends, which bounds the size of its transaction. The next
+/// revision ends the rest.
 const DELETES_MAX: usize = 32;

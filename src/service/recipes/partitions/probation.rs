@@ -5,6 +5,11 @@
 //! healthy instances again and again. The group therefore recognizes an instance that has failed,
 //! and withholds its share until it has run for a while.
 //!
+//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
+//! them, not a member of the cluster. A member's *share* is the partitions that the *plan* gives
+//! it. Its *predecessor* is an earlier member with the same identity, and it is *proven* if it is
+//! not on probation.
+//!
 //! Identity and probation affect only the plan. No claim ends because of them.
 
 use std::{convert::Infallible, str, time::Duration};
@@ -31,12 +36,15 @@ use crate::{
 
 /// The znode that an instance keeps while it is in a group, and deletes only if it leaves in order.
 /// An instance that finds its own has therefore failed.
+///
+/// It is `None` before the instance has joined and after it has left, and if the instance has no
+/// identity.
 #[derive(Default)]
-pub(super) struct Presence(Mutex<Option<Entry>>);
+pub(super) struct Presence(Mutex<Option<PresenceZnode>>);
 
 /// The path and the data of the znode of a [`Presence`].
 #[derive(Clone)]
-struct Entry {
+struct PresenceZnode {
     path: Path,
     /// The number of failures that have followed each other closely.
     failures: u32,
@@ -64,6 +72,7 @@ impl Presence {
         options: &Partitioning,
     ) -> Result<Txn, Error> {
         let call = attempt.unique_name();
+        // Without an identity, a failure cannot be recognized, so there is no presence.
         let Some(Identity { hash, process }) = Identity::of(&attempt.service, options).await?
         else {
             let member = members.join(&format!("{call}{MEMBER_SUFFIX}"))?;
@@ -72,17 +81,19 @@ impl Presence {
 
         let path = members.join(&format!("{hash}-instance"))?;
         let found = attempt.inner().read(path.clone()).await?;
-        let mut entry = Entry { path, failures: 0, process, service: attempt.inner().id };
-        let mut earlier = found.as_ref().and_then(|(data, _)| entry.earlier_failures(data));
+        let mut znode = PresenceZnode { path, failures: 0, process, service: attempt.inner().id };
+        // The failures that the predecessor had counted, if there is one. It has now failed too.
+        let mut earlier_failures =
+            found.as_ref().and_then(|(data, _)| znode.earlier_failures(data));
         if Mutant::TrustsRestarts.active() {
-            earlier = None;
+            earlier_failures = None;
         }
-        if let Some(earlier) = earlier {
-            entry.failures = earlier.saturating_add(1);
+        if let Some(earlier) = earlier_failures {
+            znode.failures = earlier.saturating_add(1);
         }
 
-        let mut ops = vec![if found.is_some() { entry.set() } else { entry.create() }];
-        if let Some(earlier) = earlier {
+        let mut ops = vec![if found.is_some() { znode.set() } else { znode.create() }];
+        if let Some(earlier) = earlier_failures {
             let probation =
                 if earlier == 0 { Probation::FirstFailure } else { Probation::RepeatedFailure };
             ops.push(Op::Create {
@@ -92,9 +103,10 @@ impl Presence {
                 acl: None,
             });
         }
+        // The last ephemeral znode of a transaction becomes the fence of its claim.
         let member = members.join(&format!("{call}-{hash}{MEMBER_SUFFIX}"))?;
         ops.push(attempt.create(member, CreateMode::Ephemeral));
-        *self.0.lock() = Some(entry);
+        *self.0.lock() = Some(znode);
         Ok(Txn::all(ops))
     }
 
@@ -107,12 +119,13 @@ impl Presence {
     ) -> Result<Infallible, Error> {
         loop {
             service.sleep(REFRESH_INTERVAL).await?;
-            let Some(entry) = self.0.lock().clone() else { continue };
-            let entry = Entry { failures: 0, ..entry };
-            let exists = Guard { path: entry.path.clone(), check: Check::Exists(true) };
-            // A failure only makes the group forget this instance.
-            drop(term.txn(Txn::all([entry.set()]).guard(exists).or_else([entry.create()])));
-            *self.0.lock() = Some(entry);
+            let Some(znode) = self.0.lock().clone() else { continue };
+            let znode = PresenceZnode { failures: 0, ..znode };
+            let exists = Guard { path: znode.path.clone(), check: Check::Exists(true) };
+            // If this write fails, the znode may expire, and the group then only forgets this
+            // instance.
+            drop(term.txn(Txn::all([znode.set()]).guard(exists).or_else([znode.create()])));
+            *self.0.lock() = Some(znode);
         }
     }
 
@@ -123,11 +136,11 @@ impl Presence {
 
     /// Deletes the znode, unless another instance with the same identity has taken it over.
     pub(super) fn leave(&self, service: &Service) {
-        let Some(entry) = self.0.lock().take() else { return };
-        let check = Check::Value { is: Relation::Equal, to: entry.data() };
-        let delete = Txn::new(Op::Delete { path: entry.path.clone(), version: None });
+        let Some(znode) = self.0.lock().take() else { return };
+        let check = Check::Value { is: Relation::Equal, to: znode.data() };
+        let delete = Txn::new(Op::Delete { path: znode.path.clone(), version: None });
         // If this fails, the next call of this instance only starts on probation.
-        drop(service.inner.txn(Origin::Service, delete.guard(Guard { path: entry.path, check })));
+        drop(service.inner.txn(Origin::Service, delete.guard(Guard { path: znode.path, check })));
     }
 }
 
@@ -141,24 +154,26 @@ pub(super) async fn end_probations(
     term: &Term,
     members: Followed<Znodes>,
 ) -> Result<Infallible, Error> {
-    let own = term.fence().path;
+    let own_znode = term.fence().path;
     let joined_at = service.now();
     let mut znodes = members.changed().await?;
     loop {
         let roster = roster(&znodes);
-        let is_twin = |member: &&Member<'_>| identity_of(member.name) == identity_of(own.name());
+        let is_twin =
+            |member: &&Member<'_>| identity_of(member.name) == identity_of(own_znode.name());
         // Only the oldest twin ends the probations of the others.
-        let is_oldest = roster.iter().find(is_twin).is_some_and(|twin| twin.name == own.name());
+        let is_oldest =
+            roster.iter().find(is_twin).is_some_and(|twin| twin.name == own_znode.name());
 
         // The time after which to look again, even if the members do not change.
-        let mut wait = Duration::MAX;
+        let mut recheck_after = Duration::MAX;
         let mut writes = Vec::new();
         for member in roster.iter().filter(is_twin).filter(|member| !member.is_proven()) {
             let Some((path, probation)) = member.probation else { continue };
-            let is_over = if member.name == own.name() {
+            let is_over = if member.name == own_znode.name() {
                 let ends_at = joined_at + probation_length(probation, term.ttl());
-                wait = ends_at.saturating_sub(service.now());
-                wait.is_zero()
+                recheck_after = ends_at.saturating_sub(service.now());
+                recheck_after.is_zero()
             } else {
                 is_oldest
             };
@@ -174,12 +189,14 @@ pub(super) async fn end_probations(
                 // A znode that is gone belonged to a member that has left, or is proven.
                 _ => {}
             }
-            wait = RECHECK_DELAY;
+            recheck_after = RECHECK_DELAY;
         }
 
-        if wait == Duration::MAX {
+        if recheck_after == Duration::MAX {
             members.changed().await?;
-        } else if let Ok(changed) = members.changed().until(service.client().sleep(wait)).await {
+        } else if let Ok(changed) =
+            members.changed().until(service.client().sleep(recheck_after)).await
+        {
             changed?;
         }
         znodes = members.get();
@@ -189,11 +206,12 @@ pub(super) async fn end_probations(
 /// Returns the length of a probation. It outlasts the session of the predecessor, so that an
 /// instance never has two shares.
 fn probation_length(probation: Probation, session_ttl: Duration) -> Duration {
+    // An instance that fails again and again has to run for longer to prove itself.
     let ttls = if probation == Probation::FirstFailure { 2 } else { 4 };
     session_ttl * ttls
 }
 
-impl Entry {
+impl PresenceZnode {
     /// Returns the failures in the data of an earlier call, or `None` if that call belongs to
     /// another service of this process, and so says nothing about this one.
     fn earlier_failures(&self, data: &[u8]) -> Option<u32> {
@@ -201,10 +219,13 @@ impl Entry {
         let failures = words.next()?.parse().ok()?;
         let process: u64 = words.next()?.parse().ok()?;
         let service: u64 = words.next()?.parse().ok()?;
+        // All services of one cluster member have the same default identity. A `process` of 0 means
+        // that the identity names no process.
         let is_sibling = self.process != 0 && process == self.process && service != self.service;
         if is_sibling { None } else { Some(failures) }
     }
 
+    /// Returns the data of the znode, which [`earlier_failures`](Self::earlier_failures) parses.
     fn data(&self) -> Bytes {
         format!("{} {} {}", self.failures, self.process, self.service).into()
     }
@@ -246,14 +267,18 @@ impl Identity {
     }
 }
 
-/// Returns the name of this machine or container, as the line that Linux shows in `/proc`. A remote
-/// client has no other stable identity.
+/// Returns the name of this machine or container. A remote client has no other stable identity.
+///
+/// The name ends with a newline, as the line in `/proc` on Linux does. Removing that would change
+/// the identities of running instances.
 fn host_name() -> Vec<u8> {
     (crate::platform::system::host_name() + "\n").into_bytes()
 }
 
-/// The time for which a failure is remembered. Supervisors delay a restart by up to 5 minutes.
+/// The time for which a failure is remembered. It outlasts the 5 minutes by which Kubernetes delays
+/// a restart in a crash loop.
 const PRESENCE_TTL: Duration = Duration::from_secs(600);
+/// The time between two rewrites of a presence. The znode survives two that fail.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(180);
 /// The time after a write that ends a probation, after which its effect is checked.
 const RECHECK_DELAY: Duration = Duration::from_millis(100);
@@ -271,8 +296,8 @@ mod tests {
             // An identity that the application has chosen names no process.
             (0, "2 0 5", Some(2)),
         ] {
-            let entry = Entry { path: Path::root(), failures: 0, process, service: 1 };
-            assert_eq!(entry.earlier_failures(earlier.as_bytes()), expected, "{earlier}");
+            let znode = PresenceZnode { path: Path::root(), failures: 0, process, service: 1 };
+            assert_eq!(znode.earlier_failures(earlier.as_bytes()), expected, "{earlier}");
         }
     }
 }

@@ -1,7 +1,14 @@
-//! The members of a group, as the children of `members` describe them.
+//! The members of a group, as the children of its znode `members` describe them.
 //!
-//! A member's znode is named `<session><number>-<identity>-member`, and has no identity in release
-//! 0.3. While it is on probation, there is also `<session><number>-probation`.
+//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
+//! them, not a member of the cluster. An instance that has failed recently is on *probation*, and
+//! gets no partitions from working owners. Its *identity* is the name by which the group recognizes
+//! it after a restart.
+//!
+//! A member's znode is named `<call>-<identity>-member`, where `<call>` is the id of its session in
+//! 16 hexadecimal digits, followed by a number. The names therefore sort by age. The identity is
+//! hashed, and is missing in release 0.3. While a member is on probation, there is also the znode
+//! `<call>-probation`.
 
 use bytes::Bytes;
 
@@ -11,6 +18,7 @@ use crate::{collections::CollectOrdered, path::Path, service::snapshots::Znodes}
 pub(super) struct Member<'a> {
     /// The name of the member's znode.
     pub(super) name: &'a str,
+    /// The data of the member's znode, which is the address in its options.
     pub(super) address: &'a Bytes,
     /// The path and the state of the member's probation znode, if it has one.
     pub(super) probation: Option<(&'a Path, Probation)>,
@@ -61,8 +69,9 @@ impl Probation {
     }
 
     fn parse(data: &Bytes) -> Self {
-        let mut running = [Self::FirstFailure, Self::RepeatedFailure].into_iter();
-        running.find(|probation| probation.data() == data).unwrap_or(Self::Over)
+        // Unknown data counts as over, so that it cannot keep a member from its share for ever.
+        let mut active = [Self::FirstFailure, Self::RepeatedFailure].into_iter();
+        active.find(|probation| probation.data() == data).unwrap_or(Self::Over)
     }
 }
 

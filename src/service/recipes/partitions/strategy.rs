@@ -1,4 +1,8 @@
 //! The input of an assignment strategy, and the default strategy.
+//!
+//! A *member* is an instance that takes part in the group, and its *share* is its partitions.
+//! Balanced shares have one of two sizes, which differ by one. A member's *load* is the number of
+//! its partitions in all groups.
 
 use std::cmp::Reverse;
 
@@ -49,7 +53,8 @@ impl Group {
         }
 
         let count = self.owners.len();
-        // The larger shares go to those who have most, which saves a move for each.
+        // The larger shares go to the members that have the most partitions, which saves a move for
+        // each.
         let sizes = share_sizes(shares.len(), count, |member| Reverse(shares[member].len()));
         resize(&mut shares, &sizes, count);
 
@@ -67,28 +72,33 @@ impl Group {
 /// `elsewhere` the number that each has in other groups.
 pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]) {
     let count = count as usize;
-    let smaller = count / shares.len();
+    let smaller_size = count / shares.len();
     // A larger share saves a move if the member has it already. Among equals it goes to the least
     // loaded, and then to the newest, which a rolling update stops last.
     let mut sizes = share_sizes(shares.len(), count, |member| {
-        (shares[member].len() <= smaller, elsewhere[member], Reverse(member))
+        let would_cost_a_move = shares[member].len() <= smaller_size;
+        (would_cost_a_move, elsewhere[member], Reverse(member))
     });
-    balance_across_groups(&mut sizes, smaller, elsewhere);
+    balance_across_groups(&mut sizes, smaller_size, elsewhere);
     resize(shares, &sizes, count);
 }
 
 /// Moves larger shares from the most loaded members to the least loaded ones, where their loads in
-/// all groups differ enough. Each of the `sizes` is `smaller`, or one more.
-fn balance_across_groups(sizes: &mut [usize], smaller: usize, elsewhere: &[usize]) {
+/// all groups differ enough. Each of the `sizes` is `smaller_size`, or one more.
+fn balance_across_groups(sizes: &mut [usize], smaller_size: usize, elsewhere: &[usize]) {
     let mut by_load: Vec<_> = (0..sizes.len()).collect();
     collections::sort_by_key(&mut by_load, |member| (elsewhere[*member], Reverse(*member)));
     let (givers, takers): (Vec<usize>, Vec<usize>) =
-        by_load.into_iter().partition(|member| sizes[*member] > smaller);
+        by_load.into_iter().partition(|member| sizes[*member] > smaller_size);
+    // Pair the most loaded giver with the least loaded taker, and so on.
     for (giver, taker) in givers.into_iter().rev().zip(takers) {
         let high = elsewhere[giver] + sizes[giver];
         let low = elsewhere[taker] + sizes[taker];
-        // A small imbalance is not worth the restart of a job.
-        if low + 2 <= high && low * 4 < high * 3 {
+        // With a difference of one, the move would only swap the two loads.
+        let evens_out = low + 2 <= high;
+        // An imbalance of up to a quarter is not worth the restart of a job.
+        let is_worth_a_move = low * 4 < high * 3;
+        if evens_out && is_worth_a_move {
             sizes.swap(giver, taker);
         }
     }

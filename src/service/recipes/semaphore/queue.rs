@@ -89,6 +89,13 @@ impl Queue {
             self.covered_demand += demand;
             self.covered.insert(key, demand);
         }
+        if let Some((last_covered, _)) = self.covered.last_key_value() {
+            let first_uncovered = self.uncovered.keys().next();
+            debug_assert!(
+                first_uncovered.is_none_or(|first| last_covered < first),
+                "a covered znode is behind an uncovered one"
+            );
+        }
     }
 
     /// Returns a *milestone*: an earlier place that a waiter at `place` can watch instead of
