@@ -411,9 +411,10 @@ impl Follows {
         if let Some(&at) = self.reloads.get(&from) {
             self.reloads.entry(to).or_insert(at);
         }
-        let Group { cells, check, .. } = self.remove_group(from, endpoint, routes);
+        let Group { cells, check, selection, .. } = self.remove_group(from, endpoint, routes);
         cost::count(Unit::Change, cells.len());
         let group = self.groups.get_mut(&to).expect("a removed group is no merge target");
+        debug_assert_eq!(group.selection, selection, "the groups follow different znodes");
         group.check.merge(&check);
         let feed = group.feed.as_ref().expect("it has recorded a transaction");
         for (id, cell) in cells {
