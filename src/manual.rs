@@ -6,7 +6,7 @@
 //!
 //! 1. [`concepts`]: the cluster, sessions and fencing tokens.
 //! 2. [`service`]: a complete service, and a checklist for production.
-//! 3. [`anchors`] or [`deploying`]: a Deployment with an anchor, or founders with disks.
+//! 3. [`deploying`]: the three ways to deploy. With an anchor, continue with [`anchors`].
 //! 4. [`jobs`]: what happens to your work in a crash or a shutdown.
 //! 5. [`securing`]: secrets and certificates. This page is built with the feature `tls`.
 //! 6. [`storage`], with founders: disks, sizing and restores.
@@ -15,7 +15,7 @@
 //!
 //! - Build your service: [`recipes`], [`schedules`], [`fencing`], [`data_model`], [`clients`],
 //!   [`testing`], [`building`].
-//! - Operate: [`recovery`], [`anchor_events`], [`anchor_platforms`], [`observing`],
+//! - Operate: [`failures`], [`recovery`], [`anchor_events`], [`anchor_platforms`], [`observing`],
 //!   [`configuration`], [`upgrading`].
 //! - Repair: [`on_call`], [`problems`], [`split_brain`].
 //! - Embed without `Member`: [`embedding`], [`members`].
@@ -24,7 +24,7 @@
 //!
 //! These pages are the files in the package's `docs` directory. The `quorate` command has its
 //! manual in the package `quorate-cli`.
-// The pages are written for a Markdown viewer as well.
+// The pages are written for a Markdown viewer as well, so they link to files and contain HTML.
 #![allow(rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags, rustdoc::bare_urls)]
 
 /// Expands to the script that makes a page's links to files work in rustdoc.
@@ -44,22 +44,40 @@ macro_rules! link_script {
     };
 }
 
+/// Expands to the source of a figure in `docs/figures`, which must precede `link_script!`.
+///
+/// That script puts the figure in place of its image, because docs.rs serves no image files.
+macro_rules! figure {
+    ($file:literal) => {
+        concat!(
+            "\n<script type=\"text/plain\" data-figure=\"figures/",
+            $file,
+            "\">\n",
+            include_str!(concat!("../docs/figures/", $file)),
+            "</script>"
+        )
+    };
+}
+
 /// The README, so that its examples are tested.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 pub mod readme {}
 
 #[doc = include_str!("../docs/concepts.md")]
+#[doc = figure!("write.svg")]
 #[doc = link_script!()]
 pub mod concepts {}
 
-// This page quotes the example of `quorate-anchors`, and tests/tidy compares the two.
+// This page has no doctests. It quotes the example of `quorate-anchors`, and tests/tidy compares
+// the two.
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/service.md")]
 #[doc = link_script!()]
 pub mod service {}
 
 #[doc = include_str!("../docs/jobs.md")]
+#[doc = figure!("term.svg")]
 #[doc = link_script!()]
 pub mod jobs {}
 
@@ -67,8 +85,10 @@ pub mod jobs {}
 #[doc = link_script!()]
 pub mod fencing {}
 
+// The program of this page needs both features, but the page is shown without them.
 #[cfg(any(not(doctest), all(feature = "cron", feature = "sim")))]
 #[doc = include_str!("../docs/schedules.md")]
+#[doc = figure!("lost-tree.svg")]
 #[doc = link_script!()]
 pub mod schedules {}
 
@@ -114,11 +134,16 @@ pub mod configuration {}
 #[doc = link_script!()]
 pub mod deploying {}
 
+#[doc = include_str!("../docs/failures.md")]
+#[doc = link_script!()]
+pub mod failures {}
+
 #[doc = include_str!("../docs/anchors.md")]
 #[doc = link_script!()]
 pub mod anchors {}
 
 #[doc = include_str!("../docs/anchor-events.md")]
+#[doc = figure!("tie-break.svg")]
 #[doc = link_script!()]
 pub mod anchor_events {}
 
@@ -129,6 +154,7 @@ pub mod anchor_events {}
 pub mod anchor_platforms {}
 
 #[doc = include_str!("../docs/recovery.md")]
+#[doc = figure!("recovery.svg")]
 #[doc = link_script!()]
 pub mod recovery {}
 
@@ -171,7 +197,7 @@ pub mod performance {}
 #[doc = link_script!()]
 pub mod comparison {}
 
-// These pages have moved to the package `quorate-cli`, and their paths remain.
+// These pages are in the package `quorate-cli`. Their paths remain because they were public.
 #[doc(hidden)]
 pub mod command_line {}
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 // The manual's pages link to files, as a Markdown viewer expects. This points links to other pages
-// at their modules, and the rest at the package's directory or, on the web, at docs.rs.
+// at their modules, and the rest at the package's directory or, on the web, at docs.rs. It also
+// replaces the image of each figure with the SVG that the macro `figure!` has put into the page.
 {
   const script = document.currentScript;
   const isLocal = location.protocol === "file:";
@@ -28,7 +29,11 @@
   for (const image of script.parentElement.querySelectorAll("img[src]")) {
     const target = image.getAttribute("src");
     if (!isFile(target)) continue;
-    if (isLocal) {
+    const figure = script.parentElement.querySelector(`script[data-figure="${target}"]`);
+    if (figure) {
+      // Unlike an image, inline SVG takes the colors of rustdoc's theme.
+      image.outerHTML = figure.textContent;
+    } else if (isLocal) {
       image.src = source(target);
     } else {
       // docs.rs serves a source file only inside a page of its own.
