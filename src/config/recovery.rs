@@ -1,4 +1,12 @@
-//! The setting for automatic recovery, and the times that follow from it (docs/design/recovery.md).
+//! The wait of automatic recovery, and the times that follow from it (docs/design/recovery.md).
+//!
+//! A cluster with an *anchor* keeps one record outside the cluster. With automatic recovery, its
+//! leader renews that record like a lease, and any instance may replace the cluster once the record
+//! has not been renewed for the *wait*. Each renewal gives the leader a *permit* to serve, which
+//! ends so early that all leases have expired when the wait has passed.
+//!
+//! Each instance has its *own wait*, from `Builder::recover_after`. All members obey the replicated
+//! *cluster wait* instead, which the leader sets to its own.
 
 use std::time::Duration;
 
@@ -14,18 +22,22 @@ pub(crate) struct RecoveryWait {
     seconds: u32,
 }
 
-/// The replicated setting. The zxid tells two settings with the same wait apart.
+/// The cluster wait, which is part of the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecoverySetting {
     pub(crate) wait: RecoveryWait,
+    /// The transaction that has set the wait. If the wait is changed and changed back, this keeps a
+    /// permit from before the changes from counting again.
     pub(crate) zxid: Zxid,
 }
 
 impl RecoveryWait {
-    /// Twice the default TTL of a service.
+    /// The shortest wait. A TTL is at most half of the wait, so this still allows a service's
+    /// default TTL of 10 s.
     pub(crate) const MIN: Duration = Duration::from_secs(20);
     pub(crate) const MAX: Duration = Duration::from_secs(3_600);
-    /// The wait of a cluster that is turning recovery off.
+    /// The wait of a cluster that is turning recovery off. Its leader still needs permits, until it
+    /// has written this wait to the record.
     pub(crate) const ENDLESS: Self = Self { seconds: u32::MAX };
 
     /// Rounds `wait` up to whole seconds. Returns `None` if it is out of range.
@@ -44,6 +56,7 @@ impl RecoveryWait {
         Self::new(Duration::from_secs(seconds.into()))
     }
 
+    /// Returns the number that represents the wait in log entries and snapshots.
     pub(crate) fn encode(self) -> u32 {
         self.seconds
     }
@@ -53,7 +66,8 @@ impl RecoveryWait {
         if self == Self::ENDLESS { None } else { Some(self.duration()) }
     }
 
-    /// Returns the longest TTL of a new session or lease.
+    /// Returns the longest TTL of a new session or lease. It leaves at least half of the wait for
+    /// the permit.
     pub(crate) fn ttl_max(self) -> Duration {
         (self.duration() / 2).min(ANCHORED_TTL_MAX)
     }

@@ -3,6 +3,11 @@
 //! Before its node starts, an instance probes the addresses that it has recorded for itself. These
 //! probes carry neither its id nor its addresses, so the original's cluster learns nothing from a
 //! copy. If no process answers with that id, the node starts, because the disk may have moved.
+//!
+//! A copy of a data directory has the member id of its *original*, and would vote in its place. A
+//! *probe* is one exchange of descriptions with the process at an address. A *lineage* identifies
+//! one history of the cluster, which tells the original from a member of another cluster with the
+//! same id.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -44,8 +49,10 @@ pub(super) enum Verdict {
 }
 
 impl CopyCheck {
-    /// Returns `None` if no other process can have the addresses that are recorded for `id`,
-    /// and there is no anchor to ask either.
+    /// Begins the check of the store of member `id`. Returns `None` if no check is needed: no other
+    /// process can have the addresses that are recorded for `id`, and the instance has no anchor.
+    /// With one, the node must also wait until that external record shows that its cluster still
+    /// exists.
     pub(super) fn new(
         id: NodeId,
         lineage: Lineage,
@@ -64,7 +71,8 @@ impl CopyCheck {
             return None;
         }
 
-        // The original gets as long to answer as a cluster gets from several empty founders.
+        // The original gets as long to answer as a cluster gets from empty founders. That period is
+        // the same for any number of founders above one.
         let deadline = now + listening_period(2);
         Some(Self { id, lineage, addresses, deadline, rescue: None })
     }
@@ -87,9 +95,10 @@ impl CopyCheck {
 
 /// Returns whether the check need not wait for further results of the probe of `address`.
 fn is_settled(address: &str, peers: &Peers, now: Duration) -> bool {
-    // The other socket addresses of a name that leads here are most likely unused.
+    // If a name leads to this instance, its other socket addresses are most likely unused. They
+    // only get the time by which the transport staggers its attempts.
     let is_own = peers.result(address).is_some_and(|result| {
-        result.responder == Responder::Itself && now >= result.since + STAGGER
+        result.responder == Responder::Itself && now >= result.unchanged_since + STAGGER
     });
     is_own || peers.is_complete(address)
 }

@@ -4,6 +4,10 @@
 //!
 //! A store that can no longer be used is **set aside**: its files move to a subdirectory
 //! `set-aside-N`, where an operator can still find them.
+//!
+//! The *store* is the log and the snapshots of one member id. The constants at the end describe the
+//! small files. Some are for an instance with an *anchor*, the external record through which it
+//! finds its cluster.
 
 use std::{
     fmt, io,
@@ -33,11 +37,13 @@ pub(crate) struct DataDir {
 pub(super) struct Store {
     pub(super) id: NodeId,
     pub(super) log: Log,
+    /// The state that was read from the files.
     pub(super) restored: Restored,
 }
 
 impl Store {
-    /// Returns whether the store has begun as a founder's, or `None` if no node has used it.
+    /// Returns whether the store was created by a founder to bootstrap a cluster, and not to join
+    /// one. Returns `None` if no node has used it.
     pub(super) fn is_founders(&self) -> Option<bool> {
         self.restored.is_founders()
     }
@@ -131,7 +137,8 @@ impl DataDir {
             Ok(_) => Ok(()),
             Err(WalError::NoSpace { .. }) => {
                 let _lock = self.lock()?;
-                // After a crash, the remaining files then count as a damaged store.
+                // The manifest goes first, so that after a crash the remaining files count as a
+                // damaged store.
                 self.remove(wal::MANIFEST)?;
                 for name in self.store_files()? {
                     self.remove(&name)?;
@@ -146,8 +153,11 @@ impl DataDir {
     fn set_aside_as_latest(&self, marker: &str) -> Result<PathBuf, WalError> {
         let lock = self.lock()?;
         self.delete_marked_store(marker)?;
+        // `set_aside` takes the lock itself.
         drop(lock);
 
+        // The marker is written twice: here with the number of the subdirectory, and as an empty
+        // file within that subdirectory.
         let number = self.free_number()?;
         self.write(marker, number.to_string().as_bytes())?;
         let target = self.set_aside()?;
@@ -157,7 +167,8 @@ impl DataDir {
         Ok(target)
     }
 
-    /// Deletes the former stores that the next ones of their kind would replace in any case.
+    /// Frees disk space by deleting the last removed and the last replaced store. The next store of
+    /// either kind would take their place in any case.
     pub(super) fn delete_expendable_stores(&self) -> Result<(), WalError> {
         self.delete_marked_store(REMOVED)?;
         self.delete_marked_store(REPLACED)
@@ -183,7 +194,8 @@ impl DataDir {
         self.sync(dir)
     }
 
-    /// Returns the first `bytes_max` bytes of a file, or `None` if it does not exist.
+    /// Returns the first `bytes_max` bytes of a file, or `None` if it does not exist. With a limit
+    /// of 0, this only tests for the file.
     pub(super) fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, WalError> {
         let path = self.path.join(name);
         match self.read_prefix(&path, bytes_max) {
@@ -203,6 +215,7 @@ impl DataDir {
     /// Replaces a file atomically and durably.
     pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<(), WalError> {
         let staged = format!("{name}.new");
+        // A crash may have left the temporary file behind.
         self.remove(&staged)?;
         let staged = self.path.join(staged);
         let path = self.path.join(name);
@@ -243,6 +256,8 @@ impl DataDir {
     }
 
     fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
+        // The log takes its random bytes from here, so that a simulation is repeatable. Its entries
+        // are streamed, so that a long log need not be in memory all at once.
         let entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
         let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
         let fs = Arc::clone(&self.fs);
@@ -332,6 +347,7 @@ const REMOVED: &str = "REMOVED";
 const REPLACED: &str = "REPLACED";
 /// Holds the number of the subdirectory while a store is being moved there.
 const MOVING: &str = "set-aside.pending";
+/// The limit on a text file, which keeps a damaged one from exhausting the memory.
 const TEXT_BYTES_MAX: usize = 128 << 10;
 /// The highest number of a subdirectory for a store that is set aside.
 const ASIDE_MAX: u64 = 10_000;

@@ -1,7 +1,9 @@
 //! The addresses of the members, and the `MEMBERS` file that keeps them across restarts.
 //!
-//! Raft knows members only by id. The controller fills this directory from introductions, and uses
-//! it to dial the members and to name them in messages.
+//! Raft knows members only by id. The controller fills this directory from the *introductions* that
+//! instances exchange in their probes, and uses it to dial the members and to name them in
+//! messages. An introduction has the sender's own location, and *second-hand* reports of the
+//! others.
 
 use std::{fmt::Write as _, iter, time::Duration};
 
@@ -18,9 +20,10 @@ pub(super) struct Location {
     pub(super) address: String,
     /// Addresses to try if `address` does not lead to the instance.
     pub(super) alternates: Vec<String>,
-    /// The founder address that the instance claims.
+    /// The address in the configured list of founders that leads to the instance, if one does.
     pub(super) founder: Option<String>,
-    /// The boot counter of its store, which orders second-hand reports. 0 if it is unknown.
+    /// The number of times that its store has been opened, which orders second-hand reports. 0 if
+    /// it is unknown.
     pub(super) boot: u64,
     /// Whether the instance has asked to be removed.
     pub(super) leaves: bool,
@@ -38,7 +41,8 @@ impl Location {
 
     /// Returns the name by which an operator knows the instance.
     ///
-    /// A 0.2 instance claims a founder address by announcing it as its address.
+    /// An instance of release 0.2 has no field for a founder address, and announces that as its
+    /// address.
     pub(super) fn name(&self) -> &String {
         self.founder.as_ref().unwrap_or(&self.address)
     }
@@ -50,7 +54,8 @@ pub(super) struct Directory {
     locations: SmallMap<NodeId, Location>,
     /// For entries that are not members, the time when that was first noticed.
     unlisted_since: SmallMap<NodeId, Duration>,
-    /// The lineage of the cluster that this instance last belonged to.
+    /// The lineage of the cluster that this instance last belonged to, which identifies the history
+    /// of that cluster.
     lineage: Option<Lineage>,
     version: u64,
 }
@@ -124,7 +129,8 @@ impl Directory {
         }
     }
 
-    /// Drops former members. They are kept for a while, so that they learn of their removal.
+    /// Drops the entries that have not been members for [`RETENTION`]. Until then they are still
+    /// dialed, so that they learn of their removal.
     pub(super) fn expire(&mut self, is_member: impl Fn(NodeId) -> bool, now: Duration) {
         let before = self.locations.len();
         self.unlisted_since.retain(|id, _| !is_member(*id));
@@ -165,6 +171,7 @@ impl Directory {
     pub(super) fn load(&mut self, text: &str) {
         for line in text.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
+                // Formatting the line again verifies its checksum.
                 ["lineage", hex, _] => {
                     self.lineage =
                         Lineage::from_hex(hex).filter(|lineage| lineage_line(*lineage) == line);
@@ -191,8 +198,10 @@ fn lineage_line(lineage: Lineage) -> String {
     format!("lineage {lineage} {:08x}", crc32c::crc32c(lineage.as_bytes()))
 }
 
-/// The number of entries in a directory: four times the maximum number of members.
+/// The number of entries in a directory: four times the maximum number of members, which leaves
+/// room for former members and applicants.
 pub(super) const LOCATIONS_MAX: usize = 256;
+/// The number of addresses of one instance beside its preferred one.
 pub(super) const ALTERNATES_MAX: usize = 3;
 /// The longest DNS name, and a port.
 const ADDRESS_BYTES_MAX: usize = 260;

@@ -2,6 +2,11 @@
 //!
 //! The rule for a bootstrap is that of [`BootstrapCheck`]. This module passes introductions to
 //! that check, and turns the check's reasons to wait into messages for the operator.
+//!
+//! The *founders* are the configured addresses of the instances that may bootstrap, and *seeds* are
+//! further addresses at which to look for members. An instance *probes* these addresses, which
+//! exchanges *introductions*: descriptions of the two processes. A *lineage* identifies one history
+//! of the cluster, and each bootstrap, restore or rescue starts a new one.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
@@ -32,8 +37,10 @@ pub(super) enum Decision {
 /// An existing cluster, as its members describe it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cluster {
-    /// `None` if only 0.2 members have responded.
+    /// `None` if no member has named it: one of release 0.2 never does, and one that is starting
+    /// not yet.
     pub(super) lineage: Option<Lineage>,
+    /// The ids that the members list.
     pub(super) members: BTreeSet<NodeId>,
 }
 
@@ -126,12 +133,12 @@ fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bo
 fn are_in_different_clusters(one: &Introduction, other: &Introduction) -> bool {
     match (one.lineage, other.lineage) {
         (Some(one), Some(other)) => one != other,
-        // A member of 0.2 sends no lineage.
+        // A member of release 0.2 sends no lineage, so the lists of members must decide.
         _ => !one.lists(other.id) && !other.lists(one.id),
     }
 }
 
-/// Returns the check of an instance that has just begun to look for its cluster.
+/// Returns the bootstrap check of an instance that has just begun to look for its cluster.
 pub(super) fn new_check(settings: &Settings) -> BootstrapCheck {
     let options = CheckOptions {
         period: listening_period(settings.founders.len()),
@@ -154,10 +161,12 @@ pub(super) fn report(
 ) {
     let is_own = peer.nonce == settings.nonce;
     let report = match peer.stage {
+        // An instance that reaches itself at a founder address is one of the empty founders.
         _ if is_own => Report::Empty,
         Stage::Member => Report::Data,
         Stage::Joining => Report::OnlyJoins,
         Stage::Empty | Stage::Bootstrapping => {
+            // An instance that has only seeds lists no founders, which is no disagreement.
             if peer.founders.is_empty() || peer.founders == settings.founders {
                 Report::Empty
             } else {
@@ -166,8 +175,8 @@ pub(super) fn report(
         }
     };
 
-    // The claim of a member is ignored, because after a restart it may still claim the address that
-    // it has lost.
+    // The check must know which process claims each founder address. The claim of a member is
+    // ignored, because after a restart it may still claim the address that it has lost.
     if peer.stage != Stage::Member {
         if let Some(claim) = &peer.location.founder {
             check.claimed(&name(claim), process(peer.nonce), now);
@@ -182,7 +191,9 @@ pub(super) fn report(
     }
 }
 
-/// Tells the check which of the configured addresses have not answered.
+/// Tells the check which of the configured addresses have not answered. An address is *pending* if
+/// its answer may still come and must be awaited, and *silent* if any of its socket addresses has
+/// not answered.
 pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, peers: &Peers) {
     // Only a seed must have a result at each socket address. The name of a founder may have unused
     // addresses, and the listening period gives those their time.
@@ -255,6 +266,7 @@ impl Discovery<'_> {
             }
             Ok(Some(cluster)) => Decision::Join(cluster),
             Ok(None) => match self.check.decide(self.now) {
+                // The permit names the founder address that leads to this instance.
                 Ok(permit) => Decision::Bootstrap(
                     self.settings.founder_id(&permit.founder.to_string()),
                     permit,
@@ -274,15 +286,20 @@ impl Discovery<'_> {
                  it",
                 self.describe(seeds.iter())
             ),
-            // It waits for the answer to its own first probe, and its user knows of no founders.
+            // A standalone member only waits for the answer to its own first probe, and its user
+            // knows of no founders.
             Wait::SilentFounders(_) if founders.iter().eq([STANDALONE_ADDRESS]) => {
                 super::controller::STARTING.to_owned()
             }
             Wait::SilentFounders(names) => {
+                // The check's message is reused, with the results of the probes in place of the
+                // bare names.
                 let silent = founders.iter().filter(|address| names.contains(&name(address)));
                 Wait::SilentFounders(vec![name(&self.describe(silent))]).to_string()
             }
             Wait::Shared(founder) => {
+                // Several processes answer at one founder address. With only one socket address,
+                // that is a load balancer.
                 let sockets = self.peers.answering_sockets(&founder.to_string());
                 let found = Vec::from_iter(sockets.iter().map(SocketAddr::to_string));
                 let found = if found.len() > 1 { found.join(", ") } else { "them in turn".into() };
@@ -308,6 +325,7 @@ impl Discovery<'_> {
 
     fn describe_address(&self, address: &str) -> String {
         match self.peers.result(address).map(|result| &result.responder) {
+            // Release 0.1 refuses probes, but names its member id.
             Some(Responder::None(ProbeError { member: Some(_), .. })) => {
                 format!("{address} (a member of an earlier release runs there)")
             }

@@ -2,6 +2,9 @@
 //!
 //! These are the probes that an orchestrator sends, not those with which instances discover each
 //! other. Each check blocks its thread, so the async methods run it on a thread of its own.
+//!
+//! An *instance* is the process of a member, and its *controller* finds the cluster and starts the
+//! node. An *anchor* is the external record through which some clusters are found.
 
 use std::{
     sync::{
@@ -114,9 +117,11 @@ impl Member {
 /// The state that the probes of an instance share.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    /// This voter's permission to stop, which `may_stop` obtains.
+    /// This voter's permission to stop, which `may_stop` obtains. The cluster grants it to one
+    /// voter at a time.
     pub(super) permission: Arc<Permission>,
     has_been_ready: AtomicBool,
+    /// The checks in progress, which concurrent callers share.
     health: SharedCheck<Health>,
     may_stop: SharedCheck<Result<(), String>>,
 }
@@ -142,6 +147,8 @@ impl Prober {
         let mut warnings = Vec::new();
         let ready = match self.status() {
             Ok(status) => {
+                // The node's other warnings are the controller's, which are added below even
+                // without a node.
                 warnings.clone_from(&status.certificate_warnings);
                 self.check_ready(&status).map(|()| status.id)
             }
@@ -154,6 +161,7 @@ impl Prober {
         Health::new(ready.err(), warnings, &self.state.has_been_ready)
     }
 
+    /// Checks the readiness with the present state of the connections.
     fn check_ready(&self, status: &Status) -> Result<(), Unhealthy> {
         let peers = self.transport.status().peers;
         readiness(status, &self.controller.lock(), |id| {
@@ -174,10 +182,12 @@ impl Prober {
     }
 
     fn may_stop(&self) -> Result<(), String> {
+        // The store is still being checked, so no status shows yet that it is a voter's.
         if self.controller.lock().is_verifying() {
             return Err("the instance is starting: retry".to_owned());
         }
         let status = self.status().map_err(|error| error.to_string())?;
+        // Only a voter's stop can cost the quorum.
         if !status.members.get(&status.id).is_some_and(|member| member.voter) {
             return Ok(());
         }
@@ -200,6 +210,7 @@ impl Prober {
         result.map_err(|error| {
             let controller = self.controller.lock();
             let message = controller.waiting().map_or_else(|| error.to_string(), str::to_owned);
+            // The instance has stopped, whether or not it has left the cluster.
             if controller.has_left().is_some() {
                 return Unhealthy::Stopped(message);
             }
@@ -246,7 +257,9 @@ pub(crate) fn readiness(
         Some(reason) => reason.to_owned(),
         None => controller.describe(cause),
     });
-    // A node in a tie hears its partner, and would blame an election or the transport.
+    // A node is stalled if its cluster commits nothing. With an anchor, it may be one of two voters
+    // that still hear each other. It would then blame an election or the transport, and the
+    // controller knows the real reason.
     let is_stalled = status.is_stalled && controller.settings().anchor.is_some();
     if is_stalled && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {
         if let Some(reason) = controller.waiting() {

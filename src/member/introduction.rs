@@ -1,4 +1,12 @@
 //! The message that instances exchange in a probe, in both directions, and its encoding.
+//!
+//! An *instance* is a process that runs a `Member`, and a *probe* is one request and response by
+//! which instances find each other (docs/design/instances.md, "Probes"). A *lineage* identifies one
+//! history of a cluster, and each bootstrap, restore or rescue starts a new one. An *anchor* is an
+//! external record through which instances without founders find their cluster.
+//!
+//! Earlier releases read the same message, so some fields have older names on the wire: a *place*
+//! is a [`PeerEntry`], and an *opening* is a boot counter.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,7 +23,7 @@ use crate::{
     tcp::PROBE_BYTES_MAX,
 };
 
-/// The part of an instance's lifecycle that its peers see.
+/// The part of an instance's lifecycle that its peers see. The numbers are those on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Stage {
     /// The instance has no data, and may bootstrap a cluster.
@@ -42,7 +50,7 @@ pub(super) struct Introduction {
     pub(super) location: Location,
     /// The founders in the sender's configuration.
     pub(super) founders: BTreeSet<String>,
-    /// In a response, the source address of the request.
+    /// In a response, the source IP address of the request, from which the caller learns its own.
     pub(super) seen: String,
     /// The lineage of the cluster that the sender belongs to or asks to join. 0.2 does not send it.
     pub(super) lineage: Option<Lineage>,
@@ -56,16 +64,21 @@ pub(super) struct Introduction {
     pub(super) cannot_vote: bool,
     /// The voter that has permission to stop.
     pub(super) stopping: Option<NodeId>,
+    /// The end of the sender's log, by which survivors are ranked in a rescue.
     pub(super) log_end: LogPosition,
+    /// The instances whose addresses the sender passes on.
     pub(super) peers: Vec<PeerEntry>,
-    /// Asks for proof of a quorum; see [`repair`](super::repair).
+    /// A number with which an instance with a damaged store asks for proof of a quorum; see
+    /// [`repair`](super::repair).
     pub(super) challenge: Option<u64>,
     /// In a response, the challenge of the request once a quorum has been confirmed.
     pub(super) confirmed: Option<u64>,
-    /// In a response, the address at which another process runs as the sender of the request.
+    /// In a response, the address at which another process runs with the member id of the caller,
+    /// which is therefore a copy.
     pub(super) original: Option<String>,
     /// In a request, the address to which it was sent, if that is a founder address that no running
-    /// member holds. Otherwise it is empty. Releases before 0.6 do not send it.
+    /// member holds. The receiver then knows that the cluster calls it as a founder. It is empty in
+    /// other requests, and `None` in responses and from releases before 0.6.
     pub(super) vacancy: Option<String>,
     /// `None` if the sender has no anchor.
     pub(super) anchored: Option<Anchored>,
@@ -74,7 +87,7 @@ pub(super) struct Introduction {
 /// The part of an introduction that concerns the sender's anchor.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Anchored {
-    /// Identifies the sender's machine.
+    /// Identifies the sender's machine, so that the votes can be spread over machines.
     pub(super) machine: Option<u64>,
     /// The leader that the sender follows.
     pub(super) leader: Option<NodeId>,
@@ -82,13 +95,15 @@ pub(super) struct Anchored {
     pub(super) data: Option<(Lineage, LogPosition)>,
     /// Whether the sender has entered its nonce among the applicants in its anchor.
     pub(super) has_applied: bool,
-    /// In a response, whether the caller is among the applicants in the sender's anchor.
+    /// In a response, whether the caller is among the applicants in the sender's anchor, which
+    /// proves that both use the same one.
     pub(super) lists_caller: bool,
     /// Whether the sender's latest calls to its anchor have succeeded.
     pub(super) reaches_anchor: bool,
-    /// If the sender asks to be invited to apply, the time that its calls to its anchor take.
+    /// If the sender asks the cluster to pause its writes to a slow anchor so that it can apply,
+    /// the time that its own calls to the anchor take.
     pub(super) asks_with_call_time: Option<Duration>,
-    /// The sender's option for the longest outage of the anchor to outlast.
+    /// The sender's value of `Builder::outlast_anchor_outage`.
     pub(super) outage: Option<Duration>,
     /// The cluster that the sender is starting as its founder.
     pub(super) founding: Option<Lineage>,
@@ -112,6 +127,7 @@ impl LogPosition {
 pub(super) struct PeerEntry {
     pub(super) id: NodeId,
     pub(super) location: Location,
+    /// Whether the sender's node lists the peer as a member.
     pub(super) is_member: bool,
     /// Whether the peer is responsive and has caught up. Only a leader sets this.
     pub(super) is_synced: bool,
@@ -147,6 +163,7 @@ impl Introduction {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut places = BytesMut::new();
         for peer in &self.peers {
+            // The other half of a probe is left for the remaining fields.
             if places.len() < PROBE_BYTES_MAX / 2 {
                 put_delimited(&mut places, &peer.to_record());
             }
@@ -216,7 +233,11 @@ impl Introduction {
             founders: record.founders.lines().map(str::to_owned).collect_set(),
             seen: record.seen,
             lineage: decode_lineage(&record.lineage),
-            predecessors: record.predecessors.chunks(16).filter_map(decode_lineage).collect_set(),
+            predecessors: record
+                .predecessors
+                .chunks(LINEAGE_BYTES)
+                .filter_map(decode_lineage)
+                .collect_set(),
             succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect_set(),
             is_serving: record.serving,
             cannot_vote: record.cannot_vote,
@@ -316,7 +337,9 @@ fn decode_lineage(bytes: &[u8]) -> Option<Lineage> {
     bytes.try_into().ok().map(Lineage::from_bytes)
 }
 
+/// The version of the format. Decoding ignores it, because later releases only add fields.
 const VERSION: u32 = 1;
+const LINEAGE_BYTES: usize = 16;
 /// The number of lineages in each list. It keeps an introduction within the size limit of a probe.
 const LINEAGES_MAX: usize = 256;
 

@@ -1,6 +1,10 @@
 //! The states of an instance, and all transitions between them.
 //!
 //! docs/design/instances.md has the same transitions as a table.
+//!
+//! An *instance* is a process that runs a `Member`, and a *store* is the data of its node. A
+//! *rescue* starts a new cluster from one survivor's data after the loss of a quorum. A *lineage*
+//! identifies one history of a cluster.
 
 use std::{mem, time::Duration};
 
@@ -16,13 +20,14 @@ use crate::id::Lineage;
 pub(super) enum Lifecycle {
     /// The data directory has not been read yet.
     Starting,
-    /// The store has a member's data, and may be a copy.
+    /// The store has a member's data, and may be a copy of the store of a member that still runs.
     Verifying(CopyCheck),
     /// The instance has no data, and looks for its cluster from this time on.
     Discovering(Duration),
     /// The node is bootstrapping a cluster with the other founders.
     Bootstrapping,
-    /// The node waits to be added to the cluster with this lineage.
+    /// The node waits to be added to the cluster with this lineage, which is `None` until a member
+    /// has named it.
     Joining(Option<Lineage>),
     /// The node is a member.
     Active,
@@ -30,7 +35,8 @@ pub(super) enum Lifecycle {
     Rescuing(Rescue),
     /// The node is stopping, so that a new cluster can start from its data.
     Replacing(Rescue),
-    /// The node is stopping, so that its store can be set aside.
+    /// The node is stopping, so that its store can be set aside and the instance can join another
+    /// cluster.
     Retiring,
     /// The store is unusable, and the instance waits for permission to replace it.
     Damaged(Repair),
@@ -49,7 +55,9 @@ pub(super) enum Event {
     StoreAbsent(Duration),
     /// The store has a member's data, and its recorded addresses must be probed first.
     StoreFound(CopyCheck),
+    /// A node has started in order to bootstrap a cluster.
     BootstrapStarted,
+    /// A node has started in order to join the cluster with this lineage.
     JoinStarted(Option<Lineage>),
     /// The cluster that the node joins has named its lineage.
     ClusterFound(Option<Lineage>),
@@ -60,6 +68,7 @@ pub(super) enum Event {
     Superseded,
     RescueRequested(Rescue),
     RescueRefused(RescueError),
+    /// All checks of the rescue have passed, and the old leases have expired.
     RescueApproved,
     /// The first node of the rescued cluster is running.
     RescueCompleted,
@@ -73,6 +82,8 @@ pub(super) enum Event {
 impl Lifecycle {
     /// Moves to the next state. An event that does not apply to the current state is ignored.
     pub(super) fn apply(&mut self, event: Event) {
+        // The old state is moved out, so that its contents can pass to the new one. `Starting` only
+        // fills the gap.
         *self = match (mem::replace(self, Self::Starting), event) {
             (Self::Starting | Self::Discovering(_), Event::BootstrapStarted) => Self::Bootstrapping,
             (Self::Starting, Event::StoreFound(check)) => Self::Verifying(check),
@@ -83,6 +94,7 @@ impl Lifecycle {
             (Self::Discovering(_), Event::JoinStarted(lineage))
             | (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
             (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
+            // A rescue that a crash has interrupted is completed right at the start.
             | (Self::Starting, Event::RescueCompleted) => Self::Active,
             (Self::Bootstrapping | Self::Joining(_) | Self::Active, Event::Superseded) => {
                 Self::Retiring
@@ -103,6 +115,7 @@ impl Lifecycle {
                 Self::Active
             }
 
+            // The remaining events apply in every state but the final one.
             (stopped @ Self::Stopped { .. }, _) => stopped,
             (state, Event::StoreAbsent(since)) => {
                 state.abort_rescue(RescueError::NoState);

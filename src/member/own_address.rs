@@ -3,6 +3,10 @@
 //! All instances have the same options, so an instance must find out which founder it is, if any.
 //! It claims a founder address while its own probes of that address reach itself. It learns its IP
 //! addresses from the connections of its probes.
+//!
+//! The *founders* are the configured addresses of the voters, and a *probe* is one request and
+//! response between two instances. The leader gives the vote of a founder to the instance that
+//! claims its address.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -30,8 +34,8 @@ pub(super) struct OwnAddress {
     /// A founder that restarts at a new IP address cannot verify its name until DNS caches expire.
     /// It must not lose its vote to the instance that has its old IP address in the meantime.
     remembered: Option<(String, Duration)>,
-    /// This instance's IP addresses on the path to each probed address.
-    paths: SmallMap<String, Vec<IpAddr>>,
+    /// For each probed address, the source IP addresses of this instance's connection to it.
+    source_ips: SmallMap<String, Vec<IpAddr>>,
 }
 
 impl OwnAddress {
@@ -50,8 +54,9 @@ impl OwnAddress {
     pub(super) fn observe(&mut self, address: &str, seen: Option<IpAddr>, local: Option<IpAddr>) {
         // The peer sees no address if its application accepts streams without one.
         let seen = seen.filter(|ip| !ip.is_unspecified());
+        // A dual-stack socket reports an IPv4 address in its IPv6 form.
         let ips = seen.into_iter().chain(local).map(|ip| ip.to_canonical());
-        self.paths.insert(address.to_owned(), ips.collect());
+        self.source_ips.insert(address.to_owned(), ips.collect());
     }
 
     /// Re-evaluates the claim to a founder address from the latest probes.
@@ -70,9 +75,10 @@ impl OwnAddress {
             }
         }
 
-        // While no peer answers, the old paths are the only source of this instance's IP addresses.
-        if self.paths.keys().any(|address| peers.responders(address).next().is_some()) {
-            self.paths.retain(|address, _| peers.responders(address).next().is_some());
+        // While no peer answers, the old entries are all that is known of this instance's IP
+        // addresses.
+        if self.source_ips.keys().any(|address| peers.responders(address).next().is_some()) {
+            self.source_ips.retain(|address, _| peers.responders(address).next().is_some());
         }
     }
 
@@ -106,13 +112,16 @@ impl OwnAddress {
             return Location { founder, ..Location::at(address) };
         }
 
-        // A 0.2 leader takes the address as the claim, so none is announced before that is known.
+        // A leader of release 0.2 takes the address as the claim, so none is announced until each
+        // founder address has been probed.
         let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };
         }
 
         let mut addresses = Vec::new();
+        // While an earlier claim is unconfirmed, DNS answers may be stale, so only IP addresses are
+        // announced.
         if self.remembered.is_none() {
             addresses.extend(self.verified.clone());
         }
@@ -131,10 +140,12 @@ impl OwnAddress {
 
     /// Returns the IP addresses at which this instance may be reachable, the most likely first.
     fn ips(&self, settings: &Settings) -> Vec<IpAddr> {
-        let mut ips: Vec<IpAddr> = self.paths.values().flatten().copied().collect();
+        let mut ips: Vec<IpAddr> = self.source_ips.values().flatten().copied().collect();
         // A sidecar proxy connects to its application from a loopback address.
         collections::sort_by_key(&mut ips, IpAddr::is_loopback);
         let own = match settings.anchor {
+            // With an anchor, the builder has replaced an unspecified address by that of the
+            // default route.
             Some(anchor) => anchor.ip,
             None => settings.listen.ip(),
         };
@@ -148,13 +159,15 @@ impl OwnAddress {
 /// Returns whether probes of `address` reach this instance, or have been failing only briefly.
 fn may_still_lead_here(address: &str, peers: &Peers, now: Duration) -> bool {
     let has_failed_briefly = peers.result(address).is_some_and(|result| {
-        matches!(result.responder, Responder::None(_)) && now < result.since + OUTAGE_MAX
+        matches!(result.responder, Responder::None(_))
+            && now < result.unchanged_since + PROBE_FAILURE_MAX
     });
     peers.includes_itself(address) || has_failed_briefly
 }
 
-/// The time for which a founder address is still claimed while probes of it fail.
-const OUTAGE_MAX: Duration = Duration::from_secs(10);
+/// The time for which a founder address is still claimed while probes of it fail, so that a short
+/// outage of DNS moves no vote.
+const PROBE_FAILURE_MAX: Duration = Duration::from_secs(10);
 /// The time for which a name may still resolve to its old address: twice the default cache time of
 /// CoreDNS.
 pub(super) const DNS_CACHE_MAX: Duration = Duration::from_secs(60);

@@ -3,6 +3,10 @@
 //! An address is a `host:port`, whose name may resolve to several socket addresses. Each of those
 //! is probed, and their results are combined into one [`ProbeResult`]. A process is identified by
 //! its nonce, because an empty instance has no member id, and a copy has that of its original.
+//!
+//! A *probe* is one request and response, in which two instances exchange *introductions*:
+//! descriptions of themselves and their cluster. The *nonce* is a random number that each process
+//! draws at its start. A *lineage* identifies one history of a cluster.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -29,7 +33,7 @@ pub(super) struct Peers {
 /// The latest introduction of another instance, from a probe in either direction.
 #[derive(Debug)]
 pub(super) struct Contact {
-    pub(super) at: Duration,
+    pub(super) heard_at: Duration,
     pub(super) introduction: Introduction,
 }
 
@@ -38,11 +42,11 @@ pub(super) struct Contact {
 pub(super) struct ProbeResult {
     pub(super) responder: Responder,
     /// The time at which this result arrived.
-    pub(super) at: Duration,
+    pub(super) received_at: Duration,
     /// The time at which the latest probe before this result was sent.
-    pub(super) asked_at: Duration,
+    pub(super) sent_at: Duration,
     /// The time of the first of the consecutive probes that had this responder.
-    pub(super) since: Duration,
+    pub(super) unchanged_since: Duration,
 }
 
 /// The process that has answered a probe.
@@ -75,14 +79,16 @@ impl Responder {
 /// The schedule and the results of the probes of one address.
 #[derive(Debug, Default)]
 struct Probe {
-    /// The time of the last probe, or `None` if the next one is due at once.
-    sent_at: Option<Duration>,
-    /// The time of the last probe, whether or not the next one is due.
-    asked_at: Duration,
+    /// The time from which the interval to the next probe counts, or `None` if that is due at once.
+    interval_from: Option<Duration>,
+    /// The time at which the last probe was sent.
+    sent_at: Duration,
     /// While a probe is in flight, the time at which it is considered lost.
     deadline: Option<Duration>,
-    /// The latest responder at each socket address of the name, once there has been a result.
+    /// The latest responder at each socket address of the name, or `None` before its first result.
+    /// The key is `None` if there is no socket address, as after a failed lookup.
     sockets: SmallMap<Option<SocketAddr>, Option<Responder>>,
+    /// The combination of those results.
     result: Option<ProbeResult>,
 }
 
@@ -124,13 +130,13 @@ impl Peers {
         now: Duration,
     ) -> Vec<String> {
         self.probes.retain(|address, _| intervals.contains_key(address));
-        self.contacts.retain(|_, contact| now.saturating_sub(contact.at) < CONTACT_RETENTION);
+        self.contacts.retain(|_, contact| now.saturating_sub(contact.heard_at) < CONTACT_RETENTION);
 
         let mut in_flight = 0;
         let mut due = Vec::new();
         for (address, interval) in intervals {
             let probe = self.probes.get(address);
-            let due_at = probe.and_then(|last| last.sent_at).map(|at| at + *interval);
+            let due_at = probe.and_then(|last| last.interval_from).map(|at| at + *interval);
             if probe.and_then(|last| last.deadline).is_some_and(|deadline| now < deadline) {
                 in_flight += 1;
             } else if due_at.is_none_or(|at| at <= now) {
@@ -143,39 +149,40 @@ impl Peers {
         due.truncate(IN_FLIGHT_MAX.saturating_sub(in_flight));
         for (_, address) in &due {
             let probe = self.probes.entry((*address).clone()).or_default();
-            probe.sent_at = Some(now);
-            probe.asked_at = now;
+            probe.interval_from = Some(now);
+            probe.sent_at = now;
             probe.deadline = Some(now + PROBE_TIMEOUT);
         }
         due.into_iter().map(|(_, address)| address.clone()).collect()
     }
 
-    /// Returns the time at which the next of these probes is due.
+    /// Returns the earliest time at which one of the addresses in `intervals` is due.
     pub(super) fn next_due(&self, intervals: &SmallMap<String, Duration>) -> Duration {
         let mut earliest = Duration::MAX;
         for (address, interval) in intervals {
             let Some(probe) = self.probes.get(address) else { continue };
+            // The result of a probe in flight causes a turn by itself.
             if probe.deadline.is_some() {
                 continue;
             }
-            if let Some(sent_at) = probe.sent_at {
-                earliest = earliest.min(sent_at + *interval);
+            if let Some(interval_from) = probe.interval_from {
+                earliest = earliest.min(interval_from + *interval);
             }
         }
         earliest
     }
 
     /// Makes all addresses due. One with a probe in flight is probed again afterwards.
-    pub(super) fn refresh(&mut self) {
+    pub(super) fn make_all_due(&mut self) {
         for probe in self.probes.values_mut() {
-            probe.sent_at = None;
+            probe.interval_from = None;
         }
     }
 
     /// Makes one address due. If a probe of it is in flight, it is probed again afterwards.
-    pub(super) fn refresh_address(&mut self, address: &str) {
+    pub(super) fn make_due(&mut self, address: &str) {
         if let Some(probe) = self.probes.get_mut(address) {
-            probe.sent_at = None;
+            probe.interval_from = None;
         }
     }
 
@@ -205,11 +212,16 @@ impl Peers {
         probe.sockets.insert(socket, Some(responder.clone()));
 
         let Some(responder) = probe.combine(responder) else { return };
-        let since = match &probe.result {
-            Some(last) if last.responder.is_same_as(&responder) => last.since,
+        let unchanged_since = match &probe.result {
+            Some(last) if last.responder.is_same_as(&responder) => last.unchanged_since,
             _ => now,
         };
-        probe.result = Some(ProbeResult { responder, at: now, asked_at: probe.asked_at, since });
+        probe.result = Some(ProbeResult {
+            responder,
+            received_at: now,
+            sent_at: probe.sent_at,
+            unchanged_since,
+        });
     }
 
     /// Stores an introduction, in place of any earlier one of the same process or member.
@@ -222,7 +234,7 @@ impl Peers {
             });
         }
         if self.contacts.len() < CONTACTS_MAX || self.contacts.contains_key(&introduction.nonce) {
-            self.contacts.insert(introduction.nonce, Contact { at: now, introduction });
+            self.contacts.insert(introduction.nonce, Contact { heard_at: now, introduction });
         }
     }
 
@@ -261,6 +273,8 @@ impl Peers {
         if probe.responders().next().is_none() {
             return true;
         }
+        // A silent loopback address cannot hide another machine, as when `localhost` has two
+        // addresses.
         probe.sockets.iter().any(|(socket, responder)| {
             matches!(responder, Some(Responder::None(_)))
                 && socket.is_none_or(|socket| !socket.ip().is_loopback())
@@ -324,7 +338,7 @@ impl Peers {
     /// Returns the instances that were heard from at or after `since`.
     pub(super) fn heard_since(&self, since: Duration) -> impl Iterator<Item = &Introduction> {
         self.contacts()
-            .filter(move |contact| contact.at >= since)
+            .filter(move |contact| contact.heard_at >= since)
             .map(|contact| &contact.introduction)
     }
 
@@ -340,6 +354,7 @@ impl Peers {
 
 /// The time for which an introduction is kept. It is longer than the slowest probe interval.
 const CONTACT_RETENTION: Duration = Duration::from_secs(15);
+/// The number of introductions that are kept, which bounds the memory that callers can take.
 const CONTACTS_MAX: usize = 512;
 /// The time after which a probe counts as lost. The transport reports every result sooner, unless
 /// it had to drop the probe.
@@ -377,7 +392,7 @@ mod tests {
             let mut peers = Peers::default();
             peers.record_probe("a:1", &sockets, sockets[0], Responder::Itself, at(1));
             peers.record_probe("a:1", &sockets, sockets[1], silent(), at(2));
-            assert_eq!(peers.result("a:1").unwrap().at, at(1));
+            assert_eq!(peers.result("a:1").unwrap().received_at, at(1));
             // Only an address of another machine could hide a member.
             assert_eq!(peers.has_silent_socket("a:1"), is_suspicious);
 

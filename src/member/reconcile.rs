@@ -5,6 +5,11 @@
 //!
 //! A member **claims** a founder address while its own probes of that address reach itself. A
 //! **stand-in** is a voter without such a claim, which votes in place of a missing founder.
+//!
+//! The **founders** are the configured addresses at which the voters should run. A **candidate** is
+//! a healthy learner whose claim the leader's own probes confirm. Two members **overlap** if they
+//! claim the same founder address or have the same network address, as a member and its replacement
+//! do.
 
 use std::time::Duration;
 
@@ -42,11 +47,12 @@ pub(super) struct Membership<'a> {
     /// The instances that ask to be added, and are not members yet.
     pub(super) applicants: Vec<NodeId>,
     /// The desired number of voters, or 0 if the leader knows no founders.
-    pub(super) founders: usize,
-    /// Whether the rules of 0.3 are in force, and all reachable voters list the same founders.
+    pub(super) founder_count: usize,
+    /// Whether the upgrade to release 0.3, which added demotions, is finished, and all reachable
+    /// voters list the same founders. Otherwise the next leader could undo a demotion.
     pub(super) may_demote: bool,
     /// Whether a restored cluster is waiting for a majority of its voters.
-    pub(super) needs_voters: bool,
+    pub(super) awaits_restored_voters: bool,
     /// Whether a voter without a founder address has been removed, and not replaced yet.
     pub(super) lacks_stand_in: bool,
 }
@@ -62,6 +68,7 @@ pub(super) struct MemberState<'a> {
     pub(super) silent_for: Duration,
     /// Whether the member has asked to be removed.
     pub(super) leaves: bool,
+    /// The `host:port` that the member announces, if the leader knows it.
     pub(super) address: Option<&'a str>,
     /// The founder address that the member has last claimed.
     pub(super) claim: Option<&'a str>,
@@ -103,9 +110,12 @@ impl<'a> Membership<'a> {
 
     /// Returns whether the changes lead to the promotion of `learner`, if nothing else happens.
     pub(super) fn will_promote(mut self, learner: NodeId) -> bool {
-        // Each member is promoted, demoted and removed at most once.
+        // The loop plays the changes through. Each member is promoted, demoted and removed at most
+        // once, and may also get the leadership, which makes four changes.
         for _ in 0..4 * self.members.len() {
             match self.changes().first().copied() {
+                // The state of an applicant is unknown, so no prediction is possible beyond its
+                // arrival.
                 None | Some(Change::Add(_)) => break,
                 Some(Change::Promote(id)) if id == learner => return true,
                 Some(Change::HandOver(id)) => self.leader = id,
@@ -136,7 +146,8 @@ impl<'a> Membership<'a> {
             .filter(|learner| learner.is_available() && learner.verified_for >= VERIFIED_MIN)
     }
 
-    /// Returns whether promoting `learner` could give one machine two votes.
+    /// Returns whether promoting `learner` could give one machine two votes. A synced voter that is
+    /// leaving does not count, because it is removed right after the promotion.
     fn duplicates_voter(&self, learner: &MemberState<'a>) -> bool {
         self.voters().any(|voter| voter.overlaps(learner) && !(voter.leaves && voter.is_synced))
     }
@@ -149,25 +160,26 @@ impl<'a> Membership<'a> {
     /// Promotes a founder while there are too few voters.
     fn fill_vacancy(&self) -> Option<Change> {
         let voters = self.voters().count();
-        if voters >= self.founders {
+        if voters >= self.founder_count {
             return None;
         }
 
         let mut candidates =
             self.candidates().filter(|candidate| !self.duplicates_voter(candidate));
         let first = candidates.next()?;
-        // An even number of voters tolerates no more failures than one fewer, so add them in
-        // pairs.
+        // An even number of voters tolerates no more failures than one fewer, so they are added in
+        // pairs. The exceptions are the last founder, and a restored cluster that cannot serve
+        // without more voters.
         let is_useful = voters % 2 == 0
             || candidates.next().is_some()
-            || voters + 1 == self.founders
-            || self.needs_voters;
+            || voters + 1 == self.founder_count
+            || self.awaits_restored_voters;
         if is_useful { Some(Change::Promote(first.id)) } else { None }
     }
 
     /// Gives the vacant vote of a stand-in to any healthy learner.
     fn replace_stand_in(&self) -> Option<Change> {
-        if !self.lacks_stand_in || self.voters().count() >= self.founders {
+        if !self.lacks_stand_in || self.voters().count() >= self.founder_count {
             return None;
         }
         self.next_stand_in(None).map(|learner| Change::Promote(learner.id))
@@ -176,7 +188,7 @@ impl<'a> Membership<'a> {
     /// Returns a healthy learner that could vote once the voter `dead` has been removed.
     fn next_stand_in(&self, dead: Option<NodeId>) -> Option<&MemberState<'a>> {
         // Only founders may end the wait after a restore: a second restore can find learners too.
-        if self.needs_voters {
+        if self.awaits_restored_voters {
             return None;
         }
         self.learners()
@@ -187,12 +199,13 @@ impl<'a> Membership<'a> {
     ///
     /// In the opposite order, the failure of the replacement would leave two of four voters.
     fn replace_dead_voter(&self) -> Option<Change> {
-        if self.founders == 0 {
+        // Without founders, the leader does not know how many voters the cluster should keep.
+        if self.founder_count == 0 {
             return None;
         }
         let dead = self.voters().find(|voter| self.is_gone(voter))?;
         // A surplus voter needs no replacement.
-        if self.voters().count() > self.founders {
+        if self.voters().count() > self.founder_count {
             return Some(Change::Remove(dead.id));
         }
 
@@ -230,7 +243,9 @@ impl<'a> Membership<'a> {
 
     /// Gives the vote of a leaving voter to a learner, and then removes it.
     fn release_leaving_voter(&self) -> Option<Change> {
-        if self.voters().count() > self.founders.max(1) {
+        // With a surplus voter, the successor has been promoted already. Without founders, one
+        // voter must remain.
+        if self.voters().count() > self.founder_count.max(1) {
             // A voter that is not synced goes first.
             let voter =
                 self.voters().filter(|voter| voter.leaves).min_by_key(|voter| voter.is_synced)?;
@@ -238,7 +253,9 @@ impl<'a> Membership<'a> {
         }
 
         // Only founders may end the wait after a restore: a second restore can find learners too.
-        if self.needs_voters || !self.voters().any(|voter| voter.leaves && voter.is_synced) {
+        if self.awaits_restored_voters
+            || !self.voters().any(|voter| voter.leaves && voter.is_synced)
+        {
             return None;
         }
         // A learner with a founder address is preferred.
@@ -265,7 +282,7 @@ impl<'a> Membership<'a> {
     /// Demotes a voter that is not a founder, if enough healthy voters remain.
     fn demote_surplus_voter(&self) -> Option<Change> {
         let available = self.voters().filter(|voter| voter.is_available()).count();
-        if available <= self.founders {
+        if available <= self.founder_count {
             return None;
         }
         let voter = self.demotable_stand_in()?;
@@ -275,7 +292,7 @@ impl<'a> Membership<'a> {
     /// Promotes a founder in place of a healthy voter that is not one, which is demoted next.
     fn return_vote_to_founder(&self) -> Option<Change> {
         let is_stable = self.voters().all(MemberState::is_available);
-        let is_complete = self.voters().count() == self.founders;
+        let is_complete = self.voters().count() == self.founder_count;
         if !is_stable || !is_complete || self.demotable_stand_in().is_none() {
             return None;
         }
@@ -287,7 +304,7 @@ impl<'a> Membership<'a> {
 
     /// Returns a healthy stand-in that may be demoted, preferably not the leader.
     fn demotable_stand_in(&self) -> Option<&MemberState<'a>> {
-        if !self.may_demote || self.founders == 0 {
+        if !self.may_demote || self.founder_count == 0 {
             return None;
         }
         self.voters()
@@ -301,16 +318,20 @@ impl<'a> Membership<'a> {
             return Some(change);
         }
         let others = self.voters().filter(|other| other.id != voter.id && other.is_available());
-        others.min_by_key(|other| other.claim.is_none()).map(|other| Change::HandOver(other.id))
+        // A founder is preferred, because a stand-in may be the next to lose its vote.
+        let next_leader = others.min_by_key(|other| other.claim.is_none())?;
+        Some(Change::HandOver(next_leader.id))
     }
 }
 
 /// The time for which the leader's probes must confirm a claim before it counts. That takes several
 /// probes.
 const VERIFIED_MIN: Duration = Duration::from_millis(500);
-/// The time for which they must confirm a claim before a healthy stand-in loses its vote.
+/// The time for which the leader's probes must confirm a claim before a healthy stand-in loses its
+/// vote. It is longer than `VERIFIED_MIN`, because the cluster is in no hurry then.
 const STABLE_CLAIM_MIN: Duration = Duration::from_secs(4);
-/// The silence after which a member whose address another member holds is removed.
+/// The silence after which a member whose address another member holds is removed. It is twice the
+/// longest probe.
 const REPLACED_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The silence after which a voter without a founder address is replaced by a healthy learner.
 /// In a full cluster, a learner is also removed after this silence.
@@ -355,9 +376,9 @@ mod tests {
             leader: id(1),
             members: [&[voter(1, "a"), voter(2, "b")], others].concat(),
             applicants: Vec::new(),
-            founders: 3,
+            founder_count: 3,
             may_demote: true,
-            needs_voters: false,
+            awaits_restored_voters: false,
             lacks_stand_in: false,
         }
     }
@@ -441,7 +462,7 @@ mod tests {
         let leaving = MemberState { leaves: true, ..voter(1, "a") };
         let with = |other| {
             let members = vec![leaving.clone(), other];
-            Membership { members, needs_voters: true, ..cluster(&[]) }.changes()
+            Membership { members, awaits_restored_voters: true, ..cluster(&[]) }.changes()
         };
         assert_eq!(with(learner(2, "x")), []);
         assert_eq!(with(learner(2, "b")), [Promote(id(2))]);
@@ -481,8 +502,8 @@ mod tests {
         assert_eq!(changes(&dead("x", REPLACED_SILENCE_MAX)), []);
         assert_eq!(changes(&dead("c", STAND_IN_SILENCE_MAX)), []);
 
-        let vacant = |lacks_stand_in, needs_voters, other| {
-            Membership { lacks_stand_in, needs_voters, ..cluster(&[other]) }.changes()
+        let vacant = |lacks_stand_in, awaits_restored_voters, other| {
+            Membership { lacks_stand_in, awaits_restored_voters, ..cluster(&[other]) }.changes()
         };
         assert_eq!(vacant(true, false, learner(4, "x")), [Promote(id(4))]);
         assert_eq!(vacant(false, false, learner(4, "x")), [], "as after a rescue");
@@ -535,11 +556,15 @@ mod tests {
 
     #[test]
     fn a_vacancy_is_filled_if_that_adds_tolerance_or_completes_the_founders() {
-        let with = |founders, other| Membership { founders, ..cluster(&[other]) }.changes();
+        let with =
+            |founder_count, other| Membership { founder_count, ..cluster(&[other]) }.changes();
         assert_eq!(with(5, learner(4, "c")), [Promote(id(4))]);
         assert_eq!(with(2, learner(4, "c")), []);
         let members = vec![voter(1, "a"), learner(2, "b")];
-        assert_eq!(Membership { members, founders: 2, ..cluster(&[]) }.changes(), [Promote(id(2))]);
+        assert_eq!(
+            Membership { members, founder_count: 2, ..cluster(&[]) }.changes(),
+            [Promote(id(2))]
+        );
 
         let complete = cluster(&[voter(3, "c"), learner(4, "x")]);
         assert_eq!(Membership { lacks_stand_in: true, ..complete }.changes(), []);
@@ -548,14 +573,14 @@ mod tests {
     #[test]
     fn a_leader_that_knows_no_founders_takes_no_vote_away() {
         for third in [voter(3, "x"), silent(voter(3, "x"), STAND_IN_SILENCE_MAX)] {
-            assert_eq!(Membership { founders: 0, ..cluster(&[third]) }.changes(), []);
+            assert_eq!(Membership { founder_count: 0, ..cluster(&[third]) }.changes(), []);
         }
     }
 
     #[test]
     fn a_surplus_voter_is_removed_only_if_it_is_gone() {
         let with = |others: &[MemberState<'static>]| {
-            Membership { founders: 2, ..cluster(others) }.changes()
+            Membership { founder_count: 2, ..cluster(others) }.changes()
         };
         let dead = |address| silent(voter(3, address), STAND_IN_SILENCE_MAX);
         assert_eq!(with(&[dead("c")]), [], "a founder may return");

@@ -3,6 +3,9 @@
 //! The damaged instance stops its node, and sends a challenge in its probes. A member that receives
 //! it performs a linearizable read, and then returns the challenge. That read proves that a leader
 //! has a quorum without the damaged store, so the store holds nothing that the cluster needs.
+//!
+//! A *probe* is the request and response in which instances exchange an [`Introduction`]. A
+//! *lineage* identifies one history of a cluster.
 
 use std::time::Duration;
 
@@ -17,12 +20,15 @@ use crate::{
 pub(super) struct Repair {
     /// The description of the damage.
     cause: String,
+    /// The number that a member must return. It differs for each damage, so that an earlier
+    /// confirmation does not count.
     challenge: u64,
     /// Whether a member has returned the challenge, which permits the replacement.
     is_confirmed: bool,
 }
 
 impl Repair {
+    /// Begins a repair. `nonce` is the random number that identifies this process.
     pub(super) fn new(cause: String, nonce: u64, now: Duration) -> Self {
         // One process can be damaged more than once, so the nonce alone is not unique. The
         // lowest bit is set because 0 encodes the absence of a challenge.
@@ -36,6 +42,8 @@ impl Repair {
 
     /// Handles a probe response. `lineage` is that of the damaged store, if it is still known.
     pub(super) fn receive(&mut self, response: &Introduction, lineage: Option<Lineage>) {
+        // The quorum of an unrelated cluster with the same name says nothing about this store. A
+        // cluster that was restored or rescued from it has taken its place.
         let is_own_cluster = lineage.is_none_or(|lineage| {
             response.lineage == Some(lineage) || response.descends_from(lineage)
         });
@@ -48,6 +56,7 @@ impl Repair {
         self.is_confirmed
     }
 
+    /// Describes the wait for the operator.
     pub(super) fn describe(&self) -> String {
         format!(
             "the store is damaged, and will be replaced once the cluster confirms a quorum without \
@@ -63,7 +72,8 @@ pub(super) struct Challenges(SmallMap<u64, Progress>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Progress {
-    /// The challenge waits for a read. One that has started earlier proves nothing.
+    /// The challenge waits for a read. A read that began before its arrival may have counted the
+    /// damaged store, and proves nothing.
     Received,
     /// The read is in flight.
     Reading,
@@ -84,6 +94,7 @@ impl Challenges {
     /// Returns whether the caller must start a read, and report it with [`Self::finish_read`].
     pub(super) fn start_read(&mut self, now: Duration) -> bool {
         self.expire(now);
+        // Only one read is in flight at a time. Later challenges wait for the next.
         if self.0.values().any(|progress| *progress == Progress::Reading) {
             return false;
         }
@@ -124,6 +135,7 @@ impl Challenges {
 /// The time for which a confirmation is returned. It covers two probes of the damaged instance,
 /// each of up to five round trips of 300 ms.
 const VALIDITY: Duration = Duration::from_secs(4);
+/// The number of challenges that are kept, which is one for each member of the largest cluster.
 const CHALLENGES_MAX: usize = 64;
 
 #[cfg(test)]

@@ -6,6 +6,9 @@
 //!
 //! This file is for clusters with founders (docs/design/instances.md, "Rescue"). `succession.rs`
 //! then starts the new cluster. `anchor/rescue.rs` has the rules for a cluster with an anchor.
+//!
+//! Survivors learn of each other from the *introductions* in their probes. A *lineage* identifies
+//! one history of a cluster, and the rescue starts a new one.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
@@ -108,7 +111,7 @@ pub(super) struct Rescue {
     pub(super) request: RescueRequest<BTreeSet<String>>,
     requested_at: Duration,
     /// The latest time at which the old cluster may have renewed a lease.
-    last_renewal: Duration,
+    last_lease_renewal: Duration,
     phase: Phase,
 }
 
@@ -122,9 +125,9 @@ enum Phase {
     Waiting(Duration),
 }
 
-/// What a surviving member knows about its cluster, which is the input of the decision.
+/// A surviving member's knowledge of its cluster, which is the input of the decision.
 #[derive(Debug)]
-pub(super) struct Survivor<'a> {
+pub(super) struct SurvivorView<'a> {
     pub(super) status: &'a Status,
     pub(super) directory: &'a Directory,
     pub(super) peers: &'a Peers,
@@ -135,7 +138,7 @@ pub(super) struct Survivor<'a> {
 impl Rescue {
     pub(super) fn new(lost: BTreeSet<String>, requester: Requester, now: Duration) -> Self {
         let request = RescueRequest::new(lost, requester);
-        Self { request, requested_at: now, last_renewal: now, phase: Phase::Probing }
+        Self { request, requested_at: now, last_lease_renewal: now, phase: Phase::Probing }
     }
 
     /// Returns whether the rescue waits for [`set_longest_ttl`](Self::set_longest_ttl).
@@ -162,11 +165,12 @@ impl Rescue {
     /// Advances the rescue. Returns whether the new cluster may start now.
     pub(super) fn poll(
         &mut self,
-        survivor: &Survivor<'_>,
+        survivor: &SurvivorView<'_>,
         now: Duration,
     ) -> Result<bool, RescueError> {
+        // Leases may be renewed for as long as there is a leader.
         if survivor.status.leader.is_some() {
-            self.last_renewal = now;
+            self.last_lease_renewal = now;
         }
         self.check_not_superseded(survivor)?;
 
@@ -177,11 +181,13 @@ impl Rescue {
                 Ok(false)
             }
             Phase::Waiting(ttl) => {
-                let expiry = self.last_renewal + with_drift(ttl);
+                let expiry = self.last_lease_renewal + with_drift(ttl);
                 // Until then, a client of the old cluster may still believe that it holds a lock.
                 if now < expiry && !Mutant::RescuesEarly.active() {
                     return Ok(false);
                 }
+                // The check is repeated, because members may have returned or stopped during the
+                // wait.
                 self.check_survivors(survivor, now)?;
                 Ok(true)
             }
@@ -190,7 +196,7 @@ impl Rescue {
     }
 
     /// Fails as soon as there is proof that the rescue is wrong.
-    fn check_not_superseded(&self, survivor: &Survivor<'_>) -> Result<(), RescueError> {
+    fn check_not_superseded(&self, survivor: &SurvivorView<'_>) -> Result<(), RescueError> {
         if let Some(successor) = survivor.successor {
             if !Mutant::RescuesTwice.active() {
                 let place = successor.location.name().clone();
@@ -212,7 +218,11 @@ impl Rescue {
     }
 
     /// Checks that every member is accounted for, and that this one has the most recent log.
-    fn check_survivors(&self, survivor: &Survivor<'_>, now: Duration) -> Result<(), RescueError> {
+    fn check_survivors(
+        &self,
+        survivor: &SurvivorView<'_>,
+        now: Duration,
+    ) -> Result<(), RescueError> {
         let status = survivor.status;
         if let Some(leader) = status.leader {
             return Err(RescueError::HasLeader { leader });
@@ -245,7 +255,7 @@ impl Rescue {
     /// Returns the names of the members that have neither responded nor been declared lost.
     fn silent_members(
         &self,
-        survivor: &Survivor<'_>,
+        survivor: &SurvivorView<'_>,
         responses: &[(NodeId, &Introduction)],
     ) -> Vec<String> {
         let status = survivor.status;
@@ -284,7 +294,7 @@ impl Rescue {
     }
 }
 
-impl Survivor<'_> {
+impl SurvivorView<'_> {
     /// Returns the members of this cluster that were heard from at or after `since`.
     fn heard_since(&self, since: Duration) -> impl Iterator<Item = (NodeId, &Introduction)> {
         self.peers.heard_since(since).filter_map(|peer| {
@@ -293,6 +303,8 @@ impl Survivor<'_> {
             let belongs = match peer.stage {
                 // The peer may have joined after the end of this member's log.
                 Stage::Member => is_listed || peer.lineage == Some(self.status.lineage),
+                // A listed member shows this stage while it checks its store, or waits for its
+                // first data.
                 Stage::Joining => is_listed,
                 Stage::Empty | Stage::Bootstrapping => false,
             };
@@ -334,6 +346,7 @@ fn rank(id: NodeId, log_end: LogPosition) -> (LogPosition, Reverse<NodeId>) {
 /// Returns the time after which `wait` has passed on every machine. The margin covers clock drift,
 /// and responses that were in flight.
 pub(super) fn with_drift(wait: Duration) -> Duration {
+    // Clocks may drift by 2 %.
     wait + wait / 50 + Duration::from_secs(1)
 }
 
@@ -342,7 +355,8 @@ pub(super) fn cannot_vote(status: &Status) -> bool {
     matches!(status.waiting, Some(Waiting::CatchUp | Waiting::CutTail))
 }
 
-/// The time that members have to respond.
+/// The time that members have to respond. It allows several probes, and lets the survivors notice
+/// that their leader is gone.
 pub(super) const PROBING_TIME: Duration = Duration::from_secs(5);
 /// The age up to which a response counts. A survivor that has not responded for longer may have
 /// started a rescue of its own.
@@ -412,8 +426,12 @@ mod tests {
             for introduction in observe(second, &mut status, &mut directory) {
                 peers.record_contact(introduction, now);
             }
-            let survivor =
-                Survivor { status: &status, directory: &directory, peers: &peers, successor: None };
+            let survivor = SurvivorView {
+                status: &status,
+                directory: &directory,
+                peers: &peers,
+                successor: None,
+            };
             match rescue.poll(&survivor, now) {
                 Ok(false) => rescue.set_longest_ttl(TTL),
                 outcome => return (outcome.map(drop), second),

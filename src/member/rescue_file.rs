@@ -3,6 +3,10 @@
 //! `quorate rescue` writes the request into the data directory, and polls for the outcome.
 //!
 //! A request is removed before it is acted on, so it can never take effect at a later time.
+//!
+//! A *rescue* starts a new cluster from a survivor's data after the loss of a quorum. The request
+//! lists the members that the operator declares *lost*. The result has three parts, one per line:
+//! `pending`, `done` or `refused`, the request, and an explanation.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,11 +25,13 @@ use crate::{collections::CollectOrdered, wal::WalError};
 #[derive(Debug, Default)]
 pub(super) struct RescueFile {
     requests: Vec<Request>,
+    /// The time at which the data directory is checked again.
     next_poll: Duration,
     /// Whether the file was empty at the last poll. A shell creates it before it writes to it.
     was_empty: bool,
 }
 
+/// A request that has been passed to the controller.
 #[derive(Debug)]
 struct Request {
     lost: BTreeSet<String>,
@@ -39,6 +45,8 @@ impl RescueFile {
         // An unreadable report must not keep a stale request from being discarded.
         let result = dir.read_text(RESULT).unwrap_or(None).unwrap_or_default();
         if let Some(lost) = result.strip_prefix("pending\n").and_then(|rest| rest.lines().next()) {
+            // The file `RESCUED` shows that the rescue had passed its checks, so this start
+            // completes it.
             let (state, detail) = match dir.read(RESCUED, 0)? {
                 Some(_) => ("done", DONE),
                 None => {
@@ -91,7 +99,8 @@ impl RescueFile {
     ) -> Result<(), WalError> {
         let Some(request) = self.requests.first() else { return Ok(()) };
         let progress = match controller.lock().waiting() {
-            // Until the controller's next turn, the reason still recommends a rescue.
+            // A request that has only just arrived has not had a turn of the controller, whose
+            // reason to wait would still recommend a rescue.
             Some(reason) if now > request.received_at => reason.to_owned(),
             _ => "checking the request".to_owned(),
         };
@@ -166,7 +175,9 @@ fn report(
     dir.write(RESULT, format!("{state}\n{lost}\n{detail}\n").as_bytes())
 }
 
+/// The explanation of a success in a cluster with founders.
 const DONE: &str = "a new cluster has started from this data";
+/// The same in a cluster with an anchor, where any instance may have started the new cluster.
 const FOUNDED: &str =
     "a new cluster has started; `/quorate/founded` says whether it has the old data";
 const REQUEST: &str = "RESCUE";

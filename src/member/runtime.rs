@@ -3,6 +3,11 @@
 //! It gives the instance its turns, and passes their output to the driver, the transport and the
 //! anchor. While the controller is idle, the thread sleeps for longer, and the node's thread wakes
 //! it when the status changes.
+//!
+//! The `Instance` carries out the decisions of its *controller*, which finds the cluster and
+//! manages the membership. The *anchor* is the external record through which some clusters are
+//! found. Their nodes can also need it in order to serve: a new leader for its *permit*, and one of
+//! two voters for the *tie-break* that lets it go on alone.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -42,6 +47,7 @@ pub(super) enum Signal {
 #[derive(Debug)]
 pub(super) struct Runtime {
     pub(super) instance: Instance,
+    /// The driver's end for each new node, which also reports the end of the previous one.
     pub(super) hosts: HostSequence,
     pub(super) transport: TcpHandle,
     pub(super) anchor: Option<AnchorTask>,
@@ -49,7 +55,8 @@ pub(super) struct Runtime {
 }
 
 impl Runtime {
-    /// Runs until the instance is stopped or fails.
+    /// Runs until the instance is stopped or fails. `wake` is a sender of `signals`, for the node's
+    /// thread.
     pub(super) fn run(
         mut self,
         signals: &Receiver<Signal>,
@@ -73,14 +80,17 @@ impl Runtime {
         signals: &Receiver<Signal>,
         wake: Sender<Signal>,
     ) -> Result<(), MemberError> {
-        let hurries = Arc::new(AtomicBool::new(false));
-        let sleeping = self.wake_on_change(wake, Arc::clone(&hurries));
+        let node_needs_anchor = Arc::new(AtomicBool::new(false));
+        let sleeping = self.wake_on_change(wake, Arc::clone(&node_needs_anchor));
+        // The thread does not count as idle before this time.
         let mut awake_until = Duration::ZERO;
         loop {
+            // `None` asks for the controller's own view. The node's thread checks for a change of
+            // the status.
             let is_idle = self.clock.now().mono >= awake_until
                 && self.instance.controller.lock().is_idle(None);
             sleeping.store(is_idle, Ordering::Relaxed);
-            let timeout = if hurries.load(Ordering::Relaxed) {
+            let timeout = if node_needs_anchor.load(Ordering::Relaxed) {
                 HURRIED_INTERVAL
             } else if is_idle {
                 self.idle_time()
@@ -93,6 +103,7 @@ impl Runtime {
             }
 
             if is_idle {
+                // The pending status dates from before the sleep.
                 self.instance.discard_status();
                 // One turn requests a status, and the next one receives it.
                 awake_until = self.clock.now().mono + INTERVAL;
@@ -113,7 +124,9 @@ impl Runtime {
             // The cause may be a logger that panics each time.
             guarded(|| error!(logger, "the instance has stopped"; "why" => %error));
         }
-        guarded(|| controller.lock().stopped(error.to_string(), false));
+        // If the instance has already stopped, its earlier outcome is kept.
+        let has_left = false;
+        guarded(|| controller.lock().stopped(error.to_string(), has_left));
         self.hosts.close(error.to_string());
     }
 
@@ -123,10 +136,14 @@ impl Runtime {
         next_probe_at.saturating_sub(self.clock.now().mono).clamp(INTERVAL, IDLE_INTERVAL)
     }
 
-    /// Lets the node's thread watch for changes while the returned flag is set. That thread wakes
-    /// for heartbeats anyway. It also sets `hurries` while its requests wait for a permit or a
-    /// tie-break.
-    fn wake_on_change(&self, wake: Sender<Signal>, hurries: Arc<AtomicBool>) -> Arc<AtomicBool> {
+    /// Makes the node's thread watch for changes while the returned flag is set. That thread wakes
+    /// for heartbeats anyway. It also sets `node_needs_anchor` while the node's requests wait for a
+    /// permit or a tie-break.
+    fn wake_on_change(
+        &self,
+        wake: Sender<Signal>,
+        node_needs_anchor: Arc<AtomicBool>,
+    ) -> Arc<AtomicBool> {
         let sleeping = Arc::new(AtomicBool::new(false));
         let is_sleeping = Arc::clone(&sleeping);
         let controller = Arc::clone(&self.instance.controller);
@@ -134,12 +151,15 @@ impl Runtime {
         let mut next_check = Duration::ZERO;
         self.hosts.set_observer(move |node| {
             let needs_anchor = node.is_some_and(|node| node.expects_permit() || node.has_new_tie());
-            if !hurries.swap(needs_anchor, Ordering::Relaxed) && needs_anchor {
+            let needed_anchor = node_needs_anchor.swap(needs_anchor, Ordering::Relaxed);
+            if needs_anchor && !needed_anchor {
                 // A full channel already has a signal.
                 let _ = wake.try_send(Signal::Wake);
             }
 
             let now = clock.now();
+            // A status is costly, so it is compared only once in an interval, and only during a
+            // sleep. The end of the node is reported at once.
             if node.is_some() && (now < next_check || !is_sleeping.load(Ordering::Relaxed)) {
                 return;
             }

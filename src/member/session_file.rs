@@ -3,6 +3,11 @@
 //!
 //! Invariant: a record is written only under the file's lock, and that lock is held for as long as
 //! a job can run in the recorded session.
+//!
+//! Closing that session releases its locks before their TTL has passed, which is safe only if the
+//! predecessor is dead. The proof is that this process holds the same file lock that the
+//! predecessor held. The *record* is the content of the file: the identity of that lock, and the
+//! key of the session.
 
 use std::{
     fs::File,
@@ -48,7 +53,8 @@ pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
 /// Attaches the predecessor's session and closes it, with retries while the cluster is unavailable.
 async fn close(client: Client, mut key: SessionKey, logger: Logger) {
     while !client.is_stopped() {
-        // An attempt that has timed out may have used its epoch.
+        // Each attachment needs a higher epoch than all earlier ones, and an attempt that has timed
+        // out may have used its epoch.
         key.epoch = key.epoch.saturating_add(1);
         let closing = async { client.attach(key).await?.close().await };
         match closing.await {
@@ -117,6 +123,7 @@ fn decode(bytes: &[u8]) -> Option<SessionKey> {
 }
 
 const NAME: &str = "SESSION";
+/// The limit on a read of the file. A real record has less than 100 bytes.
 const RECORD_BYTES_MAX: u64 = 1 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

@@ -1,4 +1,8 @@
 //! The configuration of an instance, as the controller needs it.
+//!
+//! An *instance* is a process that runs a `Member`. It finds its cluster at the addresses of the
+//! *founders*, which bootstrap it and vote, or through an *anchor*, which is one record outside the
+//! cluster.
 
 use std::{
     collections::BTreeSet,
@@ -18,6 +22,7 @@ pub(crate) struct Settings {
     /// The name of the cluster.
     pub(crate) cluster: String,
     pub(crate) founders: BTreeSet<String>,
+    /// Further addresses at which to look for members.
     pub(crate) seeds: BTreeSet<String>,
     /// Whether empty founders bootstrap without first listening for an existing cluster.
     pub(crate) found_at_once: bool,
@@ -25,9 +30,12 @@ pub(crate) struct Settings {
     pub(crate) never_found: bool,
     /// Whether only this process can reach the instance.
     pub(crate) is_in_process: bool,
+    /// The address at which other instances reach this one, if the application has set it.
     pub(crate) advertise: Option<String>,
     /// The address that the listener is bound to.
     pub(crate) listen: SocketAddr,
+    /// The TTL of this instance's session. A rescue assumes that lost members had such sessions
+    /// too.
     pub(crate) session_ttl: Duration,
     /// A random number that identifies this process.
     pub(crate) nonce: u64,
@@ -42,7 +50,8 @@ pub(crate) struct AnchorSettings {
     pub(crate) ip: IpAddr,
     /// Identifies the machine, if the system can tell.
     pub(crate) machine: Option<u64>,
-    /// The option for automatic recovery. The cluster obeys its replicated setting instead.
+    /// This instance's own wait for automatic recovery. Members obey the replicated cluster wait
+    /// instead, which the leader sets to its own.
     pub(crate) recover_after: Option<RecoveryWait>,
     /// The longest outage of the anchor to outlast, in whole seconds and not zero.
     pub(crate) outage: Option<Duration>,
@@ -75,12 +84,13 @@ impl Settings {
         socket == self.listen || is_own_loopback
     }
 
-    /// Returns the option for automatic recovery.
+    /// Returns this instance's own wait for automatic recovery.
     pub(super) fn recover_after(&self) -> Option<RecoveryWait> {
         self.anchor?.recover_after
     }
 
-    /// Returns the option for outages of the anchor.
+    /// Returns the longest outage of the anchor that the cluster should outlast while this instance
+    /// leads.
     pub(super) fn outage(&self) -> Option<Duration> {
         self.anchor?.outage
     }
@@ -93,6 +103,7 @@ impl Settings {
 
 /// Derives a member id from random or hashed bytes.
 pub(super) fn node_id(bytes: &[u8; 16]) -> NodeId {
-    let number = bytes.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    let number = u64::from_be_bytes(*bytes.first_chunk().expect("there are 16 bytes"));
+    // An id has at most 62 bits, and setting the lowest one keeps it from being 0.
     NodeId::new(number >> 2 | 1).expect("the number has 62 bits and is not 0")
 }

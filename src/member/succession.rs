@@ -4,6 +4,9 @@
 //! after a crash: the old store is set aside, a new one is bootstrapped from the file, and the new
 //! cluster records the lineage that it replaces, which makes the other survivors join it. Then the
 //! file is removed.
+//!
+//! This is the last step of a *rescue*, which an operator requests after the loss of a quorum. A
+//! *lineage* identifies one history of a cluster, and the new cluster gets a new one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,6 +65,7 @@ impl RescuedState {
         let network = MemoryNetwork::new().connect(id, inbox.clone());
         let mut host = Host::new(config, Log::Memory, restored, network, inbox)?;
         while host.node().status().applied < last {
+            // Applying entries needs no time to pass, so the clock stands still.
             match host.turn(Now { mono: Duration::ZERO, wall_ms: 0 }).ended {
                 None => {}
                 // The quorum was lost while this member was leaving. Its data is still good.
@@ -111,7 +115,9 @@ impl RescuedState {
 /// The record of the clusters that this one has replaced, in `/quorate/succeeded`.
 #[derive(Debug)]
 pub(super) struct Succession {
+    /// Writes below `/quorate`, which ordinary clients may not change.
     znodes: ReservedZnodes,
+    /// A local copy of the znodes of the list, which are named after the lineages.
     followed: Followed<Arc<BTreeMap<Path, Bytes>>>,
     pending: Option<Pending>,
 }
@@ -122,6 +128,7 @@ struct Pending {
     lineage: Lineage,
     /// The znodes that are still to be created, the next one last.
     paths: Vec<String>,
+    /// The creation of the last of `paths`, while it is in flight.
     write: Option<Completion<Written>>,
 }
 
@@ -161,6 +168,7 @@ impl Succession {
                 self.record(Some(lineage));
                 return false;
             }
+            // After any other error, the same znode is created again below.
             if result.is_ok() || result.is_err_and(|error| ReservedZnodes::already_exists(&error)) {
                 pending.paths.pop();
             }

@@ -43,7 +43,8 @@ struct Slot {
     /// Returns the options for each start, always with the same disk.
     builder: Box<dyn Fn() -> Builder + Send + Sync>,
     current: Mutex<Arc<Member>>,
-    /// Held during a restart.
+    /// Held during a restart, so that a second restart or the drop of the cluster waits for the new
+    /// member instead of missing it.
     restarting: Mutex<()>,
 }
 
@@ -79,6 +80,7 @@ impl TestCluster {
                 return Err(MemberError::ClusterSize { actual: count, max: FOUNDERS_MAX });
             }
 
+            // The addresses only name the in-process streams, so the port is arbitrary.
             let founders: Vec<_> = (0..count).map(|index| format!("member-{index}:1")).collect();
             let mut networks = Vec::new();
             for (address, streams) in founders.iter().zip(Streams::in_process(&founders)) {
@@ -180,6 +182,8 @@ impl Slot {
 
     fn restart(&self) -> Result<Arc<Member>, MemberError> {
         let _restarting = self.restarting.lock();
+        // Unlike `stop`, this never leaves the cluster, and it releases the disk for the new
+        // member.
         self.member().end()?;
         let member = Arc::new((self.builder)().start()?);
         *self.current.lock() = Arc::clone(&member);

@@ -20,7 +20,8 @@ use crate::client::{Completion, Error};
 #[must_use = "the work continues in the background, and may fail"]
 pub struct Transition<T = ()> {
     outcome: Completion<Outcome<T>>,
-    /// Shows the member whether the application can still wait for its shutdown.
+    /// A reference that the member counts when it is dropped, to learn whether the application can
+    /// still wait for its shutdown.
     _reference: Option<Arc<()>>,
 }
 
@@ -35,11 +36,15 @@ impl<T> Transition<T> {
     {
         let (completion, promise) = Completion::pair();
         let thread = thread::Builder::new().name("quorate-transition".to_owned());
-        let outcome =
-            match thread.spawn(move || promise.fill(Ok(catch_unwind(AssertUnwindSafe(work))))) {
-                Ok(_) => completion,
-                Err(error) => Completion::ready(Ok(Ok(Err(MemberError::Thread(error))))),
-            };
+        let run = move || promise.fill(Ok(catch_unwind(AssertUnwindSafe(work))));
+        let outcome = match thread.spawn(run) {
+            Ok(_) => completion,
+            Err(error) => {
+                // This counts as an error of the work, and not as a panic.
+                let outcome: Outcome<T> = Ok(Err(MemberError::Thread(error)));
+                Completion::ready(Ok(outcome))
+            }
+        };
         Self { outcome, _reference: None }
     }
 
@@ -74,6 +79,8 @@ impl<T> fmt::Debug for Transition<T> {
 
 /// Returns the result of the work, or resumes its panic on the caller's thread.
 fn finish<T>(outcome: Result<Outcome<T>, Error>) -> Result<T, MemberError> {
+    // The thread always fills the promise, so the completion fails only if its result was taken
+    // before.
     let outcome = outcome.expect("a `Transition` must not be used after it has completed");
     outcome.unwrap_or_else(|panic| resume_unwind(panic))
 }

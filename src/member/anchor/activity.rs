@@ -1,32 +1,41 @@
 //! The wall-clock time at which jobs could last run, which the record carries from one cluster to
 //! the next (docs/design/schedules.md, "A lost tree").
 //!
-//! No rule of the protocol depends on it. A time that is too early makes schedules report runs that
-//! have taken place, but one that is too late hides a loss. In doubt, it therefore stays behind.
+//! The *record* is the content of the anchor, and outlives the tree of a cluster. Its *active time*
+//! tells a cluster that starts with an empty tree when the *downtime* began, for which its
+//! schedules then report their due times as unknown.
+//!
+//! No rule of the protocol depends on that time. One that is too early makes schedules report runs
+//! that have taken place, but one that is too late hides a loss. In doubt, it therefore stays
+//! behind.
 
 use std::time::Duration;
 
 use super::{Facts, Record, Standing, State};
 use crate::{client::state::services::ScheduleCounts, id::Lineage, time::Downtime};
 
-/// One instance's knowledge of that time. Wall-clock times are durations since the Unix epoch.
+/// One instance's knowledge of the active time. Wall-clock times are durations since the Unix
+/// epoch.
 #[derive(Debug, Default)]
 pub(in crate::member) struct Activity {
-    wall: Option<Duration>,
+    /// The wall-clock time of this turn.
+    wall_now: Option<Duration>,
     /// The wall-clock time at which a shutdown of this instance's services has begun.
     shutdown_began_at: Option<Duration>,
     /// The time in the last record that had one. It outlasts a deletion of the record, and a write
     /// of release 0.6, which drops the line.
-    recorded: Option<Duration>,
+    recorded_active_at: Option<Duration>,
     /// The latest time at which this instance could start a job.
-    own: Option<Duration>,
+    own_active_at: Option<Duration>,
     /// The cluster in which this instance was last ready, and the monotonic time at which its
-    /// schedules have had time to start there.
+    /// *startup* there ends. Until then, its schedules may not have reported the previous downtime,
+    /// so `own_active_at` does not advance.
     startup: Option<(Lineage, Duration)>,
     /// Whether a call of `schedule` runs on this instance.
     has_schedules: bool,
     /// The wall-clock time at which the last such call has stopped, if none runs.
     schedules_stopped_at: Option<Duration>,
+    /// Whether an earlier turn has found the instance leaving, which freezes `own_active_at`.
     is_leaving: bool,
 }
 
@@ -37,7 +46,7 @@ impl Activity {
         wall: Duration,
         shutdown_began_at: Option<Duration>,
     ) {
-        self.wall = Some(wall);
+        self.wall_now = Some(wall);
         self.shutdown_began_at = shutdown_began_at;
     }
 
@@ -49,7 +58,7 @@ impl Activity {
 
     /// Returns the wall-clock time of this turn.
     pub(super) fn wall(&self) -> Option<Duration> {
-        self.wall
+        self.wall_now
     }
 
     /// Returns whether the services of this instance are ending, as they do before it leaves.
@@ -59,12 +68,13 @@ impl Activity {
 
     /// Notes a record that was read or written.
     pub(super) fn observe(&mut self, record: &Record) {
-        self.recorded = record.active_at.or(self.recorded);
+        self.recorded_active_at = record.active_at.or(self.recorded_active_at);
     }
 
-    /// Advances the time if this instance can run jobs.
+    /// Advances `own_active_at` if this instance can run jobs.
     pub(super) fn turn(&mut self, facts: &Facts<'_>, is_leaving: bool) {
-        // The last member goes on renewing the record while it waits for a successor.
+        // The last member goes on renewing the record while it waits for a successor, but runs no
+        // jobs. The turn in which it begins to leave is the last that counts.
         if self.is_leaving {
             return;
         }
@@ -75,28 +85,34 @@ impl Activity {
         }
 
         let lineage = member.status.lineage;
-        let mut started_at = match self.startup {
-            Some((known, started_at)) if known == lineage => started_at,
+        let mut startup_ends_at = match self.startup {
+            Some((known, startup_ends_at)) if known == lineage => startup_ends_at,
             // A cluster that dies before its schedules have reported the previous downtime must
-            // pass that on to its successor.
-            Some(_) | None if self.recorded.is_some() => facts.now + Downtime::RESTART_MAX,
+            // pass that on to its successor. The application gets the longest time in which a
+            // schedule would still report it.
+            Some(_) | None if self.recorded_active_at.is_some() => {
+                facts.now + Downtime::RESTART_MAX
+            }
+            // There was no previous cluster, and so no downtime.
             Some(_) | None => facts.now,
         };
+        // Once the first schedule runs, the others are expected soon.
         if self.has_schedules {
-            started_at = started_at.min(facts.now + STARTUP);
+            startup_ends_at = startup_ends_at.min(facts.now + OTHER_SCHEDULES_TIME);
         }
-        self.startup = Some((lineage, started_at));
-        if facts.now >= started_at {
-            self.own = self.last_able_at();
+        self.startup = Some((lineage, startup_ends_at));
+        if facts.now >= startup_ends_at {
+            self.own_active_at = self.last_able_at();
         }
     }
 
     /// Returns the latest time at which the application of this ready member could start a run.
     fn last_able_at(&self) -> Option<Duration> {
-        let until = self.shutdown_began_at.or(self.wall)?;
+        let until = self.shutdown_began_at.or(self.wall_now)?;
         match self.schedules_stopped_at {
-            // An application may stop its schedules, and drain its requests before it shuts down.
-            // If it goes on for long, it has removed them, and other instances may still have some.
+            // An application may stop its schedules, and then drain its requests before it shuts
+            // down. If it goes on for much longer, it has removed its schedules for good, and other
+            // instances may still have some.
             Some(stopped_at) if until.saturating_sub(stopped_at) < Downtime::RESTART_MAX => {
                 Some(stopped_at.min(until))
             }
@@ -106,15 +122,17 @@ impl Activity {
 
     /// Returns the time for a record in this `state` that the instance writes now.
     pub(super) fn time_for(&self, state: State) -> Option<Duration> {
-        if self.own.is_none() || !matches!(state, State::Running | State::Closed) {
-            return self.recorded;
+        // The other states are written for a cluster that runs no jobs, and must keep the time.
+        if self.own_active_at.is_none() || !matches!(state, State::Running | State::Closed) {
+            return self.recorded_active_at;
         }
-        // Another instance may have run jobs for longer. But a time from a clock that was ahead
-        // must not stay in the record.
-        self.own.max(self.recorded.min(self.wall))
+        // A time from a clock that was ahead must not stay in the record.
+        let recorded = self.recorded_active_at.min(self.wall_now);
+        // Another instance may have run jobs for longer than this one.
+        self.own_active_at.max(recorded)
     }
 }
 
 /// The time that an application gets to start its other schedules after the first. A schedule
 /// takes up to 6 s to compare the clocks.
-const STARTUP: Duration = Duration::from_secs(15);
+const OTHER_SCHEDULES_TIME: Duration = Duration::from_secs(15);

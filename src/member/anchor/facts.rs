@@ -3,6 +3,10 @@
 //! In each turn, the controller passes in the `Facts`, and carries out the resulting `Decision`. A
 //! cluster has *ended* once it has a successor or is *closed*, which means that its last member has
 //! stopped in an orderly way.
+//!
+//! The *record* is the content of the external anchor. It names a cluster by its *lineage*, which
+//! each founding draws anew, and lists the lineages of its predecessors. The steps for permits,
+//! offers and suspensions belong to docs/design/recovery.md, tie-break.md and stopping.md.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -14,7 +18,7 @@ use crate::{
     node::{PermitNeeds, PermitRequest, Status},
 };
 
-/// What the instance knows from other sources than its anchor.
+/// The instance's knowledge from other sources than its anchor.
 #[derive(Debug)]
 pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) standing: Standing<'a>,
@@ -50,7 +54,7 @@ pub(in crate::member) enum Standing<'a> {
     Member(MemberFacts<'a>),
 }
 
-/// What an instance whose node is a member knows about its cluster.
+/// The knowledge of an instance whose node is a member.
 #[derive(Debug)]
 pub(in crate::member) struct MemberFacts<'a> {
     pub(in crate::member) status: &'a Status,
@@ -64,9 +68,11 @@ pub(in crate::member) struct MemberFacts<'a> {
     pub(in crate::member) successor: Successor,
 }
 
-/// The progress of the most advanced other instance that is not leaving.
+/// The progress of the most advanced other instance that is not leaving, and could therefore take
+/// over the tree when this one stops.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::member) enum Successor {
+    /// No such instance answers.
     Missing,
     /// It answers, and belongs to no cluster yet.
     Waiting,
@@ -100,11 +106,14 @@ pub(in crate::member) enum Step {
     Found(Box<Record>),
     /// Start a node that joins the cluster with this lineage.
     Join(Lineage),
-    /// Ask the node for a [`PermitRequest`], and pass that to the protocol.
+    /// Ask the leading node for a [`PermitRequest`], which says what the next renewal of the record
+    /// must contain so that the node may serve. Pass that to the protocol.
     RequestPermit(PermitNeeds),
-    /// Tell the node with this boot that it has won the offer, and may go on without its partner.
+    /// Tell the node with this boot that it has won the offer in the record, and may go on without
+    /// the other of two voters.
     BreakTie { offer: OfferId, boot_nonce: u64 },
-    /// Ask the node to serve nothing, and tell the protocol once it has confirmed that.
+    /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
+    /// protocol once it has confirmed that.
     Suspend,
     /// Let the suspended node promote a second voter.
     AllowPartner,
@@ -126,7 +135,8 @@ pub(in crate::member) struct Decision {
     pub(in crate::member) waiting: Option<String>,
     /// A problem that does not keep the instance from serving.
     pub(in crate::member) warning: Option<String>,
-    /// Set while this leader serves only by the promises of its voters.
+    /// Set while this leader cannot renew the record, and serves only because its voters have
+    /// promised not to replace the cluster.
     pub(in crate::member) outage: Option<Outage>,
 }
 
@@ -186,10 +196,12 @@ impl Facts<'_> {
     pub(super) fn best_possible_rank(&self, record: &Record) -> Option<Rank> {
         let mut best = self.best_peer(record).map(|(rank, _)| rank);
         let mut lineages = self.restarting.clone();
+        // Such a peer may have data of the record's own cluster, which is the newest.
         if self.has_starting_peer {
             lineages.extend(record.lineage());
         }
         for lineage in lineages {
+            // The end of the peer's log is unknown, so the best case is assumed.
             let longest = LogPosition { term: u64::MAX, index: u64::MAX };
             best = best.max(Rank::of(record, (lineage, longest)));
         }

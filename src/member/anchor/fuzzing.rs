@@ -1,4 +1,7 @@
 //! The fuzz target for the record of an anchor.
+//!
+//! The record is the text that instances keep in an external store, so anything may be found there.
+//! `record.rs` has its format.
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let running = Record {
         members: vec!["10.0.0.1:7001".to_owned(), "[::1]:7001".to_owned()],
         applicants: vec![7, u64::MAX],
+        // Each founding adds 2^40 to the zxid, so this is the record of a second cluster.
         ..Record::new(State::Running, lineages, 1 << 41)
     };
     let wait = Some(Duration::from_secs(30));

@@ -2,6 +2,22 @@
 //!
 //! A read may be stale, so every decision is either a compare-and-set, or follows from a fact that
 //! stays true once any record has stated it.
+//!
+//! The terms of this file and its submodules:
+//!
+//! - The *record* is the content of the external anchor. It names a cluster by its *lineage*, which
+//!   each founding draws anew. It is *vacant* if it is blank, closed or rescuing, and a new cluster
+//!   may then be *founded* in its place once the record's *wait* has passed.
+//! - A *renewal* is a write that shows that the cluster is alive, and restarts that wait.
+//! - A *mark* changes the state to rescuing. An operator's *rescue* writes one, and with *automatic
+//!   recovery* so does any instance that sees no renewal for long enough.
+//! - An *applicant* is a process that has written its nonce to the record in order to join.
+//! - A member *retires* by stopping its node. It then has *kept data* for a later founding.
+//! - The last voter *idles* while it waits for a successor: it serves nothing, and the record says
+//!   so.
+//!
+//! Each turn first brings the state up to date in the `track_*` methods, and then makes one
+//! decision, by the instance's [`Standing`].
 
 mod departure;
 mod founding;
@@ -50,16 +66,21 @@ use crate::{
 /// cluster, founds one, renews the record or stops its node.
 #[derive(Debug)]
 pub(in crate::member) struct Protocol {
+    /// The reads and writes of the record, and their latest result.
     register: Register,
     /// Identifies this process among the applicants.
     nonce: u64,
+    /// This and the next two are the options of the same name in the `Builder`.
     found_at_once: bool,
     never_found: bool,
     waits_for_successor: bool,
-    /// The option for automatic recovery, which this instance applies as a leader or a founder.
-    recover_after: Option<RecoveryWait>,
+    /// This instance's own wait for automatic recovery, which it applies as a leader or a founder.
+    own_wait: Option<RecoveryWait>,
+    /// The leader's renewals under automatic recovery.
     renewals: Renewals,
+    /// The state with which a cluster outlasts an outage of the anchor.
     outages: Outages,
+    /// The attempts of one of two voters to go on without the other.
     claims: Claims,
     /// Whether the last turn has found that this process has yet to apply.
     wants_to_apply: bool,
@@ -78,18 +99,21 @@ pub(in crate::member) struct Protocol {
     /// The zxid of the vacant record that this instance has last tried to replace as the founder.
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
-    proven: Option<Lineage>,
+    proven_cluster: Option<Lineage>,
     /// The last time at which the record's cluster was known to have a leader.
     leader_heard_at: Duration,
     /// The last cluster that was seen closed, and the time by which its leases have expired.
     closed_until: Option<(Lineage, Duration)>,
+    /// Set while the disk is too full to found a cluster.
     space_shortage: Option<SpaceShortage>,
+    /// Set once the instance has begun to leave.
     departure: Option<Departure>,
     idling: Idling,
     /// The last time at which the node may have been suspended.
     idled_at: Option<Duration>,
     /// The latest state of the schedules, and the cluster from whose tree it was taken.
     survey: Option<(Lineage, Survey)>,
+    /// An operator's request that this instance has received.
     rescue: Option<Rescue>,
 }
 
@@ -101,7 +125,7 @@ impl Protocol {
             found_at_once: settings.found_at_once,
             never_found: settings.never_found,
             waits_for_successor: settings.anchor.is_none_or(|anchor| anchor.waits_for_successor),
-            recover_after: settings.recover_after(),
+            own_wait: settings.recover_after(),
             renewals: Renewals::default(),
             outages: Outages::new(settings.outage()),
             claims: Claims::default(),
@@ -113,7 +137,7 @@ impl Protocol {
             founding: None,
             founder_heard_at: None,
             contested_zxid: 0,
-            proven: None,
+            proven_cluster: None,
             leader_heard_at: Duration::ZERO,
             closed_until: None,
             space_shortage: None,
@@ -132,15 +156,19 @@ impl Protocol {
     }
 
     /// Sets the data and the intent that the data directory holds.
-    pub(in crate::member) fn set_saved(&mut self, kept: Option<KeptData>, intent: Option<Lineage>) {
+    pub(in crate::member) fn set_anchor_files(
+        &mut self,
+        kept: Option<KeptData>,
+        intent: Option<Lineage>,
+    ) {
         self.kept = kept;
         self.intent = intent;
         self.register.read_soon();
     }
 
     /// Records that a member of `lineage` has found this process in its own anchor.
-    pub(in crate::member) fn set_proven(&mut self, lineage: Lineage) {
-        self.proven = Some(lineage);
+    pub(in crate::member) fn set_proven_cluster(&mut self, lineage: Lineage) {
+        self.proven_cluster = Some(lineage);
     }
 
     pub(in crate::member) fn activity(&mut self) -> &mut Activity {
@@ -181,13 +209,14 @@ impl Protocol {
             self.leader_heard_at = facts.now;
         }
         self.note_better_data(facts);
-        self.follow_founder(facts);
-        self.follow_departure(facts);
-        self.follow_idling(facts);
-        self.follow_leadership(facts);
-        self.follow_promises(facts);
+        self.track_founder(facts);
+        self.track_departure(facts);
+        self.track_idling(facts);
+        self.track_leadership(facts);
+        self.track_promises(facts);
         self.estimate_recovery(facts);
         self.advance_rescue(facts);
+        // The decision below sets this again if it still holds.
         self.wants_to_apply = false;
 
         let mut decision = match &facts.standing {
@@ -274,6 +303,7 @@ impl Protocol {
     /// Decides what a member does about the record.
     fn decide_on_record(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
         let status = member.status;
+        // One of two voters that has lost the other must settle that first.
         if let Some(decision) = self.decide_in_tie(status, facts) {
             return decision;
         }
@@ -311,16 +341,19 @@ impl Protocol {
                     ..Decision::default()
                 };
             }
+            // The renewal of a working cluster also cancels a mark, and replaces an unrelated
+            // vacant record.
             Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
                 self.renew(own, status, facts);
             }
+            // In the remaining cases, this member has no leader.
             Relation::Current if self.is_idle_cluster_gone(facts) => {
                 return self.try_to_found(facts);
             }
             Relation::Current => {
                 self.mark_if_abandoned(facts);
                 // Members that have all moved can find each other only through the record.
-                self.enter_in_record(false, facts);
+                self.add_own_address(facts);
                 if member.is_isolated {
                     let warning = self.explain_exclusion(status).map(str::to_owned);
                     return Decision { warning, ..Decision::wait(self.lost_quorum_message()) };
@@ -328,12 +361,15 @@ impl Protocol {
             }
             Relation::Rescuing => return self.try_to_found(facts),
             Relation::Unrelated if member.is_isolated => {
+                // This member's cluster is dead and has lost the record, so the member moves to the
+                // next one.
                 if is_vacant || self.joinable_cluster(None, facts).is_some() {
                     return Decision::step(Step::Retire);
                 }
-                self.enter_in_record(true, facts);
+                self.apply_for_admission(facts);
                 return Decision::wait(self.split_brain_message());
             }
+            // An election may still bring the leader back.
             Relation::Unrelated => {}
         }
         Decision::default()
@@ -345,7 +381,9 @@ impl Protocol {
         if self.relation(&[lineage]) == Some(Relation::Replaced) {
             return Decision::step(Step::Retire);
         }
-        let is_confirmed = self.register.reading().is_some_and(|last| last.is_latest(facts.now));
+        // A read may be stale, but this instance's own write has compared with the latest record.
+        let is_confirmed =
+            self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
         let is_running = facts.leader_of(Some(lineage)).is_some();
         if is_confirmed || is_running || Mutant::ResumesUnasked.active() {
             return Decision::step(Step::Resume);
@@ -353,7 +391,8 @@ impl Protocol {
 
         // Only a write shows that the read was not stale.
         match self.register.record().cloned() {
-            // The node is no longer suspended, so no instance may rely on that.
+            // The record says that this member serves nothing, which ends when its node starts. The
+            // schedules may then move too.
             Some(mut record) if is_idle_by(&record, lineage, facts.restarting_id) => {
                 if !Mutant::RestartStaysIdle.active() {
                     record.idle = None;
@@ -361,6 +400,7 @@ impl Protocol {
                 }
                 self.register.replace(record)
             }
+            // The write changes nothing, and must not count as a sign that the cluster is alive.
             Some(record) => self.register.amend(record),
             None => self.register.replace(blank_record()),
         };
@@ -369,7 +409,8 @@ impl Protocol {
 
     /// Decides for an instance whose node waits to be added to the cluster `lineage`.
     fn decide_as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
-        // The leader gives no vote to an instance that has not called itself a member yet.
+        // The instance can stop at once, because the leader gives no vote to one that has not
+        // called itself a member yet.
         if self.departure.is_some() {
             return Decision::step(Step::Stop);
         }
@@ -390,7 +431,8 @@ impl Protocol {
         if let Some(decision) = self.account_for_kept_data(facts) {
             return decision;
         }
-        // An instance that has kept data may have to found the cluster to pass its tree on.
+        // An instance that is leaving stops now, unless it has to found the cluster: to pass its
+        // kept data on to a successor, or because the record may already name it as the founder.
         if self.departure.is_some_and(|departure| !departure.is_awaited) && !self.may_have_won() {
             return Decision::step(Step::Stop);
         }
@@ -412,8 +454,9 @@ impl Protocol {
             return self.try_to_found(facts);
         }
 
+        // This instance has won the right to found, possibly before a restart.
         if record.state == State::Founding && record.lineage() == self.intent {
-            if reading.is_latest(facts.now) {
+            if reading.is_just_written(facts.now) {
                 return Decision::step(Step::Found(Box::new(record)));
             }
             // A stale read could show this record after a rescue has replaced it.
@@ -422,18 +465,18 @@ impl Protocol {
         }
 
         self.mark_if_abandoned(facts);
-        self.enter_in_record(true, facts);
+        self.apply_for_admission(facts);
         Decision::wait(self.reason_not_admitted(&record, &reading, facts))
     }
 
     /// Explains why this instance has not been able to join the cluster that `record` describes.
     fn reason_not_admitted(&self, record: &Record, reading: &Reading, facts: &Facts<'_>) -> String {
         let members = record.members.join(", ");
-        let is_renewed = facts.now < reading.since + self.overdue_after(record);
+        let is_renewed = facts.now < reading.renewal_seen_at + self.overdue_after(record);
+        let is_applying = !record.applicants.contains(&self.nonce) && self.may_apply(reading);
         if record.idle_wait().is_some() {
             self.lost_quorum_message()
-        } else if is_renewed && !record.applicants.contains(&self.nonce) && self.may_apply(reading)
-        {
+        } else if is_renewed && is_applying {
             "applying for admission in the anchor: if this persists, other instances keep writing \
              first, so check that this instance can connect to them"
                 .to_owned()
@@ -459,11 +502,16 @@ impl Protocol {
         let mut own = self.kept.as_ref()?.record.clone();
         match self.relation(&own.lineages) {
             Some(Relation::Replaced | Relation::Unrelated) => {
+                // The cluster after a closed one starts with an empty tree, so the data is of no
+                // use.
                 if self.is_closed() || own.state == State::Closed {
                     return Some(Decision::step(Step::DiscardData));
                 }
                 None
             }
+            // This instance was the last member, and the record does not say yet that the cluster
+            // has ended. After a tie-break, it gets a mark instead, because the loser may still
+            // have the tree.
             relation if own.state == State::Closed => {
                 let mark = self.mark_for_loser(&own);
                 if mark.is_some() && relation == Some(Relation::Rescuing) {
@@ -490,7 +538,7 @@ impl Protocol {
                 let named = record.lineage()?;
                 // The record may be a copy from another environment, so a newcomer needs proof that
                 // the named cluster has this anchor. A former member needs none.
-                let is_trusted = Some(named) == self.proven || Some(named) == former;
+                let is_trusted = Some(named) == self.proven_cluster || Some(named) == former;
                 if !is_trusted && !Mutant::JoinsCopiedRecord.active() {
                     return None;
                 }
@@ -518,34 +566,39 @@ impl Protocol {
             return;
         }
         let is_due = if status.members.get(&status.id).is_some_and(|entry| entry.voter) {
-            // One renewal in each interval is enough.
+            // One renewal in each interval is enough, so a voter skips its own if another has
+            // written. Only the leader writes sooner, when the record lacks something.
             let has_news = status.leader == Some(status.id)
                 && (record.members != own.members
                     || self.is_idling()
                     || self.must_invite(status, facts));
             has_news || self.must_make_offer(status) || !reading.is_renewed_by_other
         } else {
-            // A learner writes only if the voters do not, so that a live cluster is not rescued.
-            facts.now >= reading.since + RENEWAL_INTERVAL * 3 / 2
+            // A learner writes only if the voters are half an interval late, so that a live cluster
+            // is not rescued.
+            facts.now >= reading.renewal_seen_at + RENEWAL_INTERVAL * 3 / 2
         };
         if record.state == State::Running && (!is_due || Mutant::NeverRenews.active()) {
             return;
         }
-        if self.leaves_room(facts) {
+        // At a slow anchor, the renewal would keep a new instance from writing its application.
+        if self.waits_for_invited(facts) {
             return;
         }
         self.write_renewal(own, status, facts);
     }
 
-    /// Replaces the record with `own`, and keeps what only the record knows. Returns `false` if no
-    /// read has just finished.
+    /// Replaces the record with `own`, and keeps the parts that only the record has. Returns
+    /// `false` if no read has just finished.
     fn write_renewal(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) -> bool {
         own.offer = self.offer_for_renewal(status);
         own.invitation = self.invitation_for_renewal(status, facts);
         self.set_idle_line(&mut own, status);
         own.positions = self.positions_for_renewal(&own);
         let record = self.register.record().expect("a missing record is outdated");
-        // Once an empty tree may have served, earlier data must not return.
+        // `generations` says whose data counts in a rescue, and is normally kept. The first renewal
+        // of a cluster that began empty resets it: once an empty tree may have served, earlier data
+        // must not return.
         if record.lineage() == own.lineage() && !self.renewals.is_for_empty_start() {
             own.generations = record.generations;
         }
@@ -562,7 +615,18 @@ impl Protocol {
     }
 
     /// Adds the address of this instance to the record if it has data, so that its peers and a
-    /// rescue find it. If it `applies`, also adds its nonce to the applicants.
+    /// rescue find it.
+    fn add_own_address(&mut self, facts: &Facts<'_>) {
+        self.enter_in_record(false, facts);
+    }
+
+    /// Like [`add_own_address`](Self::add_own_address), and also adds this process to the
+    /// applicants. The cluster takes that as proof that the process has the same anchor.
+    fn apply_for_admission(&mut self, facts: &Facts<'_>) {
+        self.enter_in_record(true, facts);
+    }
+
+    /// Makes both additions in one write, which does not count as a renewal.
     fn enter_in_record(&mut self, applies: bool, facts: &Facts<'_>) {
         let Some(reading) = self.register.reading() else { return };
         let Some(record) = &reading.record else { return };
@@ -574,6 +638,7 @@ impl Protocol {
             }
         }
         if self.own_rank(record, facts).is_some() && !record.members.contains(&facts.address) {
+            // The address goes first, because a record that is too long leaves out the last ones.
             amended.members.insert(0, facts.address.clone());
         }
         if amended != *record {
@@ -612,6 +677,7 @@ impl Protocol {
         if status.leader == Some(status.id) && (must_write || self.register.error().is_some()) {
             return POLL_INTERVAL;
         }
+        // With automatic recovery, the leader serves only for a short time after each renewal.
         if status.recovery.is_some() {
             let is_urgent = self.renewals.lacks_renewal() || self.is_marked();
             return if is_urgent { POLL_INTERVAL } else { renewal::PERMIT_INTERVAL };
@@ -619,7 +685,8 @@ impl Protocol {
         RENEWAL_INTERVAL
     }
 
-    /// Returns what the anchor says about a cluster, or `None` if it has not been read.
+    /// Returns what the anchor says about a cluster, or `None` if it has not been read. `lineages`
+    /// has the lineage of that cluster, followed by those of its predecessors.
     fn relation(&self, lineages: &[Lineage]) -> Option<Relation> {
         match &self.register.reading()?.record {
             Some(record) => Some(record.relation(lineages)),
@@ -636,6 +703,7 @@ impl Protocol {
         Rank::of(record, self.data(status)?)
     }
 
+    /// Tells the operator what happens next, now that the record's cluster has no leader.
     fn lost_quorum_message(&self) -> String {
         if let Some(wait) = self.register.record().and_then(Record::idle_wait) {
             return format!(
@@ -674,13 +742,15 @@ pub(in crate::member) fn running_record(status: &Status) -> Record {
     Record::new(State::Running, lineages.collect(), status.zxid.as_u64())
 }
 
+/// Returns the record that stands in for a missing one, and starts the wait before a first
+/// founding.
 fn blank_record() -> Record {
     Record { wait: Some(BLANK_WAIT), ..Record::new(State::Blank, Vec::new(), 0) }
 }
 
 /// The interval at which each member that knows a leader reads the record, and a voter renews it.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-/// The time after which a renewal is overdue.
+/// The time after which a renewal is overdue, because a whole interval has been missed.
 const OVERDUE: Duration = RENEWAL_INTERVAL.saturating_mul(2);
 /// The interval at which an instance without a leader reads the record.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -688,4 +758,5 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BLANK_WAIT: Duration = Duration::from_secs(15);
 const READING: &str = "reading the anchor";
 const FOUNDING: &str = "founding a new cluster";
+/// The command that messages recommend.
 const RESCUE: &str = "quorate rescue --data DIR";

@@ -1,4 +1,9 @@
 //! The record in an anchor, and its text format (docs/design/anchor.md, "The record").
+//!
+//! The *anchor* is one text with compare-and-set outside the cluster. It names a cluster by its
+//! *lineage*, which each founding draws anew. A process is named by its random *nonce*. A *rescue*
+//! or an *automatic recovery* replaces a dead cluster, and begins with a *mark*, which is the state
+//! `Rescuing`.
 
 use std::time::Duration;
 
@@ -31,7 +36,8 @@ pub(crate) struct Record {
     /// The time for which the record must stay the same before an instance may found a cluster in
     /// its place. `None` is endless.
     pub(crate) wait: Option<Duration>,
-    /// The voters that may begin a recovery before `wait` has passed.
+    /// The voters that may begin a recovery before `wait` has passed, with their shorter wait
+    /// (docs/design/outage.md).
     pub(crate) listed: Option<ListedVoters>,
     /// The addresses of the instances that have data.
     pub(crate) members: Vec<String>,
@@ -39,21 +45,23 @@ pub(crate) struct Record {
     pub(crate) applicants: Vec<u64>,
     /// `None` if any process may add itself to `applicants`.
     pub(crate) invitation: Option<Invitation>,
-    /// Changes with every write, except one that only adds an applicant or an address.
+    /// A random number that changes with every write, except one that only adds an applicant or an
+    /// address. A change shows that the cluster is alive, and restarts the wait.
     pub(crate) renewal: u64,
-    /// Changes with every write.
+    /// A random number that changes with every write, so that no text is written twice.
     pub(crate) nonce: u64,
     /// The time since the Unix epoch at which jobs could last run, in whole milliseconds.
     pub(crate) active_at: Option<Duration>,
     pub(crate) offer: Option<Offer>,
-    /// The latest commit of the cluster that any writer of the record has known of.
+    /// The latest commit of the cluster that any writer of the record has known of. A store whose
+    /// log ends before it is outdated, and must not lead.
     pub(crate) commit: Commit,
     /// Set while the cluster serves nothing, because its last voter waits for a successor: the time
     /// for which the record must stay the same before an instance may found a cluster in its place.
     pub(crate) idle: Option<Duration>,
     /// That voter, while `idle` is set.
     pub(crate) idle_voter: Option<NodeId>,
-    /// The positions of the schedules.
+    /// How far each schedule has run, so that a cluster with an empty tree can continue it.
     pub(crate) positions: Vec<StoredPosition>,
 }
 
@@ -84,6 +92,7 @@ pub(crate) enum State {
     /// The cluster has started, and its voters renew the record.
     Running,
     /// An operator has declared the cluster dead, or its leader has stopped renewing the record.
+    /// `allows_empty` is whether an instance without data may found the next cluster.
     Rescuing { allows_empty: bool },
     /// The last member has stopped in an orderly way.
     Closed,
@@ -152,7 +161,8 @@ impl Record {
         self.lineages.first().copied()
     }
 
-    /// Returns the position of `lineage` among those whose data the cluster continues.
+    /// Returns the number of foundings since the cluster `lineage`, or `None` if the record's
+    /// cluster does not continue its data.
     pub(in crate::member) fn age_of_data(&self, lineage: Lineage) -> Option<usize> {
         self.lineages.iter().take(self.generations).position(|listed| *listed == lineage)
     }
@@ -185,6 +195,7 @@ impl Record {
 
     /// Returns whether an instance has declared the cluster dead without an operator.
     pub(super) fn is_automatic_mark(&self) -> bool {
+        // An operator's mark has the same state, but a longer wait.
         matches!(self.state, State::Rescuing { .. }) && self.wait == Some(MARK_WAIT)
     }
 
@@ -192,12 +203,14 @@ impl Record {
     /// followed by those of its predecessors.
     pub(super) fn relation(&self, lineages: &[Lineage]) -> Relation {
         let (own, predecessors) = lineages.split_first().expect("a cluster has a lineage");
+        // The first position is the record's own cluster, and any later one a predecessor.
         let position = self.lineages.iter().position(|lineage| lineage == own);
         match (position, self.state) {
             (_, State::Blank) => Relation::Outdated,
             (Some(0), State::Founding | State::Running) => Relation::Current,
             (Some(0), State::Rescuing { .. }) => Relation::Rescuing,
             (Some(_), _) => Relation::Replaced,
+            // The record names no cluster, or one that this cluster has replaced.
             (None, _) if self.lineage().is_none_or(|other| predecessors.contains(&other)) => {
                 Relation::Outdated
             }
@@ -256,6 +269,7 @@ impl Record {
         }
 
         text.push_str("\napplicants");
+        // The newest applicants are kept, because the oldest have most likely gone.
         for nonce in &self.applicants[self.applicants.len().saturating_sub(MEMBERS_MAX)..] {
             text.push_str(&format!(" {nonce}"));
         }
@@ -268,6 +282,7 @@ impl Record {
             }
         }
 
+        // The line's key is written only with the first position that fits.
         let mut separator = "\nschedules ";
         for position in self.positions.iter().take(StoredPosition::PLACES) {
             let word = format_position(position);
@@ -464,7 +479,9 @@ const STATES: [(&str, State); 6] = [
     ("rescuing-or-empty", State::Rescuing { allows_empty: true }),
     ("closed", State::Closed),
 ];
+/// The limit on a record, which the trait `Anchor` promises to its implementations.
 const BYTES_MAX: usize = 16 << 10;
+/// The length at which the cluster's name is cut, so that it leaves room for the other lines.
 const NAME_BYTES_MAX: usize = 1024;
 /// The number of characters of a foreign record that an error quotes.
 const QUOTED_MAX: usize = 64;
@@ -472,7 +489,8 @@ const LINEAGES_MAX: usize = 1 + Lineage::PREDECESSORS_MAX;
 /// The number of addresses in a record. It leaves room for members that have restarted at new
 /// addresses while there is no leader.
 const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
-/// The highest valid zxid in a record: half of the range, which lasts for two million foundings.
+/// The highest valid zxid in a record: half of the 62 bits' range. Each founding adds 2^40, so this
+/// lasts for two million foundings.
 const ZXID_MAX: u64 = 1 << 61;
 
 #[cfg(test)]

@@ -3,6 +3,11 @@
 //!
 //! One call is in flight at a time. Each read allows one write, so the interval of the reads also
 //! limits the writes.
+//!
+//! The *anchor* stores one *record* outside the cluster. A *renewal* is a write that changes the
+//! record's `renewal` number, and shows that the cluster is alive. A cluster may be replaced once
+//! its record has not been renewed for a *wait*, so this file also measures the time without a
+//! renewal.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -48,22 +53,24 @@ pub(super) struct Reading {
     is_own_write: bool,
     /// Whether another instance has renewed the record since the previous reading.
     pub(super) is_renewed_by_other: bool,
+    /// The time at which this reading arrived.
     pub(super) received_at: Duration,
     /// The time at which this renewal of the record was first received.
-    pub(super) since: Duration,
-    /// The time since which this renewal has been observed, moved forward by each period in which
-    /// the anchor has failed.
+    pub(super) renewal_seen_at: Duration,
+    /// The start of the time that counts as without a renewal. It begins as `renewal_seen_at`, and
+    /// moves forward when the anchor fails, because a living cluster could not renew the record
+    /// then.
     watched_since: Duration,
 }
 
 impl Reading {
     /// Returns whether this process has just written the record, so that it cannot be stale.
-    pub(super) fn is_latest(&self, now: Duration) -> bool {
+    pub(super) fn is_just_written(&self, now: Duration) -> bool {
         self.is_own_write && now < self.received_at + CALL_TIMEOUT
     }
 
     /// Returns the time for which the anchor has worked and no member has renewed the record.
-    pub(super) fn abandoned_for(&self) -> Duration {
+    pub(super) fn unrenewed_for(&self) -> Duration {
         self.received_at.saturating_sub(self.watched_since)
     }
 }
@@ -81,7 +88,8 @@ pub(super) struct Register {
     read_error: Option<String>,
     /// The reason why the last write has failed.
     write_error: Option<String>,
-    /// Whether a read has succeeded since the last turn.
+    /// Whether a read has succeeded since the last turn, which gives this turn the right to one
+    /// write.
     may_write: bool,
     /// Whether `may_write` outlasts this turn.
     is_write_postponed: bool,
@@ -98,16 +106,19 @@ pub(super) struct Register {
     /// The cluster that a record has last described, and its latest commit in any record so far. It
     /// outlasts a deletion too.
     latest_commit: Option<(Lineage, Commit)>,
+    /// The time at which jobs could last run, which each write enters in the record.
     pub(super) activity: Activity,
     /// The write that this turn has decided on.
-    write: Option<Request>,
+    planned_write: Option<Request>,
     /// The call in flight, and its deadline.
     in_flight: Option<(Call, Duration)>,
     /// The number of calls so far, which is also the number of the latest one.
-    calls: u64,
+    last_call_number: u64,
+    /// The time at which the last read was sent.
     last_read_at: Duration,
     /// The time of a read that is due regardless of the interval.
     extra_read_at: Duration,
+    /// The time at which the next read or a timeout is due.
     next_turn_at: Duration,
 }
 
@@ -129,9 +140,9 @@ impl Register {
             highest_zxid: 0,
             latest_commit: None,
             activity: Activity::default(),
-            write: None,
+            planned_write: None,
             in_flight: None,
-            calls: 0,
+            last_call_number: 0,
             last_read_at: Duration::ZERO,
             extra_read_at: Duration::ZERO,
             next_turn_at: Duration::ZERO,
@@ -151,11 +162,15 @@ impl Register {
                 self.fail(&request, why, now);
                 return;
             }
-            (_, Reply::Read(text)) => self.observe(text, false, now),
+            (_, Reply::Read(text)) => {
+                let is_own_write = false;
+                self.observe(text, is_own_write, now);
+            }
             (Request::Replace { new, .. }, Reply::Replaced(true)) => {
                 self.write_error = None;
                 self.write_failed_at = None;
-                self.observe(Some(new), true, now);
+                let is_own_write = true;
+                self.observe(Some(new), is_own_write, now);
             }
             // Another instance has written first, or the outcome is unknown.
             (_, Reply::Replaced(_)) => {
@@ -170,7 +185,8 @@ impl Register {
         if self.call_times.len() == MEASURED_CALLS {
             self.call_times.pop_front();
         }
-        self.call_times.push_back(CALL_TIMEOUT.saturating_sub(deadline - now));
+        let time_left = deadline - now;
+        self.call_times.push_back(CALL_TIMEOUT.saturating_sub(time_left));
     }
 
     /// Gives up the call in flight if it has taken too long.
@@ -196,8 +212,9 @@ impl Register {
     /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
     /// not restart the wait, and is no sign that the cluster is alive.
     pub(super) fn amend(&mut self, record: Record) -> bool {
-        // A cluster of 0.7 invites nobody. The delay must then span its read and its write, or this
-        // instance would keep their rhythm and lose every time.
+        // A cluster on release 0.7 does not pause its renewals for a new instance. The longest
+        // delay after a lost race must then span its read and its write, or this instance would
+        // keep their rhythm and lose every time.
         let mut retry_slot = RETRY_SLOT;
         if record.invitation.is_none() {
             retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
@@ -205,6 +222,8 @@ impl Register {
         self.write(record, retry_slot)
     }
 
+    /// Plans the write of `record` for the end of this turn, and completes the fields that no write
+    /// may set back. Returns `false` if no read has just finished.
     fn write(&mut self, mut record: Record, retry_slot: Duration) -> bool {
         if !std::mem::take(&mut self.may_write) {
             return false;
@@ -215,10 +234,13 @@ impl Register {
         if let Some(lineage) = record.lineage() {
             record.commit = record.commit.max(self.latest_commit(lineage));
         }
-        // A cluster may run its schedules at any time after its founding, except while it is idle.
+        // The record has the position of each schedule, which is exact only while the schedule
+        // cannot run. A cluster may run its schedules at any time after its founding, except while
+        // it is idle.
         let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
         let may_have_moved = match record.state {
             State::Running => record.idle.is_none(),
+            // A founding record may still have exact positions, although its cluster has started.
             State::Rescuing { .. } => was_founding,
             State::Blank | State::Founding | State::Closed => false,
         };
@@ -227,7 +249,7 @@ impl Register {
         }
         record.active_at = self.activity.time_for(record.state);
         let old = self.reading.as_ref().and_then(|reading| reading.text.clone());
-        self.write = Some(Request::Replace { old, new: record.to_text(&self.cluster) });
+        self.planned_write = Some(Request::Replace { old, new: record.to_text(&self.cluster) });
         true
     }
 
@@ -249,7 +271,8 @@ impl Register {
 
     /// Ends a turn. Returns its write, or a read if none has been sent for `interval`.
     pub(super) fn next_call(&mut self, interval: Duration, now: Duration) -> Option<Call> {
-        // At a slow anchor, the next read is due already, and would keep the write from being sent.
+        // The postponed write follows in the next turn, unless its read is too old. At a slow
+        // anchor, the next read is due already, and would keep that write from being sent.
         if std::mem::take(&mut self.is_write_postponed) {
             if let Some(reading) = &self.reading {
                 if now < reading.received_at + CALL_TIMEOUT {
@@ -267,7 +290,7 @@ impl Register {
         }
 
         self.next_turn_at = self.last_read_at.saturating_add(interval).min(self.extra_read_at);
-        let request = match self.write.take() {
+        let request = match self.planned_write.take() {
             Some(write) => write,
             None if now < self.next_turn_at => return None,
             None => {
@@ -277,8 +300,8 @@ impl Register {
             }
         };
 
-        self.calls += 1;
-        let call = Call { number: self.calls, request };
+        self.last_call_number += 1;
+        let call = Call { number: self.last_call_number, request };
         self.next_turn_at = now + CALL_TIMEOUT;
         self.in_flight = Some((call.clone(), self.next_turn_at));
         Some(call)
@@ -323,6 +346,8 @@ impl Register {
         let mut longest = Duration::ZERO;
         let mut second = Duration::ZERO;
         for &time in &self.call_times {
+            // Of this call and the longest so far, the shorter is a candidate for the second
+            // longest.
             second = second.max(time.min(longest));
             longest = longest.max(time);
         }
@@ -336,9 +361,10 @@ impl Register {
 
     /// Returns the number that the next call gets.
     pub(super) fn next_number(&self) -> u64 {
-        self.calls + 1
+        self.last_call_number + 1
     }
 
+    /// Returns the highest zxid in any record that this process has seen.
     pub(super) fn highest_zxid(&self) -> u64 {
         if Mutant::ForgetsRecordedZxid.active() { 0 } else { self.highest_zxid }
     }
@@ -385,12 +411,12 @@ impl Register {
             is_own_write,
             is_renewed_by_other: false,
             received_at: now,
-            since: now,
+            renewal_seen_at: now,
             watched_since: now,
         };
         if let Some(last) = &self.reading {
             if last.record.as_ref().map(|record| record.renewal) == renewal {
-                reading.since = last.since;
+                reading.renewal_seen_at = last.renewal_seen_at;
                 // While the anchor may have been down, a living cluster could not renew the record.
                 // A write that has lost a race shows that it was not.
                 let answered_at =
@@ -400,8 +426,8 @@ impl Register {
                 if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
                 } else if last.record.as_ref().is_some_and(|old| old.recovery_wait().is_some()) {
-                    // If each failure restarted the count, an anchor that fails a call now and then
-                    // would prevent every recovery.
+                    // The failure itself never counts, and after a long one the cluster also gets
+                    // time to reconnect.
                     let setback = if gap <= CALL_TIMEOUT { gap } else { gap + RECONNECTION };
                     reading.watched_since = (last.watched_since + setback).min(now);
                 }
@@ -412,6 +438,7 @@ impl Register {
 
         self.reading = Some(reading);
         self.read_error = None;
+        // A write gives no right to another, or the writes would have no pace.
         self.may_write = !is_own_write;
     }
 
@@ -425,7 +452,8 @@ impl Register {
             Request::Replace { .. } => {
                 self.write_error = Some(why);
                 self.write_failed_at = Some(now);
-                // An anchor that only refuses writes keeps a cluster from renewing the record too.
+                // An anchor that only refuses writes keeps a cluster from renewing the record too,
+                // so the time without a renewal starts again.
                 if let Some(reading) = &mut self.reading {
                     reading.watched_since = reading.received_at;
                 }
@@ -452,6 +480,7 @@ const READ_GAP_MIN: Duration = Duration::from_millis(200);
 /// After a write that has lost a race, the next read waits for 1 to `RETRY_SLOTS` times this long.
 const RETRY_SLOT: Duration = Duration::from_millis(100);
 const RETRY_SLOTS: u64 = 8;
+/// The length at which the message of an anchor's error is cut.
 const ERROR_CHARS_MAX: usize = 1000;
 /// The time that a leader or a better survivor gets to use the anchor again after an outage: a call
 /// that still hangs, a read and a write.

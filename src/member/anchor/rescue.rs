@@ -2,6 +2,10 @@
 //!
 //! The instance that gets the request only checks it, and marks the record. The instance with the
 //! best data then founds the next cluster, as it would in place of any vacant record.
+//!
+//! The *record* is the content of the external anchor, which a living cluster *renews* at
+//! intervals. It names that cluster by its *lineage*. The *mark* changes its state to `Rescuing`,
+//! with a wait in which the old leases expire.
 
 use std::time::Duration;
 
@@ -26,7 +30,8 @@ use crate::{
 pub(super) struct Rescue {
     /// The argument of the request is whether the new cluster may start with an empty tree.
     pub(super) request: RescueRequest<bool>,
-    /// Whether `never_found` is set, so that even a blank or closed record needs a rescue.
+    /// Whether `Builder::never_found` forbids an empty tree without an operator, so that even a
+    /// blank or closed record needs a rescue.
     never_found: bool,
     requested_at: Duration,
     /// The record when this rescue first read it. Renewals early in the rescue update `renewal`.
@@ -68,6 +73,7 @@ impl Rescue {
         let Some(reading) = register.reading() else { return Ok(false) };
         let Some(record) = &reading.record else { return Ok(false) };
         let first = self.first_record.get_or_insert_with(|| record.clone());
+        // The rescue has succeeded once the next cluster has renewed its record.
         if is_successor(record, first.lineage()) {
             self.is_marked = true;
             return Ok(record.state != State::Founding);
@@ -95,14 +101,15 @@ impl Rescue {
                 if has_survivor {
                     self.survivor_seen_at = Some(facts.now);
                 }
-                // A survivor that has founded the next cluster no longer offers its old data, and
-                // its probes can show that before the record does.
+                // Data that was seen a moment ago still counts: a survivor that has founded the
+                // next cluster no longer offers its old data, and its probes can show that before
+                // the record does.
                 let may_continue =
                     self.survivor_seen_at.is_some_and(|at| reading.received_at < at + PROBING_TIME);
-                // The existing mark is enough, unless this request newly allows an empty tree or
-                // there is no data to continue from.
                 // Under `never_found`, an automatic mark allows no empty tree, whatever it says.
                 let is_forbidden = self.never_found && record.is_automatic_mark();
+                // The existing mark is enough, unless this request newly allows an empty tree, or
+                // there is no data to continue from.
                 if (mark_allows_empty && !is_forbidden) || (may_continue && !allows_empty) {
                     return Ok(false);
                 }
@@ -111,12 +118,12 @@ impl Rescue {
             State::Founding | State::Running => {
                 if record.renewal != first.renewal {
                     // Only a renewal after the first seconds shows that the cluster is alive.
-                    if reading.since >= self.requested_at + PROBING_TIME {
+                    if reading.renewal_seen_at >= self.requested_at + PROBING_TIME {
                         return Err(RescueError::Renewed);
                     }
                     first.renewal = record.renewal;
                 }
-                if reading.abandoned_for() < ABANDONED_MIN {
+                if reading.unrenewed_for() < ABANDONED_MIN {
                     return Ok(false);
                 }
             }
@@ -125,6 +132,7 @@ impl Rescue {
         if !has_survivor && !allows_empty {
             return Err(RescueError::NoSurvivor);
         }
+        // The wait of the mark is the longest TTL that the old cluster can have granted.
         let state = State::Rescuing { allows_empty };
         register.replace(Record { state, wait: Some(ANCHORED_TTL_MAX), ..record.clone() });
         Ok(false)
@@ -156,7 +164,8 @@ fn is_successor(record: &Record, lineage: Option<Lineage>) -> bool {
 
 /// The time without a renewal after which a cluster counts as dead: an interval and two calls.
 const ABANDONED_MIN: Duration = RENEWAL_INTERVAL.saturating_mul(3);
-/// The time within which the record must be marked.
+/// The time within which the record must be marked. It allows a second attempt at `ABANDONED_MIN`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
-/// The time within which the new cluster must run.
+/// The time within which the new cluster must run, which adds the wait of the mark and the
+/// founding.
 const TIMEOUT: Duration = Duration::from_secs(120);

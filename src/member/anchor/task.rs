@@ -2,6 +2,10 @@
 //!
 //! The controller's thread leaves each call in a mailbox through an [`AnchorTask`]. The future
 //! makes the call, and passes the reply to a callback. A new call cancels the one that is running.
+//!
+//! An anchor is the application's access to one external record, and each call reads or replaces
+//! that record. Its methods are async and may need the application's runtime, so the member's own
+//! threads cannot run them.
 
 use std::{
     future::{Future, poll_fn},
@@ -107,6 +111,7 @@ async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: On
             // Only the next command ends the wait below, whether or not the call has finished.
             std::future::pending().await
         };
+        // `or` polls the mailbox first, and a new command drops the unfinished call.
         command = or(next_command(&mailbox), work).await;
     }
 }
@@ -122,6 +127,7 @@ async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Res
     .await
 }
 
+/// Waits for a command, and takes it from the mailbox.
 async fn next_command(mailbox: &Mutex<Mailbox>) -> Command {
     poll_fn(|context| {
         let mut mailbox = mailbox.lock();

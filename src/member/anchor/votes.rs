@@ -3,6 +3,10 @@
 //!
 //! These rules only choose a change. The node refuses any change that would cost the quorum. A
 //! cluster with founders uses the rules of `reconcile.rs` instead.
+//!
+//! A cluster with an *anchor*, which is an external record, has no fixed voters, so any healthy
+//! instance may vote. The anchor can also *break a tie*: it lets one of two voters go on alone when
+//! the other is lost.
 
 use std::time::Duration;
 
@@ -68,13 +72,14 @@ impl ClusterView {
     /// order, the failure of the replacement would leave two of four voters.
     fn demote_absent_voter(&self) -> Option<Change> {
         let absent = self.voters().find(|voter| voter.absent_for >= VOTER_ABSENCE_MAX)?;
-        // A healthy voter can leave only if those that remain are a quorum.
+        // The absent voter is a surplus one, or blocks a healthy voter that wants to leave, because
+        // those that remain must be a quorum.
         let is_in_the_way =
             self.voters().count() > VOTERS || self.voters().any(|voter| voter.leaves);
         let is_replaceable = self.candidate().is_some();
-        // Two of three voters survive no further loss, but two of two do.
-        let weakens_others = self.breaks_ties && !Mutant::KeepsDeadThirdVoter.active();
-        let is_useless = (is_replaceable || weakens_others) && !Mutant::DeadVoterStays.active();
+        // Two of three voters survive no further loss, but with a tie-break two of two do.
+        let prevents_tie_break = self.breaks_ties && !Mutant::KeepsDeadThirdVoter.active();
+        let is_useless = (is_replaceable || prevents_tie_break) && !Mutant::DeadVoterStays.active();
         if is_in_the_way || is_useless {
             return Some(Change::Demote(absent.id));
         }
@@ -88,16 +93,18 @@ impl ClusterView {
         if voters == 1 && !self.may_share_sole_vote(candidate) {
             return None;
         }
+        // A further voter raises the quorum, so a surplus or unhealthy voter must go first.
         if voters > VOTERS || !self.voters().all(|voter| voter.is_healthy) {
             return None;
         }
         if voters < VOTERS {
             return Some(Change::Promote(candidate.id));
         }
-        let spreads = candidate.machine.is_some()
+        // The candidate has a machine of its own, while two voters share one.
+        let spreads_votes = candidate.machine.is_some()
             && self.neighbors(candidate) == 0
             && self.voters().any(|voter| self.neighbors(voter) > 0);
-        if spreads || self.voters().any(|voter| voter.leaves) {
+        if spreads_votes || self.voters().any(|voter| voter.leaves) {
             return Some(Change::Promote(candidate.id));
         }
         None
@@ -146,6 +153,7 @@ impl ClusterView {
                 && member.is_available()
                 && (!member.is_unreliable || accepts_unreliable)
         });
+        // A known machine is preferred, because an unknown one may be that of a voter.
         learners.min_by_key(|learner| {
             (learner.is_unreliable, self.neighbors(learner), learner.machine.is_none())
         })
@@ -170,7 +178,8 @@ pub(crate) const VOTERS: usize = 3;
 /// The time for which the second instance must run before it gets a vote, if ties cannot be broken.
 /// It is about the start of an application, to which no timeout of the cluster relates.
 pub(in crate::member) const PROBATION: Duration = Duration::from_secs(60);
-/// The absence after which a voter is demoted.
+/// The absence after which a voter is demoted. It can be short, because a demoted member keeps its
+/// store and its sessions.
 const VOTER_ABSENCE_MAX: Duration = Duration::from_secs(5);
 /// The absence after which a learner is removed. By then its sessions have expired, so a learner
 /// that returns loses nothing by joining anew.

@@ -1,4 +1,6 @@
 //! The option that replaces the founders by an anchor, and the settings that follow from it.
+//!
+//! An *anchor* is one record with compare-and-set outside the cluster (docs/design/anchor.md).
 
 use std::{
     future::Future,
@@ -178,6 +180,7 @@ impl Builder {
         Ok(())
     }
 
+    /// Returns the checked value of `recover_after`.
     fn recovery_wait(&self) -> Result<Option<RecoveryWait>, MemberError> {
         let Some(wait) = self.recover_after else { return Ok(None) };
         match RecoveryWait::new(wait) {
@@ -199,15 +202,17 @@ impl Builder {
         if ip.is_unspecified() && self.advertise.is_none() {
             ip = default_source(ip).ok_or(MemberError::NoOwnAddress)?;
         }
+        // Containers on one machine share the kernel's boot id. The leader uses its hash to spread
+        // the votes over machines.
         let machine = boot_id().ok().map(|id| {
             u64::from_le_bytes(Sha256::digest(id)[..8].try_into().expect("the hash has 32 bytes"))
         });
-        let outage = Some(round_up_to_seconds(self.anchor_outage)).filter(|time| !time.is_zero());
+        let outage = round_up_to_seconds(self.anchor_outage);
         Ok(Some(AnchorSettings {
             ip,
             machine,
             recover_after: self.recovery_wait()?,
-            outage,
+            outage: if outage.is_zero() { None } else { Some(outage) },
             waits_for_successor: self.waits_for_successor,
         }))
     }
@@ -215,6 +220,7 @@ impl Builder {
 
 /// Returns the source address of the default route, in a family that `listen` accepts.
 fn default_source(listen: IpAddr) -> Option<IpAddr> {
+    // A listener on `[::]` accepts IPv4 too, so that is the fallback.
     if listen.is_ipv6() {
         if let Some(source) = source_towards(listen, REMOTE_IPV6.into()) {
             return Some(source);
@@ -227,7 +233,7 @@ fn default_source(listen: IpAddr) -> Option<IpAddr> {
 /// route, and sends nothing.
 fn source_towards(unspecified: IpAddr, remote: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((unspecified, 0)).ok()?;
-    socket.connect((remote, 9)).ok()?;
+    socket.connect((remote, DISCARD_PORT)).ok()?;
     match socket.local_addr().ok()?.ip() {
         // Peers cannot use such an address without the name of an interface.
         IpAddr::V6(ip) if ip.is_unicast_link_local() => None,
@@ -238,6 +244,8 @@ fn source_towards(unspecified: IpAddr, remote: IpAddr) -> Option<IpAddr> {
 /// Addresses that are reserved for documentation, so that only the default route leads there.
 const REMOTE_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 const REMOTE_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
+/// The port does not affect the route, but must not be 0.
+const DISCARD_PORT: u16 = 9;
 
 #[cfg(test)]
 mod tests {

@@ -7,15 +7,20 @@ use std::net::{IpAddr, SocketAddr};
 /// This is no error, because a proxy may stand between the two. A name is not resolved.
 pub(super) fn warning(announced: &str, listen: SocketAddr) -> Option<String> {
     let (host, _) = announced.rsplit_once(':')?;
+    // An IPv6 address has brackets, and may name its interface after a `%`.
     let without_zone = host.trim_matches(['[', ']']).split('%').next()?;
     let ip = without_zone.parse::<IpAddr>().ok()?.to_canonical();
-    let own = listen.ip().to_canonical();
+    let listen_ip = listen.ip().to_canonical();
 
-    let accepts_both_families = own.is_ipv6() && own.is_unspecified();
-    let is_other_family = ip.is_ipv6() != own.is_ipv6() && !accepts_both_families;
+    // A listener on `[::]` accepts IPv4 too.
+    let accepts_both_families = listen_ip.is_ipv6() && listen_ip.is_unspecified();
+    let is_other_family = ip.is_ipv6() != listen_ip.is_ipv6() && !accepts_both_families;
+    // Two other addresses may differ for a good reason, such as NAT.
+    let is_only_one_loopback =
+        !listen_ip.is_unspecified() && listen_ip.is_loopback() != ip.is_loopback();
     let remedy = if ip.is_unspecified() {
         "give `advertise` an address of this machine".to_owned()
-    } else if is_other_family || (!own.is_unspecified() && own.is_loopback() != ip.is_loopback()) {
+    } else if is_other_family || is_only_one_loopback {
         let all = if ip.is_ipv6() { "[::]" } else { "0.0.0.0" };
         format!("listen on {all}:{}, unless a proxy forwards the connections", listen.port())
     } else {

@@ -1,4 +1,9 @@
 //! The options of an instance, and its startup.
+//!
+//! An *instance* is a process that runs a [`Member`]. `Builder::start` creates its parts: the
+//! transport, the `Controller` that decides, the `Instance` that owns the data directory, the
+//! driver that runs one node after another, and the thread that gives the `Instance` its turns.
+//! Each field of the builder is documented at the method that sets it.
 
 mod anchor;
 mod announcement;
@@ -102,6 +107,7 @@ pub struct Builder {
     seeds: BTreeSet<String>,
     anchor: Option<UnspawnedTask>,
     recover_after: Option<Duration>,
+    /// The value of `outlast_anchor_outage`.
     anchor_outage: Duration,
     found_at_once: bool,
     never_found: bool,
@@ -109,6 +115,7 @@ pub struct Builder {
     fast_takeover: Option<Duration>,
     reclaims_session: bool,
     /// The time that `stop` allows for leaving the cluster, or `None` to remain a member.
+    /// `leave_on_stop` sets it.
     patience: Option<Patience>,
     waits_for_successor: bool,
     transport: TcpOptions,
@@ -159,6 +166,8 @@ impl Builder {
         let streams = Streams::in_process(&founders).remove(0);
         let network = InProcess { address, founders, streams };
         Self::in_process("standalone", network, MemoryFs::new())
+            // A restart during development then need not wait for the old locks. That needs a boot
+            // id.
             .reclaim_session(crate::platform::system::HAS_BOOT_ID)
     }
 
@@ -216,13 +225,14 @@ impl Builder {
         self.check()?;
 
         let cluster = ClusterId::named(&self.cluster);
+        // The nonce identifies this process in probes, whether or not it has a member id.
         let nonce = u64::from_le_bytes(random()?[..8].try_into().expect("it has 16 bytes"));
         // The transport needs an id before the instance has one.
         let temporary_id = node_id(&random()?);
         let inbox = Inbox::new();
         let socket = self.bind(temporary_id, cluster, &inbox)?;
         let transport = socket.handle();
-        // The application's own streams may come from any listener.
+        // The check is skipped for the application's own streams, which may come from any listener.
         if let (Some(announced), None) = (&self.advertise, &self.transport.streams) {
             if let Some(warning) = announcement::warning(announced, transport.local_addr()) {
                 slog::warn!(self.logger, "{}", warning);
@@ -234,6 +244,7 @@ impl Builder {
         let client = host_context.client();
         let mut instance = self.instance(nonce, &transport, &host_context)?;
         let controller = Arc::clone(&instance.controller);
+        // One pending signal is enough to wake the controller's thread.
         let (signals, received) = crossbeam_channel::bounded(1);
         transport.receive(discovery_handler(&controller, clock, signals.clone()));
         let first_host = instance.start(clock.now().mono)?;
@@ -245,7 +256,7 @@ impl Builder {
             self.patience.get_or_insert(Patience::DEFAULT);
         }
         let joining = joining.build()?;
-        // There may be no host yet, which would set these.
+        // A host would set these two, but the handles may be used before there is one.
         *host_context.shared.fast_takeover.lock() = joining.fast_takeover;
         host_context.shared.set_logger(self.logger.clone());
         let service = match joining.fast_takeover {
@@ -258,6 +269,7 @@ impl Builder {
         if let Some(host) = first_host {
             hosts.put(host).map_err(MemberError::Thread)?;
         }
+        // From now on, the driver's thread serves the sockets.
         transport.move_to(hosts.sockets()).map_err(MemberError::Thread)?;
 
         let mut anchor = None;
@@ -283,10 +295,11 @@ impl Builder {
             signals,
             patience: self.patience,
             probes: Arc::new(super::health::Probes::new(Arc::clone(&host_context.stop_permission))),
-            shutdown: std::sync::OnceLock::new(),
+            shutdown_token: std::sync::OnceLock::new(),
             anchor_thread,
             running: Arc::new(Mutex::new(Some(Running { thread, driver, socket }))),
         };
+        // The proof that the predecessor is dead is the lock on a real file.
         if self.reclaims_session && self.is_on_disk {
             session_file::reclaim(&self.data, &member.service, &self.logger);
         }
@@ -514,6 +527,7 @@ impl Builder {
         }
         // With the application's streams and an advertised address, `listen` is optional.
         if self.transport.streams.is_some() && self.advertise.is_some() && self.listen.is_empty() {
+            // This placeholder is never bound.
             self.listen = "0.0.0.0:0".to_owned();
         }
         if let Some(ttl) = self.fast_takeover {
@@ -559,6 +573,7 @@ impl Builder {
             is_in_process: self.in_process.is_some(),
             advertise: self.advertise.as_ref().map(|address| replace_port_0(address, port)),
             listen,
+            // A rescue waits for at least this long, so it must cover the TTL of either option.
             session_ttl: self.session_ttl.max(self.fast_takeover.unwrap_or_default()),
             nonce,
             anchor: self.anchor_settings(listen)?,
@@ -570,13 +585,14 @@ impl Builder {
             random: Box::new(|| random().map_err(|error| error.to_string())),
         };
 
-        let change = Arc::clone(&self.configure);
+        let customize = Arc::clone(&self.configure);
         let logger = self.logger.clone();
         let configure =
-            Box::new(move |config: ConfigBuilder| change(config.logger(logger.clone())));
+            Box::new(move |config: ConfigBuilder| customize(config.logger(logger.clone())));
         let transport = transport.clone();
         let shared = host_context.clone();
         let make_host = Box::new(move |config: Config, log, restored| {
+            // The transport outlives the nodes, and each of them may have another id.
             transport.set_id(config.id());
             Host::with_context(config, log, restored, transport.shared_transport(), &shared)
         });
@@ -635,7 +651,7 @@ impl Builder {
         }
         // The other founders could never connect to one with port 0.
         for address in &self.founders {
-            if count > 1 && host_without_port(address).is_some() {
+            if count > 1 && host_if_port_0(address).is_some() {
                 return Err(MemberError::FounderPort { address: address.clone() });
             }
         }
@@ -661,20 +677,21 @@ pub(super) fn normalize(address: &impl ToString) -> String {
 }
 
 /// Returns the host of an address whose port is 0.
-fn host_without_port(address: &str) -> Option<&str> {
+fn host_if_port_0(address: &str) -> Option<&str> {
     let (host, port) = address.rsplit_once(':')?;
     if port.parse() == Ok(0_u16) { Some(host) } else { None }
 }
 
 /// Returns `address`, with `port` in place of its own port if that is 0.
 fn replace_port_0(address: &str, port: u16) -> String {
-    match host_without_port(address) {
+    match host_if_port_0(address) {
         Some(host) => format!("{host}:{port}"),
         None => address.to_owned(),
     }
 }
 
-/// Passes probes and their results to the controller, on the thread that serves the sockets.
+/// Passes the discovery probes of other instances, and the results of this instance's probes, to
+/// the controller. The handler runs on the thread that serves the sockets.
 fn discovery_handler(
     controller: &Arc<Mutex<Controller>>,
     clock: SystemClock,
@@ -707,8 +724,10 @@ fn anchor_handler(
     let controller = Arc::clone(controller);
     let signals = signals.clone();
     Box::new(move |number, reply| {
-        // The anchor's future owns this closure, so a panic that ends it drops the guard.
+        // This moves the guard into the closure, which the anchor's future owns. If a panic ends
+        // that future, the drop of the guard reports it.
         let _owned = &guard;
+        // Dropping the member must not block this thread, because its stop needs the anchor.
         *anchor_thread.lock() = Some(thread::current().id());
         controller.lock().anchor_replied(number, reply, clock.now().mono);
         // A full channel already has a signal.

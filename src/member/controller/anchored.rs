@@ -1,5 +1,10 @@
 //! The controller's side of a cluster with an anchor: it gives the [`Protocol`] its facts, and
 //! turns its decisions into actions.
+//!
+//! An *anchor* is one external *record* that names the running cluster by its *lineage*
+//! (docs/design/anchor.md). A new instance *applies* by writing the random *nonce* of its process
+//! to that record. A member that finds the nonce in its own anchor says so in a probe, which proves
+//! that both have the same anchor, and not a copy of the record.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,7 +33,7 @@ impl Controller {
         anchor.receive(number, reply, now);
         // The members look for this process in their anchor when a probe says that it has applied.
         if anchor.lists_applicant(nonce) && !had_applied {
-            self.peers.refresh();
+            self.peers.make_all_due();
         }
         self.report.is_idle = false;
     }
@@ -43,16 +48,19 @@ impl Controller {
         if matches!(self.lifecycle, Lifecycle::Starting | Lifecycle::Stopped { .. }) {
             return;
         }
+        // The protocol is taken out for its turn, because the facts borrow the rest of the
+        // controller.
         let Some(mut anchor) = self.anchor.take() else { return };
         let facts = self.facts(anchor.addresses(), now);
         let decision = anchor.turn(&facts);
         let lineage = match &self.lifecycle {
+            // A node that has not started yet needs the record's commit before its first tick.
             Lifecycle::Verifying(check) => Some(check.lineage),
             _ => self.member_status().map(|status| status.lineage),
         };
         if let Some(lineage) = lineage {
             self.report.for_node.recorded = anchor.recorded(lineage);
-            self.report.for_node.warnings.extend(anchor.warning_of_places(lineage));
+            self.report.for_node.warnings.extend(anchor.unrecorded_schedules_warning(lineage));
         }
         self.anchor = Some(anchor);
 
@@ -76,9 +84,10 @@ impl Controller {
         }
         self.report_recovery(now);
 
-        let has_role = self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
+        let has_lasting_role =
+            self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
         if let Some(node) = &mut self.node {
-            node.has_had_role |= has_role;
+            node.has_had_lasting_role |= has_lasting_role;
         }
     }
 
@@ -89,7 +98,7 @@ impl Controller {
             // The node has not started, so there is none to stop first.
             Step::Retire if self.is_verifying() => actions.push(Action::RetireStore),
             Step::Retire => self.transition(Event::Superseded),
-            Step::Stop => self.stopped(super::HAS_LEFT.to_owned(), true),
+            Step::Stop => self.stop_after_leaving(),
             Step::RequestPermit(needs) => actions.push(Action::RequestPermit(needs)),
             Step::BreakTie { offer, boot_nonce } => {
                 actions.push(Action::BreakTie { offer, boot_nonce });
@@ -101,20 +110,25 @@ impl Controller {
             Step::SaveIntent(lineage) => actions.push(Action::SaveIntent(lineage)),
             Step::Found(record) => actions.push(Action::Found(record)),
             Step::Join(lineage) => {
+                // The list of members matters only to the store of a founder, and there are none.
                 let cluster = Cluster { lineage: Some(lineage), members: BTreeSet::new() };
                 actions.push(Action::Join(cluster));
             }
         }
     }
 
-    /// Returns whether this instance is a new learner that the leader is going to promote.
+    /// Returns whether this instance is a new learner that the leader is going to promote. Such a
+    /// learner is not ready, so that a rolling update waits for its vote. This predicts the rules
+    /// of `anchor/votes.rs`.
     pub(super) fn is_due_to_vote(&self, status: &Status) -> bool {
-        // Otherwise the death of one voter would make all learners unready at once.
-        if self.node.as_ref().is_some_and(|node| node.has_had_role) {
+        // A learner that has been ready stays so. Otherwise the death of one voter would make all
+        // learners unready at once.
+        if self.node.as_ref().is_some_and(|node| node.has_had_lasting_role) {
             return false;
         }
 
-        let leader = status.leader.and_then(|leader| self.contact(leader));
+        let leader = status.leader.and_then(|leader| self.introduction_of(leader));
+        // These are the voters that are alive and are not leaving.
         let mut lasting_voters = 0;
         for id in voters(status) {
             if id == status.id {
@@ -128,8 +142,9 @@ impl Controller {
                 lasting_voters += 1;
             }
         }
-        // Without tie-breaks, the only voter keeps its vote from a second instance for some time,
-        // or until it leaves. A rolling update would wait for that time if the second instance did.
+        // Two voters survive a loss only if the anchor can break their tie. Without that, the only
+        // voter puts a second instance on probation, and promotes it at once only beside a third. A
+        // rolling update would wait for the whole probation if the second instance stayed unready.
         let has_sole_voter = lasting_voters == 1 && voters(status).count() == 1;
         let leader_anchor = leader.and_then(|leader| leader.anchored.as_ref());
         let breaks_ties = status.release >= Release::V0_8
@@ -158,13 +173,15 @@ impl Controller {
     /// Returns the part of this instance's introduction that concerns its anchor.
     pub(super) fn anchored_introduction(&self) -> Option<Anchored> {
         let anchor = self.anchor.as_ref()?;
-        // A survivor that stops its node in order to found must not seem to have lost its data.
+        // This is not `member_status`, because a survivor that stops its node in order to found
+        // must not seem to have lost its data.
         let with_data = self.status().filter(|status| status.lineage != Lineage::NONE);
         Some(Anchored {
             machine: self.settings.anchor.as_ref()?.machine,
             leader: self.member_status().and_then(Status::working_leader),
             data: anchor.data(with_data),
             has_applied: anchor.lists_applicant(self.settings.nonce),
+            // `answer_applicant` sets this in a response.
             lists_caller: false,
             reaches_anchor: self.report.reaches_anchor,
             asks_with_call_time: anchor.asks_for_invitation(),
@@ -183,9 +200,9 @@ impl Controller {
 
         // The leader's copy of the record may predate the application. Each caller causes only one
         // extra read, because it may be of another environment and call forever.
-        let has_asked =
+        let had_applied_before =
             self.peers.introductions().any(|peer| peer.nonce == caller.nonce && peer.has_applied());
-        if caller.has_applied() && !answer.lists_caller && !has_asked && is_leader {
+        if caller.has_applied() && !answer.lists_caller && !had_applied_before && is_leader {
             anchor.read_soon();
         }
     }
@@ -194,8 +211,9 @@ impl Controller {
     pub(super) fn note_proof(&mut self, response: &Introduction) {
         let (Some(anchor), Some(answer)) = (&mut self.anchor, &response.anchored) else { return };
         let Some(lineage) = response.lineage else { return };
+        // Only a cluster with a leader could add this instance.
         if answer.lists_caller && answer.leader.is_some() {
-            anchor.set_proven(lineage);
+            anchor.set_proven_cluster(lineage);
         }
     }
 
@@ -227,6 +245,7 @@ impl Controller {
                 Standing::Restarting(check.lineage)
             }
             (Lifecycle::Joining(Some(lineage)), _) => Standing::Joining(*lineage),
+            // The delay before a rejoin must not hold up an instance that is leaving.
             (Lifecycle::Discovering(since), _) if now >= *since || self.is_leaving => {
                 Standing::Outside { former: self.directory.lineage() }
             }
@@ -236,7 +255,7 @@ impl Controller {
         let mut seeds = self.settings.seeds.iter().map(String::as_str);
         let mut restarting = Vec::new();
         for peer in self.peers.recent(Stage::Joining, now) {
-            // An instance that checks its store tells only its id and its lineage.
+            // An instance that still checks its store tells only its id and its lineage.
             if peer.anchored.is_none() {
                 restarting.extend(peer.lineage);
             }
@@ -245,7 +264,8 @@ impl Controller {
         let mut restarting_id = None;
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             restarting_id = Some(check.id);
-            // Such a peer has not noticed the restart yet, so it says nothing about the cluster.
+            // A peer that names this member as its leader has not noticed the restart yet, so it is
+            // no proof that the cluster runs.
             let follows_this = |anchored: &Anchored| anchored.leader == Some(check.id);
             peers.retain(|peer| !peer.anchored.as_ref().is_some_and(follows_this));
         }
@@ -262,6 +282,7 @@ impl Controller {
         }
     }
 
+    /// Collects the inputs that only a member has.
     fn member_facts<'a>(&self, status: &'a Status, now: Duration) -> MemberFacts<'a> {
         let node = self.node.as_ref().expect("a status belongs to a node");
         let mut members: Vec<_> = status.members.iter().collect();
@@ -275,11 +296,13 @@ impl Controller {
             is_last_voter: status.role == Role::Leader
                 && voters(status).eq([status.id])
                 && node.leader.knows_membership(),
-            successor: self.successor(status, now),
+            successor: self.successor_progress(status, now),
         }
     }
 
-    fn successor(&self, status: &Status, now: Duration) -> Successor {
+    /// Returns the progress of the most advanced instance that could take over the tree from this
+    /// one.
+    fn successor_progress(&self, status: &Status, now: Duration) -> Successor {
         let stays = |id| self.directory.get(id).is_some_and(|location| !location.leaves);
         if status.synced.iter().any(|id| *id != status.id && stays(*id)) {
             return Successor::CaughtUp;

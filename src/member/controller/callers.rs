@@ -2,6 +2,11 @@
 //!
 //! A cluster keeps calling the addresses of its former members, which other environments reuse. A
 //! call therefore shows that a cluster exists, but not that this instance belongs to it.
+//!
+//! A *call* is a probe that another instance has sent. The *founders* and *seeds* are the
+//! configured addresses of the cluster, and a *lineage* identifies one history of a cluster. A
+//! *stranger* is a member of a cluster that the configuration does not lead to. An instance with an
+//! *anchor* finds its cluster in that external record, and needs none of these rules.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -13,26 +18,28 @@ use crate::{
     mutant::Mutant,
 };
 
-/// What an instance without data has learned about the clusters that it has met.
+/// The clusters that an instance without data has met.
 #[derive(Debug, Default)]
 pub(super) struct Callers {
-    /// The clusters to which the configuration has led. `None` stands for the members that name no
-    /// lineage.
+    /// The lineages of the clusters to which the configuration has led. `None` stands for the
+    /// members that name no lineage, as those of release 0.2.
     configured: BTreeSet<Option<Lineage>>,
     /// The address of the first member of any other cluster that has called.
-    stranger: Option<String>,
-    /// A configured address at which a member of a cluster with an anchor has responded.
-    anchored: Option<String>,
+    stranger_address: Option<String>,
+    /// A configured address at which a member of a cluster with an anchor has responded. An
+    /// instance without an anchor cannot join that cluster.
+    anchored_address: Option<String>,
 }
 
 impl Controller {
     /// Handles the response of `peer` to a probe of `address`. If that is a founder address or a
     /// seed, this instance may join the peer's cluster.
     pub(super) fn note_response(&mut self, address: &str, peer: &Introduction) {
+        // With an anchor, the response may prove that the peer has the same one.
         self.note_proof(peer);
         if self.settings.addresses().any(|configured| configured == address) {
             if peer.anchored.is_some() && peer.stage == Stage::Member {
-                self.callers.anchored = Some(address.to_owned());
+                self.callers.anchored_address = Some(address.to_owned());
             }
             self.allow_cluster_of(peer);
         }
@@ -41,7 +48,8 @@ impl Controller {
     /// Handles a probe that `peer` has sent from `source`. The peer's cluster either becomes one
     /// that this instance may join, or is remembered as a stranger for the operator.
     pub(super) fn note_request(&mut self, source: IpAddr, peer: &Introduction) {
-        // A member of 0.2 names no lineage, but lists the later members of its cluster.
+        // A member of release 0.2 names no lineage, so its cluster was allowed under `None`. A
+        // newer member of that cluster is recognized by being in its list.
         let is_listed = self.peers.introductions().any(|known| {
             known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
         });
@@ -50,10 +58,10 @@ impl Controller {
             self.allow_cluster_of(peer);
         }
 
-        if self.is_stranger(peer) && self.callers.stranger.is_none() {
+        if self.is_stranger(peer) && self.callers.stranger_address.is_none() {
             // The caller's name may lead to another instance in this environment.
             let name = peer.location.name();
-            self.callers.stranger = Some(if name.is_empty() {
+            self.callers.stranger_address = Some(if name.is_empty() {
                 source.to_string()
             } else {
                 format!("{name} (from {source})")
@@ -88,6 +96,7 @@ impl Controller {
             .directory
             .lineage()
             .is_some_and(|own| peer.lineage == Some(own) || peer.succeeded.contains(&own));
+        // The node is already joining that cluster.
         let is_chosen = peer.lineage.is_some() && peer.lineage == self.lineage();
         let is_allowed = is_former || is_chosen || self.callers.configured.contains(&peer.lineage);
         !is_allowed && !Mutant::JoinsAnyCaller.active()
@@ -95,14 +104,15 @@ impl Controller {
 
     /// Returns the reason to wait, if the only cluster that this instance has met is a stranger.
     pub(super) fn waits_for_stranger(&self) -> Option<String> {
-        if let Some(address) = &self.callers.anchored {
+        if let Some(address) = &self.callers.anchored_address {
             return Some(format!(
                 "the cluster at {address} has an anchor, and admits only instances with the same \
                  one: set `anchor` in place of `founders`"
             ));
         }
 
-        let caller = self.callers.stranger.as_ref()?;
+        let caller = self.callers.stranger_address.as_ref()?;
+        // The instance knows a cluster of its own, so the stranger is not the reason why it waits.
         if !self.callers.configured.is_empty() || self.directory.lineage().is_some() {
             return None;
         }
@@ -115,7 +125,9 @@ impl Controller {
         ))
     }
 
-    /// Returns the [`vacancy`](Introduction::vacancy) of a request to `address`.
+    /// Returns the [`vacancy`](Introduction::vacancy) of a request to `address`: that address if it
+    /// is a founder address without a running member, which invites its receiver to join, and
+    /// otherwise an empty string.
     ///
     /// While the holder of a founder address runs, a probe that reaches another process has
     /// followed a stale DNS answer.

@@ -3,6 +3,10 @@
 //! Each turn starts a new [`Report`] from the latest introductions. Its warnings are for the
 //! operator. Its conflict goes to the node, where it makes a sole voter refuse clients
 //! (docs/design/identity.md, "Configured peers").
+//!
+//! An *introduction* is a peer's description of itself in a probe. A *lineage* identifies one
+//! history of a cluster. A restore or a *rescue* starts a new one, whose *predecessor* is the old
+//! cluster. Members of release 0.2 send no lineage.
 
 use std::time::Duration;
 
@@ -19,14 +23,15 @@ use crate::{
 };
 
 /// Returns a member of a cluster that has replaced this one in a rescue.
-pub(super) fn successor<'a>(
+pub(super) fn member_of_successor<'a>(
     peers: &'a Peers,
     status: Option<&Status>,
     now: Duration,
 ) -> Option<&'a Introduction> {
     let status = status?;
     peers.recent(Stage::Member, now).find(|peer| {
-        // Under 0.2, a client could enter a cluster as its own predecessor.
+        // In release 0.2, a client could write a cluster's own lineage into the list of those that
+        // it has replaced, so a member of this cluster does not count.
         let is_outsider = match peer.lineage {
             Some(lineage) => lineage != status.lineage,
             None => peer.id.is_some_and(|id| !status.members.contains_key(&id)),
@@ -43,8 +48,8 @@ impl Controller {
         if !self.lifecycle.is_member() {
             return report;
         }
-        // With an anchor, other clusters at reused addresses are expected. The record shows whether
-        // one of them is a rival.
+        // A cluster that is found through an anchor reuses addresses at random, so other clusters
+        // are expected there. The anchor's record shows whether one of them is a rival.
         if self.anchor.is_some() {
             report.for_node.warnings = self.copy_warnings(now);
             return report;
@@ -61,7 +66,9 @@ impl Controller {
         report.for_node.warnings.extend(self.founder_warnings());
         report.for_node.warnings.extend(self.sole_voter_warning(status));
         report.for_node.warnings.extend(self.copy_warnings(now));
-        // A load balancer is probed rarely, and may lead to one instance several times in a row.
+        // This warns of founder addresses at which several processes have answered. The period is
+        // long, because a load balancer is probed rarely, and may lead to one instance several
+        // times in a row.
         let shared = self.bootstrap_check.shared_names(now, DNS_CACHE_MAX);
         report.for_node.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
 
@@ -85,8 +92,8 @@ impl Controller {
             ));
         }
 
-        // Without founders, a restored store has no voters to wait for, so only the conflict keeps
-        // it from serving beside its predecessor.
+        // A restored cluster waits for most of its founders before it serves. Without founders
+        // there is no such wait, so only the conflict keeps it from serving beside its predecessor.
         let is_unguarded = peer.is_serving && self.settings.founders.is_empty();
         if (!is_predecessor || is_unguarded) && configured.is_some() {
             report.for_node.conflict =
@@ -98,7 +105,8 @@ impl Controller {
     fn is_foreign(&self, peer: &Introduction, status: &Status) -> bool {
         match peer.lineage {
             Some(_) => !peer.may_share(self.lineage()),
-            // A 0.2 member sends no lineage. One that has just started knows no members yet.
+            // Without a lineage, the peer is foreign if neither lists the other. One that has just
+            // started has no log, and knows no members yet.
             None => {
                 let is_listed = peer.id.is_some_and(|id| status.members.contains_key(&id));
                 peer.log_end.index > 0 && !is_listed && !peer.lists(Some(status.id))

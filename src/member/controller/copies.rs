@@ -3,6 +3,10 @@
 //!
 //! A restarted member and a copy of its directory introduce themselves alike. The difference is
 //! that the original of a copy still answers at its known address.
+//!
+//! A *call* is a probe that another process has sent, with its *introduction*. A process is
+//! identified by its random *nonce*, because a copy has the member id of its original. A *suspect*
+//! is a caller that may be either, and is ignored until a probe of the known address decides.
 
 use std::{mem, net::IpAddr, time::Duration};
 
@@ -12,7 +16,7 @@ use crate::{
     mutant::Mutant, node::bootstrap_check::RECENT,
 };
 
-/// What this instance knows about copies of its peers, and about being a copy itself.
+/// This instance's knowledge of copies of its peers, and of being a copy itself.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// The callers that are ignored because of their member id, by the nonce of the process.
@@ -63,18 +67,20 @@ impl Controller {
         let is_of_cluster = self.lifecycle.is_member() && peer.may_share(self.lineage());
         let Some(id) = peer.id.filter(|id| Some(*id) != self.id()) else { return false };
         let Some(known) = self.directory.get(id) else { return false };
+        // A process that answers at the known address of the id is the member, by definition.
         let address = self.dialed.get(&id).unwrap_or(&known.address);
         if !is_of_cluster || asked == Some(address) || Mutant::CopyRedirects.active() {
             return false;
         }
 
         // The caller is the process that this instance already knows under that id.
-        let holder = self.contact(id);
+        let holder = self.introduction_of(id);
         if holder.is_some_and(|holder| holder.nonce == peer.nonce) {
             return false;
         }
-        // A failed lookup ends no connection, and a lost connection is dialed again, so neither
-        // alone shows that the member has stopped.
+        // The member may still run if its address has not been probed, still leads to it, or is
+        // still connected. A failed probe alone proves nothing, because a failed lookup ends no
+        // connection.
         self.peers.result(address).is_none()
             || self.peers.leads_to(address, id)
             || (holder.is_some() && self.links.connected.contains(&id))
@@ -91,7 +97,7 @@ impl Controller {
         let id = peer.id?;
         let known = self.directory.get(id)?;
         let address = self.dialed.get(&id).unwrap_or(&known.address).clone();
-        self.peers.refresh_address(&address);
+        self.peers.make_due(&address);
         self.report.is_idle = false;
 
         let suspects = &mut self.copies.suspects;
@@ -102,7 +108,7 @@ impl Controller {
         // The answer to an earlier probe may be the last one of a member that has since restarted
         // as the caller, however late that answer is handled.
         let has_answered_since = self.peers.result(&address).is_some_and(|result| {
-            result.asked_at >= first_call && result.at >= first_call + LATE_ANSWER_MARGIN
+            result.sent_at >= first_call && result.received_at >= first_call + LATE_ANSWER_MARGIN
         });
         let is_copy = self.peers.leads_to(&address, id) && has_answered_since;
         let introduction = peer.clone();
@@ -111,11 +117,12 @@ impl Controller {
         if is_copy { Some(address) } else { None }
     }
 
-    /// Accepts the last call of each suspect whose predecessor has turned out to be gone.
+    /// Forgets old suspects, and accepts the last call of each one whose id turns out to be free,
+    /// because the process at the known address is gone.
     ///
     /// A member that has moved may not call again for 10 s. Until then, this instance would dial
     /// its old address, and offer its founder address to any empty process.
-    pub(super) fn clear_suspects(&mut self, now: Duration) {
+    pub(super) fn review_suspects(&mut self, now: Duration) {
         for (nonce, suspect) in mem::take(&mut self.copies.suspects) {
             if now >= suspect.last_call + SUSPECT_RETENTION {
                 continue;
@@ -125,7 +132,8 @@ impl Controller {
                 continue;
             }
 
-            // The member may have been heard again since, or have restarted once more.
+            // The call is outdated if the directory has the same or a later boot: the member may
+            // have been heard again since, or have restarted once more.
             let known_boot = self.directory.get(suspect.id).map_or(0, |known| known.boot);
             if suspect.introduction.location.boot > known_boot {
                 self.learn(suspect.introduction, suspect.last_call);
@@ -148,6 +156,7 @@ impl Controller {
     pub(super) fn copy_warnings(&self, now: Duration) -> Vec<String> {
         let mut warnings = Vec::new();
         for suspect in self.copies.suspects.values() {
+            // A suspect whose introduction has been accepted since has taken the member's place.
             let is_accepted = self.peers.introductions().any(|peer| {
                 self.copies.suspects.contains_key(&peer.nonce) && peer.id == Some(suspect.id)
             });

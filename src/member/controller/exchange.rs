@@ -2,6 +2,10 @@
 //!
 //! A probe carries the [`Introduction`] of its sender, and the response that of its receiver. This
 //! file builds the introduction of this instance, and learns addresses from those of its peers.
+//!
+//! Each process has a random *nonce*, by which it recognizes a probe of itself. A *lineage*
+//! identifies one history of a cluster. The *directory* has the addresses of the members. A learner
+//! *parks* the other learners, which means that it neither dials nor probes them.
 
 use std::{
     collections::BTreeSet,
@@ -28,8 +32,9 @@ use crate::{
 impl Controller {
     /// Handles a probe that came from `source`, and returns the response.
     pub(crate) fn respond(&mut self, source: IpAddr, request: &[u8], now: Duration) -> Vec<u8> {
-        // Until the directory has been read, the instance must not claim to be empty.
+        // Until the data directory has been read, the instance must not claim to be empty.
         if matches!(self.lifecycle, Lifecycle::Starting) {
+            // The caller takes an empty response to mean that this process is starting.
             return Vec::new();
         }
 
@@ -71,7 +76,8 @@ impl Controller {
             return;
         }
 
-        // The quorum of a restored cluster that is not in service proves nothing.
+        // A challenge asks for proof of a quorum, so that the caller may replace its damaged store.
+        // The quorum of a restored cluster that is not in service yet proves nothing.
         if self.is_serving() {
             if let (Some(node), Some(challenge)) = (&mut self.node, request.challenge) {
                 if node.challenges.receive(challenge, now) {
@@ -169,7 +175,9 @@ impl Controller {
     fn is_of_own_cluster(&self, peer: &Introduction) -> bool {
         match (&self.anchor, &peer.anchored) {
             (None, None) => peer.may_share(self.lineage()),
+            // With an anchor, addresses are reused at random, so a peer must name the lineage.
             (Some(_), Some(_)) => peer.lineage.is_some() && peer.lineage == self.lineage(),
+            // A cluster with an anchor and one with founders never mix.
             _ => false,
         }
     }
@@ -184,6 +192,7 @@ impl Controller {
 
         let status = self.status();
         let id = match self.lifecycle {
+            // The id is being given up, so no leader may add it or count on it.
             Lifecycle::Retiring | Lifecycle::Stopped { .. } => None,
             _ => self.id(),
         };
@@ -280,6 +289,8 @@ impl Controller {
             Lifecycle::Discovering(_) if may_bootstrap => Stage::Empty,
             Lifecycle::Bootstrapping => Stage::Bootstrapping,
             Lifecycle::Active | Lifecycle::Rescuing(_) | Lifecycle::Replacing(_) => Stage::Member,
+            // In any other state, the instance has no data to offer, and must not count as an empty
+            // founder.
             _ => Stage::Joining,
         }
     }
@@ -287,8 +298,8 @@ impl Controller {
     /// Records the introduction of a peer and, if the peer is of this cluster, its addresses.
     pub(super) fn learn(&mut self, introduction: Introduction, now: Duration) {
         self.report.is_idle = false;
-        // The addresses of a stranger would lead this instance, and then the other founders, to the
-        // stranger's cluster.
+        // A stranger is a member of a cluster that this instance may not join. Its addresses would
+        // lead this instance, and then the other founders, to that cluster.
         if self.is_stranger(&introduction) {
             return;
         }
@@ -316,6 +327,7 @@ impl Controller {
     /// instance's own report takes precedence over these.
     fn learn_second_hand_locations(&mut self, sender: &Introduction) {
         let lineage = self.lineage();
+        // These instances have told their addresses themselves.
         let first_hand = self
             .peers
             .introductions()
@@ -329,8 +341,9 @@ impl Controller {
         };
 
         for peer in &sender.peers {
-            // A parked peer does not report its own address. A member that only a cluster of copies
-            // has added could therefore replace that address with the address of the peer's copy.
+            // A parked peer does not report its own address, so nothing would correct a wrong one.
+            // Only a member in this node's log is therefore believed: another sender may belong to
+            // a cluster of copies, and name the address of the peer's copy.
             let is_trusted = is_sender_in_log || !self.parked.contains_key(&peer.id);
             if is_trusted && !first_hand.contains(&peer.id) {
                 self.directory.merge(peer.id, peer.location.clone());

@@ -3,6 +3,11 @@
 //! This file observes the members, and makes sure that one membership change is in flight at a
 //! time. The rules that choose the change are in `reconcile.rs` for a cluster with founders, and in
 //! `anchor/votes.rs` for one with an anchor.
+//!
+//! The *founders* are the configured addresses of the voters, and a member *claims* the one that
+//! leads to it. A *stand-in* is a voter without a claim. An *anchor* is an external record that
+//! replaces the founders. A member is *synced* if it responds to the leader and has caught up. A
+//! learner applies the same rules to its own status, to predict its promotion.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -34,7 +39,7 @@ pub(super) struct LeaderState {
     barrier: Option<u64>,
     /// For each member that is not synced, the last time at which it was synced or heard from.
     last_seen: SmallMap<NodeId, Duration>,
-    /// With an anchor, the past of each member's process.
+    /// With an anchor, the uptime and the recent demotions of each member's process.
     track_records: TrackRecords,
     /// The change in flight, and the time at which it is given up.
     pending: Option<(Change, Duration)>,
@@ -65,7 +70,7 @@ impl LeaderState {
 
 impl Controller {
     /// Returns the member that the change in flight concerns.
-    pub(in crate::member) fn changing(&self) -> Option<NodeId> {
+    pub(in crate::member) fn member_being_changed(&self) -> Option<NodeId> {
         let (change, _) = self.node.as_ref()?.leader.pending?;
         Some(change.member())
     }
@@ -96,9 +101,11 @@ impl Controller {
         }
 
         let changes = if let Some(anchor) = &self.anchor {
+            // A leader that cannot use the anchor must hand over before anything else.
             let mut changes = self.handovers_for_anchor(status, now);
             changes.extend(self.anchored_cluster_view(status, leader, now).changes());
-            // A suspended node refuses a handover, and the retry would delay the stop.
+            // The last voter suspends its node while it waits for a successor. That node refuses a
+            // handover, and the retry would delay the stop.
             if anchor.is_idling() {
                 changes.retain(|change| !matches!(change, Change::HandOver(_)));
             }
@@ -129,6 +136,8 @@ impl Controller {
 
         let own_location = self.location();
         let membership = self.membership_seen_by_learner(status, leader, &own_location);
+        // A learner without a claim could be promoted only as a stand-in, and does not wait for
+        // that.
         let is_founder = membership
             .members
             .iter()
@@ -160,7 +169,7 @@ impl Controller {
             let is_own = id == status.id;
             let location = if is_own { Some(own_location) } else { self.directory.get(id) };
             let claim = location.map(Location::name).filter(|name| founders.contains(*name));
-            let is_alive = is_own || id == leader || self.contact(id).is_some();
+            let is_alive = is_own || id == leader || self.introduction_of(id).is_some();
             let is_verified = is_alive && claim.is_some();
             members.push(MemberState {
                 id,
@@ -177,22 +186,22 @@ impl Controller {
         let voters_agree = members
             .iter()
             .filter(|member| member.is_voter)
-            .filter_map(|voter| self.contact(voter.id))
+            .filter_map(|voter| self.introduction_of(voter.id))
             .all(|voter| voter.founders.is_empty() || voter.founders == *founders);
         Membership {
             leader,
             members,
             applicants: Vec::new(),
-            founders: founders.len(),
+            founder_count: founders.len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
-            needs_voters: false,
+            awaits_restored_voters: false,
             lacks_stand_in: false,
         }
     }
 
     /// Returns the founders that the leader lists or, if it lists none, those of this instance.
     fn founders_of_leader(&self, leader: NodeId) -> &BTreeSet<String> {
-        match self.contact(leader) {
+        match self.introduction_of(leader) {
             Some(leader) if !leader.founders.is_empty() => &leader.founders,
             _ => self.founders(),
         }
@@ -216,6 +225,7 @@ impl Controller {
         };
         if leader.term != status.term {
             leader.term = status.term;
+            // This is the first status of a new leadership.
             leader.barrier = Some(status.last_index);
             leader.last_seen.clear();
         }
@@ -229,6 +239,7 @@ impl Controller {
             .map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)))
             .collect_small_map();
 
+        // A member that answers probes is not absent, even if it has not caught up.
         for contact in self.peers.contacts() {
             if !contact.introduction.may_share(lineage) {
                 continue;
@@ -239,7 +250,7 @@ impl Controller {
                 continue;
             }
             if let Some(seen) = leader.last_seen.get_mut(&id) {
-                *seen = contact.at.max(*seen);
+                *seen = contact.heard_at.max(*seen);
             }
         }
     }
@@ -249,7 +260,7 @@ impl Controller {
         let Some(node) = &mut self.node else { return };
         let Some((status, _)) = &node.status else { return };
         let records = &mut node.leader.track_records;
-        // Only a leader knows which members keep up.
+        // Only a leader knows which members keep up, so a follower assumes that all do.
         let leads = status.role == Role::Leader;
         records.retain(|id| status.members.contains_key(&id));
         for (&id, entry) in &status.members {
@@ -270,13 +281,14 @@ impl Controller {
             !status.members.contains_key(&id)
                 && name.is_none_or(|name| !self.founders().contains(name))
         });
+        // A surplus voter that was removed leaves no vacancy.
         let previous_count = voters(previous).count().min(self.founders().len());
 
         let Some(node) = &mut self.node else { return };
         if has_lost_stand_in {
             node.voters_with_stand_in = node.voters_with_stand_in.max(Some(previous_count));
         }
-        node.voters_with_stand_in.take_if(|wanted| count >= *wanted);
+        node.voters_with_stand_in.take_if(|former_count| count >= *former_count);
     }
 
     /// Returns the leader's view of a cluster with an anchor.
@@ -288,7 +300,7 @@ impl Controller {
     ) -> ClusterView {
         let mut members = Vec::new();
         for (&id, entry) in &status.members {
-            let contact = self.contact(id);
+            let contact = self.introduction_of(id);
             // An instance that does not know of its admission yet may stop without leaving.
             let is_admitted = contact.is_some_and(|peer| peer.stage == Stage::Member);
             // A learner that has crashed stays synced for a moment, but its connection closes.
@@ -345,10 +357,12 @@ impl Controller {
             });
         }
 
+        // During a change of the founders, leaders with different lists would undo each other's
+        // demotions. A voter that lists none has only seeds.
         let voters_agree = members
             .iter()
             .filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id)
-            .all(|voter| match self.contact(voter.id) {
+            .all(|voter| match self.introduction_of(voter.id) {
                 Some(peer) => peer.founders.is_empty() || peer.founders == *self.founders(),
                 None => false,
             });
@@ -359,9 +373,9 @@ impl Controller {
                 .applicants(now)
                 .filter(|id| !status.members.contains_key(id))
                 .collect(),
-            founders: self.founders().len(),
+            founder_count: self.founders().len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
-            needs_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
+            awaits_restored_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
             lacks_stand_in: self
                 .node
                 .as_ref()
@@ -377,13 +391,13 @@ impl Controller {
             self.peers.leads_to(address, id)
         };
         match self.peers.result(address) {
-            Some(result) if is_reached => result.at.saturating_sub(result.since),
+            Some(result) if is_reached => result.received_at.saturating_sub(result.unchanged_since),
             _ => Duration::ZERO,
         }
     }
 
     /// Returns the latest introduction of member `id` of this cluster.
-    pub(super) fn contact(&self, id: NodeId) -> Option<&Introduction> {
+    pub(super) fn introduction_of(&self, id: NodeId) -> Option<&Introduction> {
         self.peers
             .introductions()
             .find(|peer| peer.id == Some(id) && peer.may_share(self.lineage()))

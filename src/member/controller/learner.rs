@@ -3,6 +3,10 @@
 //! A learner dials the voters and parks the other learners: it keeps their addresses, but sends
 //! them nothing. This keeps the number of connections linear in the number of learners. The
 //! leader's probes tell each learner of new and unreachable members instead.
+//!
+//! A *probe* is one exchange of introductions between two instances, which carry the addresses that
+//! each knows. An *anchor* is the external record through which some clusters are found and
+//! recovered.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,37 +21,37 @@ use crate::{
 
 impl Controller {
     /// Returns the peers that this instance must dial and probe, or `None` if it needs all.
-    pub(super) fn needed_peers(&self, now: Duration) -> Option<BTreeSet<NodeId>> {
+    pub(super) fn peers_to_connect(&self, now: Duration) -> Option<BTreeSet<NodeId>> {
         let status = self.status()?;
         if !self.is_settled_learner(status, now) {
             return None;
         }
 
-        let mut needed = voters(status).chain(status.leader).collect_set();
+        let mut peers = voters(status).chain(status.leader).collect_set();
         // Only a probe of the known address tells a copy from a member that has moved.
-        needed.extend(self.copies.contested_ids());
+        peers.extend(self.copies.contested_ids());
         for peer in self.peers.introductions() {
             if peer.stage != Stage::Member || !peer.may_share(self.lineage()) {
                 continue;
             }
             // The peer may need this member's state, or may have to learn that it was removed.
             if !peer.is_serving {
-                needed.extend(peer.id);
+                peers.extend(peer.id);
             }
             // The status shows a parked peer as reachable, so one that may be down is dialed.
             if peer.id == status.leader {
                 let unreachable = peer.peers.iter().filter(|entry| entry.is_unreachable);
-                needed.extend(unreachable.map(|entry| entry.id));
+                peers.extend(unreachable.map(|entry| entry.id));
             }
         }
-        Some(needed)
+        Some(peers)
     }
 
     /// Makes all probes due if the peers may lack something that this instance has learned.
     pub(super) fn announce_changes(&mut self) {
         // Learners find out only from the leader's probes that a parked peer is unreachable.
         if self.leads() && !self.previously_connected.is_subset(&self.links.connected) {
-            self.peers.refresh();
+            self.peers.make_all_due();
         }
 
         if self.announced_version == self.directory.version() {
@@ -62,8 +66,9 @@ impl Controller {
             .map(|(id, location)| (id, location.clone()))
             .collect();
         let has_news = entries.iter().any(|entry| !self.announced_entries.contains(entry));
+        // Without parked peers, every change is announced, including the removal of an entry.
         if has_news || self.parked.is_empty() {
-            self.peers.refresh();
+            self.peers.make_all_due();
         }
         self.announced_entries = entries;
     }
@@ -73,7 +78,7 @@ impl Controller {
     pub(super) fn announce_new_members(&mut self, previous: &Status) {
         let Some(status) = self.status() else { return };
         if self.leads() && status.members.keys().any(|id| !previous.members.contains_key(id)) {
-            self.peers.refresh();
+            self.peers.make_all_due();
         }
     }
 
@@ -91,9 +96,9 @@ impl Controller {
         matches!(self.lifecycle, Lifecycle::Active)
             && status.members.get(&status.id).is_some_and(|member| !member.voter)
             && !seeks_leader
-            // Another learner may have the best data for a recovery.
+            // Before a recovery through the anchor, another learner may have the best data.
             && !self.report.needs_fresh_probes
-            // A quarantined member asks each peer in turn for its state.
+            // A member whose state has diverged asks each peer in turn for a good one.
             && !matches!(status.waiting, Some(Waiting::GoodState))
             // Any member can finish an upgrade, for which it must know the release of all others.
             && status.upgrade.is_none()

@@ -3,6 +3,11 @@
 //!
 //! A probe is one exchange of introductions. A dialed address has a lasting connection, which
 //! carries the frames of the node.
+//!
+//! A learner *parks* the other learners: it keeps their addresses, but neither dials nor probes
+//! them. The *directory* has the addresses of the members, and for a while those of former members.
+//! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
+//! that replaces them.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
@@ -77,6 +82,8 @@ impl Controller {
         if !due.is_empty() {
             let mut request = self.introduction();
             for address in due {
+                // This tells an empty instance at a founder address that the cluster calls it as a
+                // founder.
                 request.vacancy = Some(self.vacancy(&address));
                 actions.push(Action::Transport(TransportAction::Probe(address, request.encode())));
             }
@@ -88,22 +95,27 @@ impl Controller {
     pub(in crate::member) fn update_dials(&mut self, now: Duration) -> Vec<TransportAction> {
         let mut actions = Vec::new();
         let Some(node) = &self.node else { return actions };
-        // A restarted node hears from its leader before its first status arrives. Without a
-        // connection of its own, each of its replies would wait for up to a second.
+        // The dials of a new node wait for its first status. Those of a restarted node cannot,
+        // because it hears from its leader earlier. Without a connection of its own, each of its
+        // replies would wait for up to a second.
         if node.status.is_none() && node.start != NodeStart::Resume {
             return actions;
         }
-        let own = node.id;
+        let own_id = node.id;
 
-        // A joining node does not know the members yet, and accepts any of them.
+        // A joining node does not know the members yet. `possible_members` is then `None`, which
+        // stands for every entry of the directory.
         let status = self.status().filter(|status| !status.members.is_empty());
-        let wanted = status.map(|status| self.possible_members(status, now));
-        self.directory.expire(|id| wanted.as_ref().is_none_or(|ids| ids.contains(&id)), now);
+        let possible_members = status.map(|status| self.possible_members(status, now));
+        self.directory
+            .expire(|id| possible_members.as_ref().is_none_or(|ids| ids.contains(&id)), now);
 
-        let needed = self.needed_peers(now);
+        // `None` means that no peer is parked.
+        let unparked = self.peers_to_connect(now);
         let mut were_parked = std::mem::take(&mut self.parked);
-        for (id, location) in self.directory.iter().filter(|(id, _)| *id != own) {
-            if needed.as_ref().is_some_and(|needed| !needed.contains(&id)) {
+        for (id, location) in self.directory.iter().filter(|(id, _)| *id != own_id) {
+            if unparked.as_ref().is_some_and(|unparked| !unparked.contains(&id)) {
+                // The transport is told only of a newly parked peer, or a new address.
                 if were_parked.remove(&id).as_ref() != Some(&location.address) {
                     actions.push(TransportAction::Park(id, location.address.clone()));
                 }
@@ -122,16 +134,20 @@ impl Controller {
                 continue;
             }
 
-            // A former member is followed to a new address, so that it learns of its removal.
-            let is_wanted = wanted.as_ref().is_none_or(|ids| ids.contains(&id));
-            let is_followed = self.dialed.contains_key(&id) || were_parked.contains_key(&id);
-            let has_returned =
-                is_former && self.contact(id).is_some_and(|peer| peer.stage == Stage::Member);
-            if !is_wanted && !is_followed && !has_returned {
+            // A former member that had a link is followed to a new address, and one that has come
+            // back is dialed anew, so that they learn of their removal.
+            let is_possible_member = possible_members.as_ref().is_none_or(|ids| ids.contains(&id));
+            let had_link = self.dialed.contains_key(&id) || were_parked.contains_key(&id);
+            let has_returned = is_former
+                && self.introduction_of(id).is_some_and(|peer| peer.stage == Stage::Member);
+            if !is_possible_member && !had_link && !has_returned {
                 continue;
             }
+            // The first address at which a probe has reached the member is better than its
+            // preferred one.
             let verified = location.addresses().find(|address| self.peers.leads_to(address, id));
             let address = verified.unwrap_or(&location.address);
+            // The old address of a peer may be this instance's by now.
             if !self.peers.is_itself(address) && self.dialed.get(&id) != Some(address) {
                 self.dialed.insert(id, address.clone());
                 actions.push(TransportAction::Dial(id, address.clone()));
@@ -216,6 +232,7 @@ impl Controller {
     /// Returns the probe interval of `address`. If the address leads to several processes, the
     /// shortest of their intervals applies.
     fn probe_interval(&self, address: &String) -> Duration {
+        // A recovery or a handover is near, which must be decided on recent answers.
         if self.report.needs_fresh_probes {
             return SEARCH_INTERVAL;
         }
@@ -226,36 +243,46 @@ impl Controller {
         };
 
         // A connection outlives a change of its name, so an empty founder that has taken the name
-        // over hears of this cluster only through a probe.
-        let searches = is_founder && !self.settings.found_at_once;
-        let settled = if searches && status.leader.is_none_or(|leader| leader == status.id) {
-            search_interval(self.founders().len())
-        } else {
-            SETTLED_INTERVAL
-        };
+        // over hears of this cluster only through a probe. The leader, or every member while there
+        // is none, must send that within the founder's listening period. With `found_at_once`,
+        // there is no such period.
+        let watches_founder = is_founder && !self.settings.found_at_once;
+        let healthy_interval =
+            if watches_founder && status.leader.is_none_or(|leader| leader == status.id) {
+                search_interval(self.founders().len())
+            } else {
+                SETTLED_INTERVAL
+            };
         // An empty founder may start there at any time, and must hear from this member before it
         // bootstraps a second cluster.
-        let vacant = if is_founder { FOUNDER_SEARCH_INTERVAL } else { RETRY_INTERVAL };
+        let vacant_interval = if is_founder { FOUNDER_SEARCH_INTERVAL } else { RETRY_INTERVAL };
 
         let shortest = self
             .peers
             .responders(address)
             .map(|peer| match self.running_member_id(peer) {
                 Some(id) if status.leader.is_some() => {
+                    // The leader needs recent answers from a member that it may soon remove or
+                    // promote.
                     let is_voter = status.members.get(&id).is_some_and(|entry| entry.voter);
                     let may_change = !status.synced.contains(&id) || (is_founder && !is_voter);
-                    if status.role == Role::Leader && may_change { RETRY_INTERVAL } else { settled }
+                    if status.role == Role::Leader && may_change {
+                        RETRY_INTERVAL
+                    } else {
+                        healthy_interval
+                    }
                 }
-                _ => vacant,
+                _ => vacant_interval,
             })
             .min();
+        // An address of this instance has no responder, but is not vacant.
         let is_own = self.peers.includes_itself(address)
             || self.settings.advertise.as_ref() == Some(address);
         match shortest {
-            Some(interval) if is_own => interval.min(settled),
+            Some(interval) if is_own => interval.min(healthy_interval),
             Some(interval) => interval,
-            None if is_own => settled,
-            None => vacant,
+            None if is_own => healthy_interval,
+            None => vacant_interval,
         }
     }
 
@@ -280,7 +307,8 @@ impl Controller {
     }
 }
 
-/// The probe interval for a founder address that may have no live member.
+/// The probe interval for a founder address that may have no live member. An empty founder there
+/// listens for only 3 s before it bootstraps.
 const FOUNDER_SEARCH_INTERVAL: Duration = Duration::from_millis(300);
 /// The probe interval for other addresses while this instance joins, rescues or repairs.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);

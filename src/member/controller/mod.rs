@@ -6,6 +6,15 @@
 //!
 //! This file has the controller's state, its inputs and the order of a turn. The submodules have
 //! the steps of a turn.
+//!
+//! Terms that the submodules share:
+//!
+//! - An *instance* is a process that runs a `Member`, and a *store* is the data of its node.
+//! - A *probe* is one request and response, in which two instances exchange *introductions*.
+//! - A *lineage* identifies one history of a cluster. Each bootstrap, restore and *rescue* (the
+//!   start from a survivor's data after the loss of a quorum) begins a new one.
+//! - An *anchor* is an external *record* that replaces the configured founders. The [`Protocol`]
+//!   decides on it (docs/design/anchor.md).
 
 mod anchored;
 mod callers;
@@ -78,23 +87,29 @@ pub(super) enum Action {
     Change(Change),
     /// Perform a linearizable read, and report the result with [`Controller::read_finished`].
     ConfirmQuorum,
-    /// Call [`Controller::set_longest_ttl`]. Repeated until that is done.
+    /// Ask the node for its longest TTL, and report it with [`Controller::set_longest_ttl`].
+    /// Repeated until then.
     MeasureLeases,
-    /// Take the store that has waited for its check out of use, and do not start its node.
+    /// With an anchor, take the store of a cluster that has ended out of use, and do not start its
+    /// node.
     RetireStore,
-    /// Delete the kept data.
+    /// Delete the data that was kept of a former cluster.
     DiscardData,
     /// Record durably that this instance may be the founder of the cluster with this lineage.
     SaveIntent(Lineage),
     /// Start the first node of the cluster that this record of the anchor describes.
     Found(Box<Record>),
-    /// Ask the node for a [`PermitRequest`], and pass that to the protocol. Repeated until then.
+    /// Ask the leading node for a [`PermitRequest`], which says what the next renewal of the record
+    /// must contain, and pass that to the protocol. Repeated until then.
     RequestPermit(PermitNeeds),
-    /// Tell the node that the record has been renewed for this request.
+    /// Tell the node that the record has been renewed for this request, so that it may serve for a
+    /// limited time (docs/design/recovery.md).
     GrantPermit(PermitRequest),
-    /// Tell the node with this boot that it has won the offer in the record.
+    /// Tell the node with this boot that it has won the offer in the record, so that it may go on
+    /// without the other of two voters (docs/design/tie-break.md).
     BreakTie { offer: OfferId, boot_nonce: u64 },
-    /// Ask the node to serve nothing, and tell the protocol once it does. Repeated until then.
+    /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
+    /// protocol once it does. Repeated until then.
     Suspend,
     /// Let the suspended node promote a second voter.
     AllowPartner,
@@ -122,13 +137,16 @@ pub(crate) struct Controller {
     settings: Settings,
     lifecycle: Lifecycle,
     node: Option<LocalNode>,
+    /// The schedule and the results of the probes.
     peers: Peers,
+    /// The addresses of the members.
     directory: Directory,
-    /// The version of the directory that was last announced to the peers.
+    /// The version of the directory that was last announced to the peers, by making all probes due.
     announced_version: u64,
     /// The entries of that version, without those of parked peers.
     announced_entries: Vec<(NodeId, Location)>,
     own_address: OwnAddress,
+    /// The state of the connections in this turn.
     links: Links,
     /// The members that were connected in the previous turn.
     previously_connected: BTreeSet<NodeId>,
@@ -136,10 +154,13 @@ pub(crate) struct Controller {
     dialed: BTreeMap<NodeId, String>,
     /// The address of each parked peer, which is one that this learner neither dials nor probes.
     parked: BTreeMap<NodeId, String>,
+    /// Decides whether empty founders may start a cluster.
     bootstrap_check: BootstrapCheck,
     /// If the instance has an anchor, this decides in place of `bootstrap_check` and `callers`.
     anchor: Option<Protocol>,
+    /// The clusters that this instance may join, and those that have only called it.
     callers: Callers,
+    /// The processes that use the id of a running member.
     copies: Copies,
     /// Whether the data directory shows that the instance has met its cluster.
     remembers_cluster: bool,
@@ -167,13 +188,14 @@ struct LocalNode {
     isolated_since: Option<Duration>,
     /// The time since which the node has known no leader that commits.
     leaderless_since: Option<Duration>,
-    /// With an anchor, whether the node has been a voter, or a learner in a cluster that had enough
-    /// voters. From then on, its readiness no longer waits for a promotion.
-    has_had_role: bool,
+    /// With an anchor, whether the node has been a voter, or a learner that no promotion was due
+    /// to. From then on, its readiness no longer waits for a promotion.
+    has_had_lasting_role: bool,
     /// The number of voters before a stand-in was removed, until the cluster has that many again.
     /// A stand-in is a voter without a founder address.
     voters_with_stand_in: Option<usize>,
     leader: LeaderState,
+    /// The requests of instances with damaged stores for proof of a quorum.
     challenges: Challenges,
     /// The reason why the last rescue was refused. It is reported until the node has a leader.
     refused_rescue: Option<RescueError>,
@@ -186,9 +208,9 @@ pub(super) struct Report {
     pub(super) waiting: Option<String>,
     /// The warnings, and the other conclusions that the node needs.
     pub(super) for_node: OwnerReport,
-    /// A warning that is also in `for_node`, and is logged only if it lasts, because an ordinary
-    /// update causes it too: the voters differ from the founders, or an option for recovery from
-    /// that of the leader.
+    /// One of the warnings in `for_node`, which is logged only if it lasts, because an ordinary
+    /// update causes it too: the voters differ from the founders, or this instance's own wait for
+    /// recovery from that of the cluster.
     pub(super) transient_warning: Option<String>,
     /// Whether the instance cannot serve because of its anchor.
     pub(super) waits_for_anchor: bool,
@@ -205,6 +227,8 @@ pub(super) struct Report {
 impl Controller {
     pub(crate) fn new(settings: Settings) -> Self {
         let mut directory = Directory::default();
+        // The ids of the founders follow from their addresses, so they can be dialed before any
+        // probe.
         for address in &settings.founders {
             directory.set(settings.founder_id(address), Location::at(address));
         }
@@ -266,6 +290,8 @@ impl Controller {
                  majority of the voters is running with its data"
                     .to_owned()
             }
+            // The node's own text would recommend a rescue, which automatic recovery makes
+            // unnecessary.
             Waiting::Voters(ids)
                 if self.status().is_some_and(|own| own.recover_after.is_some()) =>
             {
@@ -296,6 +322,8 @@ impl Controller {
         }
         let Some(current) = current else { return true };
         let Some(known) = self.status() else { return false };
+        // These are the fields that can make work due. Others, such as the indexes, change with
+        // each write.
         known.term == current.term
             && known.leader == current.leader
             && known.release == current.release
@@ -340,6 +368,7 @@ impl Controller {
             self.bootstrap_check.remember_cluster();
         }
         self.node = None;
+        // The claim to a founder address from before the restart belonged to the old store.
         self.own_address.remember(None, since);
         self.transition(Event::StoreAbsent(since));
     }
@@ -350,12 +379,15 @@ impl Controller {
         self.transition(Event::DamageFound(Repair::new(cause, self.settings.nonce, now)));
     }
 
-    /// Returns `false` if no other member can exist that could replace the store of member `id`.
+    /// Returns `false` if no other member can exist that could replace this instance's store. `id`
+    /// is the member id of that store, if it is known.
     pub(super) fn may_have_peers(&self, id: Option<NodeId>) -> bool {
         if let Some(status) = self.status().filter(|status| status.belongs) {
             return status.members.iter().any(|(id, member)| member.voter && *id != status.id);
         }
 
+        // Without the node's list of members, any address that is not this instance's own may have
+        // one.
         if self.settings.addresses().any(|address| self.may_lead_to_peer(address, id)) {
             return true;
         }
@@ -386,7 +418,7 @@ impl Controller {
             succeeded: BTreeSet::new(),
             isolated_since: None,
             leaderless_since: None,
-            has_had_role: false,
+            has_had_lasting_role: false,
             voters_with_stand_in: None,
             leader: LeaderState::default(),
             challenges: Challenges::default(),
@@ -412,6 +444,12 @@ impl Controller {
         self.transition(Event::Stopped { reason, has_left });
     }
 
+    /// Records that the instance has stopped, and is no longer a member.
+    fn stop_after_leaving(&mut self) {
+        let has_left = true;
+        self.stopped(HAS_LEFT.to_owned(), has_left);
+    }
+
     /// Begins to leave the cluster, with or without an anchor. The process stops when its
     /// `patience` [has run out](Self::is_out_of_patience), whether or not it has left by then.
     pub(crate) fn leave_within(&mut self, patience: Patience, now: Duration) {
@@ -421,10 +459,11 @@ impl Controller {
         };
         anchor.leave(patience, now);
         self.is_leaving = true;
-        self.refresh();
+        self.probe_all_soon();
     }
 
-    /// Returns whether a process that has been leaving for the time `waited` must stop now.
+    /// Returns whether a process that has been leaving for the time `waited` must stop now. It
+    /// stays longer while a successor waits for its data.
     pub(crate) fn is_out_of_patience(
         &self,
         patience: Patience,
@@ -440,9 +479,9 @@ impl Controller {
         self.is_leaving = true;
         // An instance without a node has no membership to give up.
         if matches!(self.lifecycle, Lifecycle::Discovering(_)) {
-            self.stopped(HAS_LEFT.to_owned(), true);
+            self.stop_after_leaving();
         }
-        self.refresh();
+        self.probe_all_soon();
     }
 
     /// Returns whether the instance has an address to announce, for the simulator's checks.
@@ -463,7 +502,8 @@ impl Controller {
         }
     }
 
-    /// Starts a rescue. The requester receives exactly one outcome.
+    /// Starts a rescue. `lost` has the addresses of the members that are declared lost, or with an
+    /// anchor possibly the word [`ALLOW_EMPTY`]. The requester receives exactly one outcome.
     pub(crate) fn request_rescue(
         &mut self,
         lost: BTreeSet<String>,
@@ -474,8 +514,9 @@ impl Controller {
         match &mut self.anchor {
             Some(anchor) if is_running => {
                 anchor.request_rescue(lost.contains(ALLOW_EMPTY), requester, now);
-                self.refresh();
+                self.probe_all_soon();
             }
+            // The lifecycle also refuses the request of an instance that has stopped.
             _ => self.transition(Event::RescueRequested(Rescue::new(lost, requester, now))),
         }
     }
@@ -499,7 +540,7 @@ impl Controller {
         let Some(node) = &mut self.node else { return };
         if node.succeeded != lineages {
             node.succeeded = lineages;
-            self.refresh();
+            self.probe_all_soon();
         }
     }
 
@@ -511,8 +552,8 @@ impl Controller {
     }
 
     /// Probes all peers again in the next turn.
-    pub(super) fn refresh(&mut self) {
-        self.peers.refresh();
+    pub(super) fn probe_all_soon(&mut self) {
+        self.peers.make_all_due();
         self.report.is_idle = false;
     }
 
@@ -528,11 +569,12 @@ impl Controller {
             Some(status) => self.update_status(status, now),
             None => false,
         };
-        self.clear_suspects(now);
+        self.review_suspects(now);
         self.update_own_location(now);
         self.advance_lifecycle(now);
 
         let mut actions = Vec::new();
+        // This begins the turn's report, which the following steps complete.
         self.report = self.conflict_report(now);
         self.update_bootstrap_check(&mut actions, now);
         self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
@@ -572,7 +614,7 @@ impl Controller {
     /// Applies `event` to the lifecycle, and makes all probes due so that peers learn of it.
     fn transition(&mut self, event: Event) {
         self.lifecycle.apply(event);
-        self.refresh();
+        self.probe_all_soon();
     }
 
     /// Returns the member id of the running node.
@@ -606,7 +648,8 @@ impl Controller {
 
         let is_isolated = match status.waiting {
             Some(Waiting::Voters(_)) => true,
-            // These take precedence over missing voters in the status.
+            // A node that has lost its log's tail or is quarantined reports that in place of
+            // missing voters.
             Some(Waiting::CutTail | Waiting::GoodState) => status.leader.is_none(),
             _ => false,
         };
@@ -639,5 +682,6 @@ impl Controller {
 
 const HAS_LEFT: &str = "the instance has left";
 pub(super) const STARTING: &str = "the instance is starting";
-/// The time without a quorum after which a member joins the cluster that has replaced its own.
+/// The time without a quorum after which a member joins the cluster that has replaced its own. It
+/// is much longer than an election, so that a working cluster is never given up.
 const ISOLATION_MAX: Duration = Duration::from_secs(10);

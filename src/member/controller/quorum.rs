@@ -3,6 +3,10 @@
 //!
 //! [`StopRequest`] runs the steps of `Member::may_stop`. This file tells it which of the other
 //! voters are up, from the controller's probes and connections.
+//!
+//! A voter must obtain the cluster's *permission to stop*, which only one voter has at a time. A
+//! *probe* is one exchange of introductions between two instances, and the leader's introduction
+//! says which members are *synced*: responsive and caught up.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -81,7 +85,7 @@ impl Controller {
         for id in voters {
             let Some(location) = self.directory.get(id) else { continue };
             for address in location.addresses() {
-                self.peers.refresh_address(address);
+                self.peers.make_due(address);
             }
         }
         self.report.is_idle = false;
@@ -105,6 +109,7 @@ impl Controller {
         let leader = report.id?;
         let mut synced =
             report.peers.iter().filter(|entry| entry.is_synced).map(|entry| entry.id).collect_set();
+        // The leader lists only its peers as synced.
         synced.insert(leader);
 
         // A member whose disk hangs cannot ask for the permission to stop, so it must not count on
@@ -117,14 +122,15 @@ impl Controller {
         Some(synced)
     }
 
-    /// Returns whether a probe since `since` has missed the member, and no address leads to it.
+    /// Returns whether a probe since `since` has failed to reach the member, and no address leads
+    /// to it. A member without a known address counts as down.
     pub(super) fn is_down(&self, id: NodeId, since: Duration) -> bool {
         let Some(location) = self.directory.get(id) else { return true };
         let is_missed = self.peers.result(&location.address).is_some_and(|result| {
-            // A 0.1 member refuses probes, but names its id.
+            // A member of release 0.1 refuses probes, but names its id, which shows that it runs.
             let is_refused =
                 matches!(&result.responder, Responder::None(error) if error.member == Some(id));
-            result.at >= since && !is_refused
+            result.received_at >= since && !is_refused
         });
         is_missed && !location.addresses().any(|address| self.peers.leads_to(address, id))
     }

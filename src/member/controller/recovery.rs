@@ -1,5 +1,10 @@
 //! The controller's side of automatic recovery: its reports, and the handover by a leader that
 //! cannot use the anchor (docs/design/recovery.md).
+//!
+//! With automatic recovery, the leader serves only while it holds a *permit*, which it gets by
+//! renewing the external *record* in the *anchor*. Without one, its *gate* is closed. A record that
+//! is not renewed for the *cluster wait* is *marked*, and the cluster is then replaced. The cluster
+//! wait is replicated, and follows the *own wait* of the leader, which is its `recover_after`.
 
 use std::time::Duration;
 
@@ -18,9 +23,10 @@ impl Controller {
         let Some(anchor) = &self.anchor else { return };
         self.report.reaches_anchor = anchor.reaches_anchor(now);
         self.report.needs_fresh_probes =
-            anchor.is_marked() || anchor.hands_over_since(now).is_some();
+            anchor.is_marked() || anchor.handover_due_since(now).is_some();
 
-        // The node's own reason for its closed gate would blame the anchor.
+        // The last voter also closes its gate while it idles, which is its wait for a successor.
+        // The node's own reason would blame the anchor for that.
         let is_gated = self.status().is_some_and(|status| status.waiting == Some(Waiting::Anchor));
         if anchor.is_idling() || (is_gated && anchor.has_just_idled(now)) {
             self.report.waiting = Some(IDLE.to_owned());
@@ -28,22 +34,23 @@ impl Controller {
         }
 
         let Some(status) = self.member_status() else {
-            self.report.waits_for_anchor = anchor.has_error();
+            self.report.waits_for_anchor = anchor.is_anchor_failing();
             // A missing permission would otherwise hold up the start without any warning.
-            if anchor.has_error() {
+            if anchor.is_anchor_failing() {
                 self.report.transient_warning = self.report.waiting.clone();
                 self.report.for_node.warnings.extend(self.report.waiting.clone());
             }
             return;
         };
         let is_record_stale = anchor.is_record_stale(status, now);
-        // A leader that cannot commit renews nothing, which is no fault of the anchor. But without
-        // the anchor, one of two voters cannot go on after a restart of the other either.
-        let is_stalled = is_gated && status.is_stalled && !anchor.has_error();
+        // A leader that cannot commit renews nothing, which is no fault of the anchor. But if the
+        // anchor fails too, it may be the cause: one of two voters needs it to go on after a
+        // restart of the other.
+        let is_stalled = is_gated && status.is_stalled && !anchor.is_anchor_failing();
         let is_paused = is_gated && !is_stalled;
         let cannot_recover =
-            status.recovery.is_some() && status.leader.is_none() && anchor.has_error();
-        let difference = self.setting_warning(status).or_else(|| self.outage_warning(status));
+            status.recovery.is_some() && status.leader.is_none() && anchor.is_anchor_failing();
+        let difference = self.recovery_wait_warning(status).or_else(|| self.outage_warning(status));
 
         self.report.for_node.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
@@ -63,7 +70,7 @@ impl Controller {
     /// one, a recovery would end all sessions.
     pub(super) fn handovers_for_anchor(&self, status: &Status, now: Duration) -> Vec<Change> {
         let mut changes = Vec::new();
-        let Some(since) = self.anchor.as_ref().and_then(|anchor| anchor.hands_over_since(now))
+        let Some(since) = self.anchor.as_ref().and_then(|anchor| anchor.handover_due_since(now))
         else {
             return changes;
         };
@@ -87,54 +94,56 @@ impl Controller {
         changes
     }
 
-    /// Returns a warning if the cluster's setting differs from this instance's option.
-    fn setting_warning(&self, status: &Status) -> Option<String> {
-        let option = self.settings.recover_after().and_then(RecoveryWait::finite);
-        if option == status.recover_after {
+    /// Returns a warning if the cluster wait differs from this instance's own wait.
+    fn recovery_wait_warning(&self, status: &Status) -> Option<String> {
+        let own_wait = self.settings.recover_after().and_then(RecoveryWait::finite);
+        let cluster_wait = status.recover_after;
+        if own_wait == cluster_wait {
             return None;
         }
-        let has_rules = status.release >= Release::V0_7;
-        Some(describe_difference("recover_after", option, status.recover_after, has_rules))
+        let is_upgraded = status.release >= Release::V0_7;
+        Some(describe_difference("recover_after", own_wait, cluster_wait, is_upgraded))
     }
 
-    /// Returns a warning if the cluster would not outlast the outage in this instance's option.
+    /// Returns a warning if this instance's `outlast_anchor_outage` differs from the value in
+    /// force, which is that of the leader.
     fn outage_warning(&self, status: &Status) -> Option<String> {
-        // Without a setting, a cluster outlasts any outage.
+        // Without automatic recovery, a cluster outlasts any outage.
         status.recover_after?;
-        let option = self.settings.outage();
-        let has_rules = status.release >= Release::V0_8;
+        let own_outage = self.settings.outage();
+        let is_upgraded = status.release >= Release::V0_8;
         let in_force = match status.leader? {
-            _ if !has_rules => None,
-            leader if leader == status.id => option,
-            leader => self.contact(leader)?.anchored.as_ref()?.outage,
+            _ if !is_upgraded => None,
+            leader if leader == status.id => own_outage,
+            leader => self.introduction_of(leader)?.anchored.as_ref()?.outage,
         };
-        if option == in_force {
+        if own_outage == in_force {
             return None;
         }
-        Some(describe_difference("outlast_anchor_outage", option, in_force, has_rules))
+        Some(describe_difference("outlast_anchor_outage", own_outage, in_force, is_upgraded))
     }
 }
 
-/// Describes an option that differs from the value in force. `has_rules` is whether the cluster has
-/// the rules of the release that added the option.
+/// Describes the option `name`, whose `own` value differs from that in force. `is_upgraded` is
+/// whether the cluster has finished its upgrade to the release that added the option.
 fn describe_difference(
     name: &str,
-    option: Option<Duration>,
+    own: Option<Duration>,
     in_force: Option<Duration>,
-    has_rules: bool,
+    is_upgraded: bool,
 ) -> String {
     let describe = |value: Option<Duration>| match value {
         Some(time) => format!("{time:?}"),
         None => "off".to_owned(),
     };
-    let remedy = if has_rules {
+    let remedy = if is_upgraded {
         "the cluster follows its leader, so give all instances the same option"
     } else {
         "it takes effect once the upgrade of the cluster is finished"
     };
     format!(
         "`{name}` is {} on this instance, but {} in the cluster: {remedy}",
-        describe(option),
+        describe(own),
         describe(in_force)
     )
 }

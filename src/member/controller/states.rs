@@ -10,6 +10,10 @@
 //! | `Discovering` | joins or bootstraps, as the peers allow | does what the record says |
 //! | `Bootstrapping`, `Joining` | ends if peers show another cluster | ends if the record does |
 //! | `Active` | retires if it is isolated beside a successor | retires if the record has one |
+//!
+//! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
+//! that replaces them. A *lineage* identifies one history of a cluster. `Event::Superseded` stops
+//! the node and sets its store aside, after which the instance looks for its cluster again.
 
 use std::time::Duration;
 
@@ -21,7 +25,7 @@ use crate::{
         discovery::{self, Decision, Discovery, find_cluster},
         introduction::Stage,
         lifecycle::{Event, Lifecycle},
-        rescue::Survivor,
+        rescue::SurvivorView,
     },
     mutant::Mutant,
     node::bootstrap_check::{self, Wait},
@@ -58,6 +62,7 @@ impl Controller {
 
     /// Makes sure that a joining node applies to only one cluster, whose lineage is `target`.
     fn advance_join(&mut self, target: Option<Lineage>, now: Duration) {
+        // An error means that members of two different clusters answer.
         let found = find_cluster(&self.settings, &self.peers, now).map(|cluster| cluster?.lineage);
         match (target, found) {
             (None, Ok(Some(lineage))) => self.transition(Event::ClusterFound(Some(lineage))),
@@ -76,7 +81,8 @@ impl Controller {
         // A cluster that still has a quorum is never given up, whatever others claim.
         let isolated_since = self.node.as_ref().and_then(|node| node.isolated_since);
         let is_isolated = isolated_since.is_some_and(|at| now >= at + ISOLATION_MAX);
-        if is_isolated && conflicts::successor(&self.peers, self.status(), now).is_some() {
+        if is_isolated && conflicts::member_of_successor(&self.peers, self.status(), now).is_some()
+        {
             self.transition(Event::Superseded);
         }
     }
@@ -87,9 +93,9 @@ impl Controller {
         let Some(node) = &mut self.node else { return };
         let Some((status, _)) = &node.status else { return };
 
-        let successor = conflicts::successor(&self.peers, Some(status), now);
+        let successor = conflicts::member_of_successor(&self.peers, Some(status), now);
         let survivor =
-            Survivor { status, directory: &self.directory, peers: &self.peers, successor };
+            SurvivorView { status, directory: &self.directory, peers: &self.peers, successor };
         match rescue.poll(&survivor, now) {
             Ok(false) => {}
             Ok(true) => self.transition(Event::RescueApproved),
@@ -110,9 +116,9 @@ impl Controller {
         }
         discovery::report_silence(&mut self.bootstrap_check, &self.settings, &self.peers);
 
-        // A connection that was meant for another member suggests that a cluster exists. But such
-        // connections are a normal part of a bootstrap with several founders, and also occur once a
-        // sole founder has started its node.
+        // A connection that was meant for another member suggests that a cluster exists. That
+        // counts only for a sole founder without a node: such connections are a normal part of a
+        // bootstrap with several founders, and also occur once a sole founder has started its node.
         let is_alone = self.settings.founders.len() == 1 && self.node.is_none();
         if is_alone {
             // The caller has proved nothing, so it objects only while it keeps calling.
@@ -128,6 +134,8 @@ impl Controller {
             actions.push(Action::RememberCluster);
         }
 
+        // An objection can also arrive after the node has started, and must then keep it from
+        // finishing.
         self.report.for_node.suspends_bootstrap = self.node.is_some()
             && match self.bootstrap_check.decide(now) {
                 // The node's own handshake waits for a silent founder.
@@ -224,7 +232,8 @@ impl Controller {
         }
     }
 
-    /// Returns the reason why the node cannot serve, and why the last rescue was refused.
+    /// Returns the reason why the node cannot serve, followed by the reason why the last rescue was
+    /// refused. Returns `None` if it serves.
     fn node_waiting(&self) -> Option<String> {
         let Some(status) = self.status() else { return Some(STARTING.to_owned()) };
         let reason = match &status.waiting {

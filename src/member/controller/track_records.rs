@@ -1,5 +1,9 @@
-//! What a member remembers of the processes of its peers, in order to judge whether a learner
-//! should get a vote (docs/design/anchor.md, "Votes").
+//! The recent history of the process of each member, from which the leader of a cluster with an
+//! anchor judges whether a learner should get a vote (docs/design/anchor.md, "Votes").
+//!
+//! In such a cluster, a voter that falls behind is demoted, and promoted again once it has caught
+//! up. A learner is *unsteady* if it has been demoted twice in short succession. It stays so until
+//! it has kept up for [`PROBATION`].
 
 use std::time::Duration;
 
@@ -15,6 +19,7 @@ pub(super) struct Sighting {
     /// The boot counter. A member in a crash loop keeps its id, but not this.
     pub(super) boot: u64,
     pub(super) is_voter: bool,
+    /// Whether the member responds to the leader, and has caught up.
     pub(super) is_synced: bool,
 }
 
@@ -23,9 +28,10 @@ struct TrackRecord {
     boot: u64,
     is_voter: bool,
     first_seen_at: Duration,
+    /// The time of the last demotion.
     demoted_at: Option<Duration>,
-    /// For a learner that has lost its vote twice in a row, the last time at which it was behind.
-    unsteady_at: Option<Duration>,
+    /// Set while the member is unsteady: the last time at which it was demoted or behind.
+    unsteady_behind_at: Option<Duration>,
 }
 
 impl TrackRecords {
@@ -34,6 +40,7 @@ impl TrackRecords {
         self.0.retain(|id, _| keeps(*id));
     }
 
+    /// Adds the latest state of a member to its record. A restart begins a new record.
     pub(super) fn observe(&mut self, id: NodeId, sighting: Sighting, now: Duration) {
         let Sighting { boot, is_voter, is_synced } = sighting;
         let mut record = match self.0.get(&id) {
@@ -43,22 +50,23 @@ impl TrackRecords {
                 is_voter,
                 first_seen_at: now,
                 demoted_at: None,
-                unsteady_at: None,
+                unsteady_behind_at: None,
             },
         };
 
         if is_voter {
-            record.unsteady_at = None;
+            record.unsteady_behind_at = None;
         } else if record.is_voter {
+            // The member has just been demoted.
             if record.demoted_at.is_some_and(|earlier| now < earlier + RELAPSE) {
-                record.unsteady_at = Some(now);
+                record.unsteady_behind_at = Some(now);
             }
             record.demoted_at = Some(now);
-        } else if let Some(behind_at) = record.unsteady_at {
+        } else if let Some(behind_at) = record.unsteady_behind_at {
             if !is_synced {
-                record.unsteady_at = Some(now);
+                record.unsteady_behind_at = Some(now);
             } else if now >= behind_at + PROBATION {
-                record.unsteady_at = None;
+                record.unsteady_behind_at = None;
             }
         }
         record.is_voter = is_voter;
@@ -70,20 +78,21 @@ impl TrackRecords {
         self.0.get(&id).map_or(Duration::ZERO, |record| now.saturating_sub(record.first_seen_at))
     }
 
-    /// Returns whether a learner has lost its vote twice in a row, and has not kept up for long
-    /// enough since. With a slow disk, it would cause a tie-break after each promotion.
+    /// Returns whether a learner is unsteady. With a slow disk, it would stop a cluster of two
+    /// voters after each promotion, until the other voter has gone on without it.
     pub(super) fn is_unsteady(&self, id: NodeId) -> bool {
-        self.0.get(&id).is_some_and(|record| record.unsteady_at.is_some())
+        self.0.get(&id).is_some_and(|record| record.unsteady_behind_at.is_some())
     }
 
     /// Returns whether a learner must be watched, because it has yet to get its vote back.
     pub(super) fn has_unsteady_learner(&self) -> bool {
-        self.0.values().any(|record| record.unsteady_at.is_some())
+        self.0.values().any(|record| record.unsteady_behind_at.is_some())
     }
 }
 
-/// The time within which a second demotion of a process has the same cause as the first. It is
-/// shorter than the 15 s between two losses that a cluster must survive.
+/// The time within which a second demotion of a process is taken to have the same cause as the
+/// first. A cluster must survive separate losses of a voter that are 15 s apart, so this is
+/// shorter.
 const RELAPSE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

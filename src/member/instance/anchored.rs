@@ -1,5 +1,14 @@
 //! The steps that an instance with an anchor takes in its data directory (docs/design/anchor.md,
 //! "Files").
+//!
+//! An *anchor* is an external *record* that names the running cluster by its *lineage*, the id of
+//! one history from its founding on. The controller's `Protocol` decides on that record, and needs
+//! three files:
+//!
+//! - `ANCHORED` is empty, and tells `quorate rescue` that the instance has an anchor.
+//! - `FOUNDING` has the *intent*: the lineage of a cluster that this instance has tried to found.
+//! - `SURVIVOR` has the *kept data*: the state of a cluster that has been replaced or has *closed*,
+//!   which means that its last instance has stopped in an orderly way.
 
 use std::time::Duration;
 
@@ -28,9 +37,10 @@ use crate::{
 };
 
 /// The contents of the file `SURVIVOR`.
-struct Survivor {
+struct SurvivorFile {
     /// The owner of the store from which the data was taken.
     old_id: NodeId,
+    /// The record of the former cluster, and the end of the log, by which survivors are ranked.
     kept: KeptData,
     /// A snapshot of the state after the whole log of that store. It is empty if the cluster has
     /// closed.
@@ -40,12 +50,13 @@ struct Survivor {
 impl Instance {
     /// Completes an interrupted [`retire_store`](Self::retire_store), before the store is opened.
     pub(super) fn prepare_for_anchor(&mut self) -> Result<(), WalError> {
+        // Reading no bytes only tests whether the file exists.
         if self.dir.read(ANCHORED, 0)?.is_none() {
             self.dir.write(ANCHORED, b"")?;
         }
 
         // If the store still belongs to the survivor, a crash has kept it from being set aside.
-        let old_id = self.reload_saved()?;
+        let old_id = self.reload_anchor_files()?;
         // A damaged manifest is dealt with when the store is opened.
         if old_id.is_some() && self.dir.owner().unwrap_or(None) == old_id {
             self.dir.set_aside_replaced()?;
@@ -62,6 +73,8 @@ impl Instance {
         drop(controller);
 
         self.stores.close();
+        // Only a cluster that was replaced needs its data kept. If this instance closes the
+        // cluster, or another has, the next one starts with an empty tree.
         if is_closing {
             self.close_cluster()?;
         } else if is_closed {
@@ -70,7 +83,8 @@ impl Instance {
         } else {
             self.keep_data()?;
         }
-        self.controller.lock().store_absent(true, now);
+        let has_met_cluster = true;
+        self.controller.lock().store_absent(has_met_cluster, now);
         Ok(())
     }
 
@@ -84,13 +98,13 @@ impl Instance {
         let (state, status) = RescuedState::extract(config, store)?;
         let kept =
             KeptData { record: running_record(&status), log_end: LogPosition::end_of(&status) };
-        let survivor = Survivor { old_id: state.old_id, kept, image: state.image };
+        let survivor = SurvivorFile { old_id: state.old_id, kept, image: state.image };
         self.dir.write(SURVIVOR, &survivor.encode(&self.cluster_name()))?;
 
         let aside = self.dir.set_aside_replaced()?;
         warn!(self.logger, "left the cluster, because the anchor no longer names it";
             "old store" => %aside.display());
-        self.set_saved(Some(survivor))?;
+        self.set_anchor_files(Some(survivor))?;
         Ok(())
     }
 
@@ -98,13 +112,15 @@ impl Instance {
     /// closed record. This needs neither disk space nor a copy of the tree.
     fn close_cluster(&mut self) -> Result<(), WalError> {
         let status = self.controller.lock().status().cloned().expect("it was the last voter");
-        // The holder of a session that remains still believes in its lease.
+        // The holder of a session that remains still believes in its lease, so the record must make
+        // the next cluster wait. Without the node's final state, any TTL is possible.
         let state = self.state_at_stop.take();
         let longest_ttl = state.as_ref().map_or(ANCHORED_TTL_MAX, |state| state.longest_ttl);
         let wait = if longest_ttl.is_zero() || Mutant::ClosesUnderLease.active() {
             Duration::ZERO
         } else if status.recovery.is_some() {
-            // An orderly stop must not delay the next start for longer than a kill would.
+            // With automatic recovery, an orderly stop must not delay the next start for longer
+            // than a kill would.
             round_up_to_seconds(longest_ttl)
         } else {
             ANCHORED_TTL_MAX
@@ -115,7 +131,7 @@ impl Instance {
             record.positions = self.final_survey(&state).positions;
         }
         let kept = KeptData { record, log_end: LogPosition::end_of(&status) };
-        let survivor = Survivor { old_id: status.id, kept, image: Bytes::new() };
+        let survivor = SurvivorFile { old_id: status.id, kept, image: Bytes::new() };
 
         // The file only lets a restart finish the closing, so a full disk must not prevent that.
         match self.dir.write(SURVIVOR, &survivor.encode(&self.cluster_name())) {
@@ -128,10 +144,11 @@ impl Instance {
             "closing the cluster, because its last instance stops: the next \
             cluster starts with an empty tree"
         );
-        self.set_saved(Some(survivor))
+        self.set_anchor_files(Some(survivor))
     }
 
-    /// Tells the protocol once the node has suspended itself, and of the final positions.
+    /// Tells the protocol once the node of the last voter has stopped serving, and gives it the
+    /// final positions of the schedules.
     pub(super) fn poll_suspension(&mut self) {
         let Some(Ok(Some(state))) = finished(&mut self.calls.suspension) else { return };
         let survey = self.final_survey(&state);
@@ -140,7 +157,7 @@ impl Instance {
         controller.anchor().set_suspended(state.longest_ttl);
     }
 
-    /// Deletes former stores if a new cluster needs their space. Returns what is still lacking.
+    /// Deletes former stores if a new cluster needs their space. Returns the shortage that remains.
     pub(super) fn make_room_to_found(&self) -> Option<SpaceShortage> {
         self.space_shortage()?;
         // After an error, the shortage remains, and the instance reports that.
@@ -165,9 +182,9 @@ impl Instance {
     }
 
     /// Deletes the file `SURVIVOR` or `FOUNDING`.
-    pub(super) fn discard_saved(&mut self, name: &str) -> Result<(), WalError> {
+    pub(super) fn remove_anchor_file(&mut self, name: &str) -> Result<(), WalError> {
         self.dir.remove(name)?;
-        self.reload_saved()?;
+        self.reload_anchor_files()?;
         Ok(())
     }
 
@@ -196,6 +213,7 @@ impl Instance {
         let id = self.dir.random_id()?;
         let store = self.dir.create_store(id)?;
 
+        // `generations` counts the new cluster and the predecessors whose tree it continues.
         let inherited = if survivor.is_some() { record.generations.saturating_sub(1) } else { 0 };
         if self.controller.lock().anchor().is_recovering() {
             self.report_recovery(survivor.as_ref().map(|survivor| &survivor.kept));
@@ -205,6 +223,8 @@ impl Instance {
                 sessions have ended, and the latest writes may be lost"; "lineage" => %lineage);
             Config::restoring(self.dir.cluster, store.id, [store.id], [survivor.image]).rescued()
         } else {
+            // Each founding adds `RESTORE_JUMP` to the zxid, so a higher one shows an earlier
+            // cluster.
             if record.zxid > RESTORE_JUMP {
                 warn!(self.logger, "founding a new cluster with an empty tree: the data of the \
                     previous cluster is gone"; "lineage" => %lineage);
@@ -215,7 +235,8 @@ impl Instance {
             Config::founding(self.dir.cluster, store.id, [store.id])
         };
 
-        // The option may have changed in a restart, but other instances obey the record.
+        // The cluster takes its wait for automatic recovery from the record, which other instances
+        // obey. This instance's own wait may have changed in a restart since it wrote that record.
         let mut recovery = record.wait.and_then(RecoveryWait::new);
         if Mutant::FounderUsesOwnOption.active() {
             recovery = self.controller.lock().settings().recover_after();
@@ -230,6 +251,8 @@ impl Instance {
             downtime: record.active_at.map(|since| Downtime { since, until: founded_at }),
             positions: record.positions.clone(),
         };
+        // The record has granted the right to found, so the node needs no bootstrap check of its
+        // own.
         let config = config.checked_by_owner(true).anchored(start);
         self.start_node(store, config, NodeStart::Bootstrap, now)
     }
@@ -247,7 +270,7 @@ impl Instance {
     }
 
     /// Deletes the kept data and the intent, once the instance follows a leader again.
-    pub(super) fn clear_saved_once_member(&mut self) -> Result<(), WalError> {
+    pub(super) fn remove_anchor_files_once_member(&mut self) -> Result<(), WalError> {
         if !self.has_anchor_files {
             return Ok(());
         }
@@ -256,37 +279,38 @@ impl Instance {
             _ => return Ok(()),
         };
 
-        // Any other intent stays: a survivor that has regained its old leader may still have won.
+        // The intent to found another cluster stays: a survivor that has regained its old leader
+        // may still find that its write to the anchor has taken effect.
         if read_intent(&self.dir)? == Some(lineage) {
             self.dir.remove(FOUNDING)?;
         }
-        self.discard_saved(SURVIVOR)?;
+        self.remove_anchor_file(SURVIVOR)?;
         self.has_anchor_files = false;
         Ok(())
     }
 
     /// Reads the files `SURVIVOR` and `FOUNDING`, and gives their contents to the protocol. Returns
     /// the member id from whose store the kept data was taken, if there is such data.
-    fn reload_saved(&mut self) -> Result<Option<NodeId>, WalError> {
+    fn reload_anchor_files(&mut self) -> Result<Option<NodeId>, WalError> {
         let survivor = self.load_survivor()?;
         let old_id = survivor.as_ref().map(|survivor| survivor.old_id);
-        self.set_saved(survivor)?;
+        self.set_anchor_files(survivor)?;
         Ok(old_id)
     }
 
-    /// Tells the protocol of `survivor`, and of the intent in the file `FOUNDING`.
-    fn set_saved(&mut self, survivor: Option<Survivor>) -> Result<(), WalError> {
+    /// Tells the protocol of the data in `survivor`, and of the intent in the file `FOUNDING`.
+    fn set_anchor_files(&mut self, survivor: Option<SurvivorFile>) -> Result<(), WalError> {
         self.kept_bytes = survivor.as_ref().map_or(0, |survivor| survivor.image.len() as u64);
         let kept = survivor.map(|survivor| survivor.kept);
         let intent = read_intent(&self.dir)?;
         self.has_anchor_files = kept.is_some() || intent.is_some();
-        self.controller.lock().anchor().set_saved(kept, intent);
+        self.controller.lock().anchor().set_anchor_files(kept, intent);
         Ok(())
     }
 
-    fn load_survivor(&self) -> Result<Option<Survivor>, WalError> {
+    fn load_survivor(&self) -> Result<Option<SurvivorFile>, WalError> {
         let Some(bytes) = self.dir.read(SURVIVOR, usize::MAX)? else { return Ok(None) };
-        let survivor = Survivor::decode(bytes.into(), &self.cluster_name());
+        let survivor = SurvivorFile::decode(bytes.into(), &self.cluster_name());
         if survivor.is_none() {
             warn!(self.logger, "ignored the damaged data of a former cluster"; "file" => SURVIVOR);
         }
@@ -298,12 +322,14 @@ impl Instance {
     }
 }
 
+/// Returns the lineage in the file `FOUNDING`, or `None` if that is missing or damaged.
 fn read_intent(dir: &DataDir) -> Result<Option<Lineage>, WalError> {
     let Some(text) = dir.read_text(FOUNDING)? else { return Ok(None) };
     Ok(Lineage::from_hex(text.strip_suffix(RECOVERY_SUFFIX).unwrap_or(&text)))
 }
 
-impl Survivor {
+impl SurvivorFile {
+    /// Returns the contents of the file, whose format is in docs/design/anchor.md, "Files".
     fn encode(&self, cluster: &str) -> Vec<u8> {
         let record = self.kept.record.to_text(cluster);
         let mut bytes = Vec::new();
@@ -338,6 +364,7 @@ impl Survivor {
     }
 }
 
-/// Makes the file `FOUNDING` unreadable for release 0.6. After a rollback, that release would start
-/// a cluster without a gate under a record with a finite wait.
+/// Makes the file `FOUNDING` unreadable for release 0.6, which has no automatic recovery. After a
+/// rollback, that release would finish the founding, and its cluster would go on serving after the
+/// record's wait has let another one start.
 const RECOVERY_SUFFIX: &str = " recovers";

@@ -1,6 +1,10 @@
 //! The metrics of an instance with an anchor.
 //!
 //! They carry the name of the cluster instead of a member id, which changes in each recovery.
+//!
+//! An *anchor* is the external record through which instances find their cluster
+//! (docs/design/anchor.md). A *recovery* replaces a dead cluster, and a *tie-break* lets one of two
+//! voters go on alone.
 
 use std::time::Duration;
 
@@ -10,6 +14,7 @@ use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, g
 #[derive(Debug)]
 pub(super) struct AnchorMeter {
     cluster: String,
+    /// The handles of the two gauges from the last `publish`, with which a drop clears them.
     waiting: Gauge,
     outage: Gauge,
 }
@@ -19,7 +24,11 @@ impl AnchorMeter {
         Self { cluster: cluster.to_owned(), waiting: Gauge::noop(), outage: Gauge::noop() }
     }
 
-    /// Registers all series anew, because the exporter may have been installed since the last call.
+    /// Sets the gauges. `outage_remaining` is the time for which a leader that has lost its anchor
+    /// can go on serving.
+    ///
+    /// All series are registered anew, because the exporter may have been installed since the last
+    /// call.
     pub(super) fn publish(&mut self, waits_for_anchor: bool, outage_remaining: Option<Duration>) {
         describe_gauge!(OUTAGE, Unit::Seconds, "time left to serve without the anchor, or else 0");
         describe_gauge!(WAITING, Unit::Count, "1 while the anchor keeps the instance from serving");
@@ -29,13 +38,15 @@ impl AnchorMeter {
         self.waiting.set(u8::from(waits_for_anchor));
         self.outage = gauge!(OUTAGE, "cluster" => self.cluster.clone());
         self.outage.set(outage_remaining.unwrap_or_default());
-        // A rate would miss the event that creates its series.
+        // The counters must exist at 0, because a rate over a series misses the event that creates
+        // it.
         self.tie_breaks().increment(0);
         for keeps_tree in [false, true] {
             self.recoveries(keeps_tree).increment(0);
         }
     }
 
+    /// Counts a recovery. `keeps_tree` is whether it continues from a survivor's data.
     pub(super) fn count_recovery(&self, keeps_tree: bool) {
         self.recoveries(keeps_tree).increment(1);
     }

@@ -1,7 +1,12 @@
 //! The [`Instance`], which carries out the controller's decisions on the data directory and the
 //! node.
 //!
-//! Its caller provides the threads and the sockets: `runtime.rs` in production, and the simulator
+//! An *instance* is a process that runs a `Member`. Its `Controller` decides without I/O, and
+//! returns [`Action`]s, each of which is documented there. A *store* is the log and the snapshot of
+//! one node. An *anchor* is an external record through which instances without founders find their
+//! cluster (docs/design/anchor.md).
+//!
+//! The caller provides the threads and the sockets: `runtime.rs` in production, and the simulator
 //! in tests. Each turn collects the results of earlier calls to the node, runs the controller, and
 //! returns the work for the transport. `stores.rs` opens and replaces the store. For an instance
 //! with an anchor, `anchored.rs` has the files, `start.rs` defers the first calls, and `surveys.rs`
@@ -50,6 +55,8 @@ pub(crate) type MakeHost = Box<dyn FnMut(Config, Log, Restored) -> Result<Host, 
 
 /// The owner of a process's data directory, which starts one node after another on it.
 pub(crate) struct Instance {
+    /// Shared with the threads that answer probes, receive the anchor's replies and check the
+    /// health, so it should not stay locked during I/O.
     pub(crate) controller: Arc<Mutex<Controller>>,
     /// The reason that handles report while there is no node.
     waiting: Arc<Mutex<String>>,
@@ -61,25 +68,28 @@ pub(crate) struct Instance {
     make_host: MakeHost,
     stores: Stores,
     has_anchor: bool,
-    /// Whether the file `SURVIVOR` or `FOUNDING` must be deleted once the instance is a member.
+    /// Whether the file `SURVIVOR` (the data of a former cluster) or `FOUNDING` (the intent to
+    /// found one) exists, and must be deleted once the instance is a member.
     has_anchor_files: bool,
-    /// While calls are deferred, the time by which the start should have ended.
+    /// While the application's calls are deferred, the time by which the start should have ended.
     start_ends_at: Option<Duration>,
-    /// The size of the image in the file `SURVIVOR`.
+    /// The size of the snapshot in the file `SURVIVOR`, for which a new store needs space.
     kept_bytes: u64,
-    /// The state of the last node when the controller stopped it.
+    /// The state of the node when the controller stopped it, until the end of that node is handled.
     state_at_stop: Option<FinalState>,
     #[cfg(feature = "metrics")]
     meter: meter::AnchorMeter,
     calls: Calls,
+    /// Reads and extends the list of the clusters that this one has replaced in a rescue.
     succession: Succession,
+    /// Takes the requests of `quorate rescue` from the data directory.
     rescue_file: RescueFile,
-    /// The last report that was logged and passed to the node.
-    published: Report,
+    /// The report of the previous turn, whose contents have been logged and passed on.
+    last_report: Report,
     /// The time at which the transient warning of the report is logged, if it has lasted.
     log_transient_at: Option<Duration>,
-    /// The version of the directory that is in the `MEMBERS` file.
-    saved_version: u64,
+    /// The version of the members' addresses that the file `MEMBERS` has.
+    saved_addresses_version: u64,
     /// After an error on an auxiliary file, the time of the next attempt.
     retry_files_at: Duration,
 }
@@ -87,12 +97,20 @@ pub(crate) struct Instance {
 /// The calls to the node that are in flight.
 #[derive(Debug, Default)]
 struct Calls {
+    /// The node's status, which is requested again as soon as it has arrived.
     status: Option<Completion<Status>>,
+    /// For [`Action::Change`].
     change: Option<Completion<()>>,
+    /// For [`Action::ConfirmQuorum`].
     read: Option<Completion<Option<Stat>>>,
+    /// For [`Action::MeasureLeases`].
     longest_ttl: Option<Completion<Duration>>,
+    /// For [`Action::RequestPermit`]. The result is `None` if the node does not lead.
     permit: Option<Completion<Option<PermitRequest>>>,
+    /// For [`Action::StopNode`].
     stop: Option<Completion<FinalState>>,
+    /// For [`Action::Suspend`]. The result is `None` until the node is the only voter, and has
+    /// applied its log.
     suspension: Option<Completion<Option<FinalState>>>,
     surveys: Surveys,
 }
@@ -133,9 +151,9 @@ impl Instance {
             stores: Stores::default(),
             calls: Calls::default(),
             rescue_file: RescueFile::default(),
-            published: Report::default(),
+            last_report: Report::default(),
             log_transient_at: None,
-            saved_version: 0,
+            saved_addresses_version: 0,
             retry_files_at: Duration::ZERO,
         }
     }
@@ -143,7 +161,8 @@ impl Instance {
     /// Creates the endpoint that responds while there is no node.
     pub(crate) fn placeholder(&self, joining: Config) -> Result<PlaceholderEndpoint, HostError> {
         let placeholder = PlaceholderEndpoint::new(joining, Arc::clone(&self.waiting))?;
-        // Such an instance has no node for the whole of a recovery, and may be the only one to ask.
+        // With an anchor, the instance has no node for the whole of a recovery, and may be the only
+        // one that a remote client can ask for the reason.
         Ok(if self.has_anchor { placeholder.answering_remote_clients() } else { placeholder })
     }
 
@@ -176,6 +195,8 @@ impl Instance {
     ) -> Result<Output, MemberError> {
         let output = self.try_turn(ended, links, now);
         if let Err(error) = &output {
+            // These two ends are errors only while the instance is leaving, and both mean that it
+            // is no longer a member.
             let is_removed =
                 matches!(error, MemberError::Ended(Ended::Removed { .. } | Ended::Succeeded));
             self.controller.lock().stopped(error.to_string(), is_removed);
@@ -203,6 +224,7 @@ impl Instance {
         now: Duration,
     ) -> Result<Output, MemberError> {
         let mut output = Output::default();
+        // This comes first, because the end of the node discards all calls, and needs this state.
         if let Some(Ok(state)) = finished(&mut self.calls.stop) {
             self.state_at_stop = Some(state);
         }
@@ -212,7 +234,7 @@ impl Instance {
             self.state_at_stop = None;
         }
         self.check_stores(now)?;
-        self.clear_saved_once_member()?;
+        self.remove_anchor_files_once_member()?;
 
         self.poll_survey();
         self.poll_suspension();
@@ -225,8 +247,10 @@ impl Instance {
             controller = self.controller.lock();
             controller.anchor().set_space_shortage(shortage);
         }
+        // Peers learn from this instance's probes that their cluster has been replaced by a rescue.
         controller.set_succeeded(self.succession.lineages());
         if self.has_anchor {
+            // The record tells the next cluster when this one could last run its schedules.
             let shared = self.client.shared();
             let activity = controller.anchor().activity();
             activity.set_wall(shared.clock.wall(), shared.services.shutdown_began_at());
@@ -258,6 +282,7 @@ impl Instance {
         match action {
             Action::Transport(action) => {
                 if let TransportAction::CallAnchor(Call { request: Request::Read, .. }) = &action {
+                    // A write may follow the read, and needs recent positions of the schedules.
                     self.begin_survey();
                 }
                 output.transport.push(action);
@@ -269,7 +294,7 @@ impl Instance {
             Action::Join(cluster) => output.host = Some(self.join(&cluster, now)?),
             Action::ReplaceStore => self.replace_damaged_store(now)?,
             Action::RetireStore => self.retire_store(now)?,
-            Action::DiscardData => self.discard_saved(SURVIVOR)?,
+            Action::DiscardData => self.remove_anchor_file(SURVIVOR)?,
             Action::SaveIntent(lineage) => self.save_intent(lineage)?,
             Action::Found(record) => output.host = Some(self.found(&record, now)?),
             Action::Change(change) => self.request_change(change),
@@ -283,6 +308,7 @@ impl Instance {
                 }
             }
             Action::ConfirmQuorum => {
+                // The result does not matter: any linearizable read needs a leader with a quorum.
                 let read = self.client.exists(&Path::root(), Consistency::Linearizable);
                 self.calls.read = Some(read);
             }
@@ -333,7 +359,7 @@ impl Instance {
         if let Some(result) = finished(&mut self.calls.change) {
             if let Err(error) = &result {
                 info!(self.logger, "a membership change was postponed";
-                    "address" => controller.changing().map(|id| controller.name(id)),
+                    "address" => controller.member_being_changed().map(|id| controller.name(id)),
                     "why" => %error);
             }
             controller.change_finished(result.is_ok(), now);
@@ -378,8 +404,9 @@ impl Instance {
 
     /// Logs the changes in the report, and passes it on to the handles and the node.
     fn publish(&mut self, report: Report, now: Duration) {
-        if report.waiting != self.published.waiting {
-            // This text only fills the gaps between two reasons, which also occur in a shutdown.
+        if report.waiting != self.last_report.waiting {
+            // `STARTING` is not logged, because it only fills the gaps between two other reasons,
+            // and those gaps also occur in a shutdown.
             if let Some(reason) = report.waiting.as_ref().filter(|reason| *reason != STARTING) {
                 info!(self.logger, "{}", reason);
             }
@@ -387,16 +414,16 @@ impl Instance {
         }
         self.log_warnings(&report, now);
 
-        if report.for_node != self.published.for_node {
+        if report.for_node != self.last_report.for_node {
             let current = report.for_node.clone();
-            let previous = self.published.for_node.clone();
+            let previous = self.last_report.for_node.clone();
             self.tell_node(move |node| node.apply_owner_report(current, &previous));
         }
-        if self.published.waits_for_anchor && !report.waits_for_anchor {
+        if self.last_report.waits_for_anchor && !report.waits_for_anchor {
             info!(self.logger, "no longer waiting for the anchor");
         }
         let has_outage_ended =
-            self.published.outage_remaining.is_some() && report.outage_remaining.is_none();
+            self.last_report.outage_remaining.is_some() && report.outage_remaining.is_none();
         if has_outage_ended {
             info!(self.logger, "no longer serving without the anchor");
         }
@@ -404,13 +431,18 @@ impl Instance {
         if self.has_anchor {
             self.meter.publish(report.waits_for_anchor, report.outage_remaining);
         }
-        self.published = report;
+        self.last_report = report;
     }
 
-    /// Logs each new warning once. The transient one is logged only if it lasts.
+    /// Logs each new warning once. The transient warning, which an ordinary update causes too, is
+    /// logged only if it lasts.
     fn log_warnings(&mut self, report: &Report, now: Duration) {
-        if report.transient_warning != self.published.transient_warning {
-            // The cluster takes up to this long for each step that needs no operator.
+        if let Some(transient) = &report.transient_warning {
+            debug_assert!(report.for_node.warnings.contains(transient));
+        }
+        if report.transient_warning != self.last_report.transient_warning {
+            // The slowest change of the voters that needs no operator is the replacement of a
+            // silent one, so a warning that outlasts it needs attention.
             self.log_transient_at = Some(now.saturating_add(STAND_IN_SILENCE_MAX));
         }
         let has_lasted = self.log_transient_at.take_if(|time| *time <= now).is_some();
@@ -419,7 +451,7 @@ impl Instance {
             let is_due = if report.transient_warning.as_ref() == Some(warning) {
                 has_lasted
             } else {
-                !self.published.for_node.warnings.contains(warning)
+                !self.last_report.for_node.warnings.contains(warning)
             };
             if is_due {
                 warn!(self.logger, "{}", warning);
@@ -430,16 +462,16 @@ impl Instance {
     /// Maintains the files that the node does not depend on.
     fn update_files(&mut self, now: Duration) -> Result<(), WalError> {
         // An error here is returned last, so that it does not keep `MEMBERS` from being written.
-        let rescue = self.rescue_file.poll(&self.dir, &self.controller, &self.logger, now);
+        let rescue_result = self.rescue_file.poll(&self.dir, &self.controller, &self.logger, now);
         let mut controller = self.controller.lock();
         let version = controller.directory().version();
-        if version != self.saved_version {
+        if version != self.saved_addresses_version {
             let text = controller.directory().to_text();
             drop(controller);
             self.dir.write(MEMBERS, text.as_bytes())?;
-            self.saved_version = version;
+            self.saved_addresses_version = version;
         }
-        rescue
+        rescue_result
     }
 }
 
@@ -456,4 +488,6 @@ impl fmt::Debug for Instance {
     }
 }
 
+/// The pause after an error on an auxiliary file, which keeps a full disk from causing a warning in
+/// each turn.
 const FILE_RETRY_DELAY: Duration = Duration::from_secs(5);

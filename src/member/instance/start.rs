@@ -1,5 +1,9 @@
 //! The deferral of the application's calls while an instance with an anchor starts
 //! (docs/design/anchor.md, "The start of a process").
+//!
+//! Finding or founding a cluster through an anchor can take longer than the request timeout. An
+//! application that exits on that timeout would restart before each founding, so its calls wait in
+//! the mailbox, and their timeouts count from the end of the longest ordinary start.
 
 use std::time::Duration;
 
@@ -14,14 +18,19 @@ impl Instance {
     /// Defers the calls of the handles, and their timeouts.
     pub(super) fn begin_start(&mut self, now: Duration) {
         let controller = self.controller.lock();
-        let option = controller.settings().recover_after();
-        let mut recovery = option.and_then(RecoveryWait::finite).unwrap_or_default();
-        // An application that gives up before the end of the longer wait would begin it anew.
-        if let (Some(_), Some(outage)) = (option, controller.settings().outage()) {
-            recovery += outage + outage / 50 + OUTAGE_MARGIN;
+        let own_wait = controller.settings().recover_after();
+        // With automatic recovery, the start may first have to wait until a dead cluster can be
+        // replaced.
+        let mut recovery_time = own_wait.and_then(RecoveryWait::finite).unwrap_or_default();
+        // A cluster that outlasts outages of its anchor makes new instances wait longer by that
+        // much, plus 2 % for the drift of clocks. An application that gives up earlier would begin
+        // the wait anew.
+        if let (Some(_), Some(outage)) = (own_wait, controller.settings().outage()) {
+            let drift = outage / 50;
+            recovery_time += outage + drift + OUTAGE_MARGIN;
         }
         drop(controller);
-        let ends_at = now + START_TIME + recovery;
+        let ends_at = now + START_TIME + recovery_time;
         self.start_ends_at = Some(ends_at);
         let shared = self.client.shared();
         shared.start.set_waiting(ends_at, STARTING.to_owned());
@@ -48,12 +57,13 @@ impl Instance {
             return;
         }
         shared.start.set_waiting(ends_at, reason);
+        // Once the expected end of the start has passed, calls time out as usual.
         let timeout = *shared.request_timeout.lock();
         let error = shared.start.timeout_error(RequestError::NoLeader);
         shared.mailbox.give_up_deferred(shared.start.cutoff(timeout, now), &error);
     }
 }
 
-/// The time that a start without a recovery may take: the longest wait of a vacant record, and some
-/// calls to the anchor.
+/// The time that a start without a recovery may take: the wait for the leases of a previous
+/// cluster, and 10 s for some calls to the anchor.
 const START_TIME: Duration = ANCHORED_TTL_MAX.saturating_add(Duration::from_secs(10));

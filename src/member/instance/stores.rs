@@ -1,4 +1,9 @@
 //! Opening, creating and replacing the store of an instance, and starting a node on it.
+//!
+//! A *store* is the log and the snapshot of one member id. It is *blank* until it has the data of a
+//! cluster. A store that cannot be used any longer is *set aside*, which moves it to a
+//! subdirectory, and the instance then joins again under a new id. `data_dir.rs` describes the
+//! small files, such as `JOINS`, and docs/design/instances.md the rules.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -25,16 +30,17 @@ use crate::{
 pub(super) struct Stores {
     /// An open store without data, which no node uses yet.
     blank: Option<Store>,
-    /// The node that waits for the check of its store, with its boot counter.
+    /// The node of an existing store, with its boot counter. It does not run until the controller
+    /// has checked that the store is no copy, and that its cluster has not been replaced.
     unverified: Option<(Host, u64)>,
     /// Whether the running node started without data.
     started_empty: bool,
     /// The error that made the store unusable, until the store is replaced.
     damage: Option<MemberError>,
-    /// The time at which the record of recent repairs is cleared.
+    /// The time at which the file `REPAIRS`, which lists the recent repairs, is deleted.
     clear_repairs_at: Option<Duration>,
-    /// The number of stores that this process has set aside.
-    replaced: u32,
+    /// The number of times that this process has set a store aside in order to rejoin.
+    rejoin_count: u32,
 }
 
 impl Stores {
@@ -48,6 +54,7 @@ impl Stores {
 impl Instance {
     /// Starts a node on the existing store, if that has the data of a member.
     pub(super) fn resume(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
+        // The file `RESCUED` exists only while a rescue is unfinished.
         if let Some(state) = RescuedState::load(&self.dir)? {
             // Only a cluster with founders writes the file `RESCUED`.
             if self.has_anchor {
@@ -64,6 +71,7 @@ impl Instance {
             }
             Ok(blank) => {
                 self.stores.blank = blank;
+                // Reading no bytes only tests whether the file exists.
                 let has_met_cluster = self.dir.read(JOINS, 0)?.is_some();
                 self.controller.lock().store_absent(has_met_cluster, now);
                 Ok(None)
@@ -82,8 +90,8 @@ impl Instance {
     /// Returns the node of a store that has turned out not to be a copy.
     pub(super) fn resume_verified(&mut self, now: Duration) -> Option<Host> {
         let (mut host, boot) = self.stores.unverified.take()?;
-        // A store that was rolled back to a time with one voter would elect itself in its first
-        // tick.
+        // The node must know the latest commit in the anchor's record before its first tick. A
+        // store that was rolled back to a time with one voter would otherwise elect itself.
         host.node_mut().set_recorded(self.controller.lock().report().for_node.recorded);
         self.controller.lock().node_started(host.id(), boot, NodeStart::Resume, now);
         Some(host)
@@ -95,7 +103,8 @@ impl Instance {
         MemberError::Copy { address }
     }
 
-    /// Returns the node of an existing store, unless that must be checked first.
+    /// Takes the node of an existing store and its boot counter. Returns the node unless the
+    /// controller must check the store first, in which case `resume_verified` does.
     fn verify(
         &mut self,
         (host, boot): (Host, u64),
@@ -137,6 +146,7 @@ impl Instance {
             Some(store) => store,
             None => self.dir.create_store(id)?,
         };
+        // The controller's check has given the permit, so the node needs no check of its own.
         let config = Config::founding(self.dir.cluster, id, founders).checked_by_owner(true);
         self.start_node(store, config, NodeStart::Bootstrap, now)
     }
@@ -161,7 +171,8 @@ impl Instance {
             Some(true) => NodeStart::Bootstrap,
             _ => NodeStart::Join(cluster.lineage),
         };
-        // Without a permit, the node can only join the bootstrap that its peers have finished.
+        // Without a permit to bootstrap, a founder's node can only join the bootstrap that its
+        // peers have finished.
         let config = self.config_for(&store).checked_by_owner(false);
         self.start_node(store, config, start, now)
     }
@@ -179,6 +190,7 @@ impl Instance {
 
         // `Succeeded` means that the controller has stopped the node with `Action::StopNode`.
         match ended {
+            // This instance rescues its cluster.
             Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
             Ended::Succeeded if self.has_anchor => self.retire_store(now)?,
             Ended::Removed { .. } if is_leaving && self.has_anchor => {
@@ -189,13 +201,17 @@ impl Instance {
                 }
                 return Err(ended.into());
             }
+            // An instance that is leaving starts no further node.
             _ if is_leaving => return Err(ended.into()),
             Ended::Removed { .. } => {
                 self.rejoin(&ended.to_string(), DataDir::set_aside_removed, now)?
             }
+            // Another survivor has rescued the cluster, or the node has bootstrapped or applied to
+            // the wrong one.
             Ended::Succeeded => self.rejoin(&ended.to_string(), DataDir::set_aside, now)?,
-            // A store with data that the peers do not know is left to an operator: it may belong to
-            // a second cluster, and have writes that exist nowhere else.
+            // The peers know this id with another store. That is safe to give up only if it has
+            // begun empty. One with data is left to an operator: it may belong to a second cluster,
+            // and have writes that exist nowhere else.
             Ended::Wiped { .. } if self.stores.started_empty => {
                 self.rejoin(&ended.to_string(), DataDir::set_aside, now)?
             }
@@ -214,6 +230,7 @@ impl Instance {
 
     /// Does the work on the store that is due without any event.
     pub(super) fn check_stores(&mut self, now: Duration) -> Result<(), MemberError> {
+        // A rescue is complete once the new cluster has recorded which one it replaces.
         if self.succession.poll() {
             self.dir.remove(RESCUED)?;
         }
@@ -238,8 +255,9 @@ impl Instance {
         if !is_damage(&error) {
             return Err(error);
         }
-        // The damage may be in the manifest.
+        // The id is unknown if the damage is in the manifest.
         let id = self.dir.owner().unwrap_or(None);
+        // Without another member, no data exists to replace the store from.
         if !self.has_anchor && !self.controller.lock().may_have_peers(id) {
             return Err(error);
         }
@@ -257,7 +275,7 @@ impl Instance {
         if self.has_anchor {
             // The anchor keeps an empty instance from founding, so no peer needs to agree. The
             // intent must go, or the instance could found the same lineage a second time.
-            self.discard_saved(FOUNDING)?;
+            self.remove_anchor_file(FOUNDING)?;
             return self.replace_damaged_store(now);
         }
         Ok(())
@@ -279,9 +297,10 @@ impl Instance {
             "why" => cause, "old store" => %aside.display());
 
         // The delay keeps an instance that is rejected again and again from filling its disk.
-        let delay = REJOIN_DELAY * (1 << self.stores.replaced.min(REJOIN_DOUBLINGS_MAX));
-        self.stores.replaced += 1;
-        self.controller.lock().store_absent(true, now + delay);
+        let delay = REJOIN_DELAY * (1 << self.stores.rejoin_count.min(REJOIN_DOUBLINGS_MAX));
+        self.stores.rejoin_count += 1;
+        let has_met_cluster = true;
+        self.controller.lock().store_absent(has_met_cluster, now + delay);
         Ok(())
     }
 
@@ -311,6 +330,7 @@ impl Instance {
             None => self.create_store_with_random_id()?,
         };
 
+        // The interrupted attempt may have got as far as writing the state.
         let config = if store.restored.has_state() {
             self.config_for(&store)
         } else {
@@ -363,7 +383,8 @@ impl Instance {
         self.stores.clear_repairs_at = Some(now + CLEAR_REPAIRS_AFTER);
 
         let founders = self.controller.lock().settings().founders.len();
-        // Founders are configured by address, so the controller compares them with the voters.
+        // Founders are configured by address and not by id, so the node gets only their number. The
+        // controller compares them with the voters.
         let config = config.configured_voters(founders).configured_members([]);
         let mut config = (self.configure)(config.voters_chosen_by_owner());
         if self.has_anchor {
@@ -372,7 +393,7 @@ impl Instance {
         let host = (self.make_host)(config.build()?, log, restored)?;
 
         // The new node has received no report, so the next one must be compared with the default.
-        self.published.for_node = OwnerReport::default();
+        self.last_report.for_node = OwnerReport::default();
         Ok((host, boot))
     }
 }
@@ -390,6 +411,7 @@ fn is_damage(error: &MemberError) -> bool {
                 | OpenError::NoSnapshot
                 | OpenError::Log { .. }
         ),
+        // A violated invariant is a bug, which an empty store would not cure.
         MemberError::Ended(ended) if ended.is_violation() => false,
         MemberError::Ended(ended) => matches!(
             ended,
@@ -409,6 +431,7 @@ const REPAIRS_MAX: usize = 5;
 const CLEAR_REPAIRS_AFTER: Duration = Duration::from_secs(3_600);
 /// The wait before an instance rejoins. It doubles with each store that the process sets aside.
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
+/// Limits that wait to about 100 s.
 const REJOIN_DOUBLINGS_MAX: u32 = 10;
 
 #[cfg(test)]

@@ -1,6 +1,10 @@
 //! The reading of the schedules' positions from the node, for the anchor's record
 //! (docs/design/schedules.md, "A lost tree").
 //!
+//! A cluster with an *anchor* loses its tree when all instances stop. The anchor's external record
+//! therefore carries the *position* of each schedule, which says how far it has run, to the next
+//! cluster. A *survey* collects those positions from the tree.
+//!
 //! The node only hands over a view of its tree, so its own thread does none of this work.
 
 use super::{Instance, finished};
@@ -17,9 +21,13 @@ use crate::{
 /// The progress of the surveys.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
+    /// The request for the tree of the next survey.
     view: Option<Completion<View>>,
-    /// The state that the last survey has read, unless it has left work to do.
+    /// Identifies the tree of the last survey, so that an unchanged tree is not surveyed again. It
+    /// is `None` while obsolete znodes remain, whose deletion may have to be repeated.
     surveyed: Option<(Lineage, Zxid)>,
+    /// The deletion of obsolete znodes. Those hold positions from the previous cluster, for
+    /// schedules that have run since.
     deletion: Option<Completion<Written>>,
 }
 
@@ -35,18 +43,19 @@ impl Instance {
     /// Passes the positions to the protocol, if the tree has arrived and has changed.
     pub(super) fn poll_survey(&mut self) {
         let surveys = &mut self.calls.surveys;
-        // After an error, the next survey finds the same znodes.
+        // The result is ignored: after an error, the next survey finds the same znodes.
         let _ = finished(&mut surveys.deletion);
         let Some(Ok(view)) = finished(&mut surveys.view) else { return };
-        let state = Some((view.lineage(), view.zxid()));
-        if surveys.surveyed == state {
+        let version = Some((view.lineage(), view.zxid()));
+        if surveys.surveyed == version {
             return;
         }
 
         let survey = self.survey(&view);
         let leads = self.controller.lock().leads();
         let surveys = &mut self.calls.surveys;
-        surveys.surveyed = if survey.obsolete.is_empty() { state } else { None };
+        surveys.surveyed = if survey.obsolete.is_empty() { version } else { None };
+        // Only the leader deletes, so that the members do not all submit the same transaction.
         if leads && surveys.deletion.is_none() && !survey.obsolete.is_empty() {
             let paths = survey.obsolete.iter().take(DELETIONS_MAX).cloned();
             let txn = Txn::all(paths.map(|path| Op::DeleteIfPresent { path }));
@@ -60,6 +69,7 @@ impl Instance {
         // An earlier view must not replace this one.
         self.calls.surveys.view = None;
         let mut survey = self.survey(&state.view);
+        // If the view lacks a committed entry, a schedule may have run beyond its position.
         for position in &mut survey.positions {
             position.is_exact &= state.is_complete;
         }
@@ -67,9 +77,10 @@ impl Instance {
     }
 
     fn survey(&self, view: &View) -> Survey {
-        // Probes need the controller, and must not wait for the survey.
-        let placed = self.controller.lock().anchor().placed_schedules();
-        Survey::take(view, &placed)
+        // The lock is released before the survey, because probes need the controller. The record
+        // has room for only so many schedules, and those that it has already take precedence.
+        let recorded = self.controller.lock().anchor().recorded_schedules();
+        Survey::take(view, &recorded)
     }
 }
 

@@ -1,4 +1,8 @@
-//! The input from a `Member` that owns this node, and chooses the voters of its cluster.
+//! The input from the *owner* of a node: the `Member` that runs it, and chooses the voters of its
+//! cluster.
+//!
+//! The owner knows things that the node cannot: the results of its discovery probes and, if it has
+//! an *anchor*, the contents of that external record (docs/design/anchor.md).
 
 use crate::{
     id::NodeId,
@@ -13,8 +17,10 @@ pub(in crate::node) struct OwnerInput {
     /// The owner's reason why the member cannot serve, which includes what its anchor will do.
     #[cfg(feature = "driver")]
     pub(in crate::node) explanation: Option<String>,
-    /// Whether the owner has seen no renewal of the anchor's record for as long as a permit lasts.
+    /// Whether the leader seems to have stopped renewing the anchor's record, which under automatic
+    /// recovery means that it will soon stop serving.
     pub(in crate::node) is_record_stale: bool,
+    /// Whether the node serves nothing, because it is the last voter and waits for a successor.
     pub(in crate::node) suspension: Suspension,
     /// The member whose promotion or demotion the owner is about to request.
     announced_role_change: Option<NodeId>,

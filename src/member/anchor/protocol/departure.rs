@@ -1,5 +1,10 @@
 //! The times of an orderly stop: how long the last voter waits for a successor, and how long the
 //! process stays for one (docs/design/stopping.md, "Waiting for a successor").
+//!
+//! In a cluster with an anchor, the tree lives only as long as its instances. A *successor* is
+//! another instance that can take it over. If none comes, the last voter *closes* the cluster,
+//! which it writes to the anchor's *record*. While it waits, it *idles*: it serves nothing, and the
+//! record says so. The *rank* of an instance orders the data from which a recovery could continue.
 
 use std::time::Duration;
 
@@ -20,24 +25,27 @@ pub(crate) struct Patience {
 /// An orderly stop in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Departure {
-    since: Duration,
+    began_at: Duration,
     patience: Patience,
-    /// The start of the wait for a successor. A cluster without a leader could not admit one.
+    /// The start of the wait for a successor. It begins anew while there is no leader, because the
+    /// cluster cannot admit one then.
     waits_since: Duration,
     /// Whether the last turn has found a successor that waits for this instance's tree.
     pub(super) is_awaited: bool,
-    /// The last time at which a turn has.
+    /// The last time at which `is_awaited` was set.
     awaited_at: Option<Duration>,
     /// Whether this instance has stopped its node as the last member.
     closes: bool,
 }
 
 impl Patience {
-    /// The patience of an instance with an anchor, unless the application sets one. The longest
-    /// covers a recovery, and three copies of a large tree on a slow disk.
+    /// The patience of an instance with an anchor, unless the application sets one. The ordinary
+    /// one leaves as much time again after the wait for a successor. The longest covers a recovery,
+    /// and three copies of a large tree on a slow disk.
     pub(crate) const DEFAULT: Self =
         Self { ordinary: SUCCESSOR_WAIT.saturating_mul(2), longest: Duration::from_secs(300) };
 
+    /// Returns a patience that is not extended for a successor.
     pub(crate) const fn exactly(time: Duration) -> Self {
         Self { ordinary: time, longest: time }
     }
@@ -47,7 +55,7 @@ impl Protocol {
     /// Begins an orderly stop. A second call changes nothing.
     pub(in crate::member) fn leave(&mut self, patience: Patience, now: Duration) {
         self.departure.get_or_insert(Departure {
-            since: now,
+            began_at: now,
             patience,
             waits_since: now,
             is_awaited: false,
@@ -64,14 +72,15 @@ impl Protocol {
     /// Returns whether the process should go on after its ordinary patience.
     pub(in crate::member) fn is_awaited(&self, now: Duration) -> bool {
         let Some(departure) = self.departure else { return false };
-        // No turn is taken while the instance writes its tree, so the last one counts until the
-        // next. After that, there is time left for a failed call, or for the closing.
+        // No turn is taken while the instance writes its tree, so the result of the last one counts
+        // until the next. After that, a quarter of the patience remains for a failed call, or for
+        // the closing.
         let reserve = departure.patience.ordinary / 4;
         departure.is_awaited || departure.awaited_at.is_some_and(|at| now < at + reserve)
     }
 
     /// Brings the departure up to date, if there is one.
-    pub(super) fn follow_departure(&mut self, facts: &Facts<'_>) {
+    pub(super) fn track_departure(&mut self, facts: &Facts<'_>) {
         let Some(mut departure) = self.departure else { return };
         let leader = match &facts.standing {
             Standing::Member(member) => member.status.working_leader(),
@@ -101,7 +110,7 @@ impl Protocol {
         }
         let Some(departure) = &mut self.departure else { return false };
         let Patience { ordinary, longest } = departure.patience;
-        // The last quarter of the patience is left for the write to the anchor.
+        // The closer a successor is to having the tree, the longer it is waited for.
         let (wait, patience) = match member.successor {
             Successor::Joined | Successor::CaughtUp => (Duration::MAX, longest),
             Successor::Missing | Successor::Waiting if !self.waits_for_successor => {
@@ -115,7 +124,8 @@ impl Protocol {
         // doubt.
         let has_waited =
             now >= departure.waits_since.saturating_add(wait) && self.idling != Idling::Suspending;
-        let is_out_of_time = now >= departure.since.saturating_add(patience / 4 * 3);
+        // The last quarter of the patience is left for the write to the anchor.
+        let is_out_of_time = now >= departure.began_at.saturating_add(patience / 4 * 3);
         departure.closes = member.is_last_voter && (has_waited || is_out_of_time);
         departure.closes
     }
@@ -123,7 +133,7 @@ impl Protocol {
     /// Returns whether an instance that stays is going to get its tree from this one.
     fn has_waiting_successor(&self, facts: &Facts<'_>) -> bool {
         let Some(record) = self.register.record() else { return false };
-        let Some(own) = self.own_rank(record, facts) else { return false };
+        let Some(own_rank) = self.own_rank(record, facts) else { return false };
         // Without disk space, this instance could neither add a successor nor found a cluster.
         if !self.waits_for_successor || self.space_shortage.is_some() {
             return false;
@@ -134,22 +144,24 @@ impl Protocol {
             }
             if member.status.working_leader() == Some(member.status.id) {
                 // An idle node cannot resume without the anchor, and would only be in the way.
-                let is_stuck = self.is_idling() && self.has_error();
+                let is_stuck = self.is_idling() && self.is_anchor_failing();
                 return member.successor != Successor::Missing && !is_stuck;
             }
         }
         // Another leader has the tree. Without any, only a recovery can pass it on.
-        let may_recover = self.recover_after.is_some() && !self.has_error();
+        let may_recover = self.own_wait.is_some() && !self.is_anchor_failing();
         if facts.leader_of(record.lineage()).is_some() || !may_recover {
             return false;
         }
 
+        // This instance is needed only if a peer stays, and no peer can pass on data that is as
+        // good.
         let mut has_successor = false;
         for peer in &facts.peers {
             let data = peer.anchored.as_ref().and_then(|anchored| anchored.data);
             let rank = data.and_then(|data| Rank::of(record, data));
             let stays = !peer.location.leaves;
-            if rank > Some(own) || (rank == Some(own) && stays) {
+            if rank > Some(own_rank) || (rank == Some(own_rank) && stays) {
                 return false;
             }
             has_successor |= stays;

@@ -1,5 +1,12 @@
 //! The founding of a cluster in place of a vacant record, and the waits before it
 //! (docs/design/anchor.md, "The rules").
+//!
+//! The *record* is the content of the external anchor, and names a cluster by its random *lineage*.
+//! It is *vacant* if it is blank, closed by the last member, or *marked* as rescuing, by an
+//! operator or by automatic recovery. An *idle* record, whose last voter serves nothing, can be
+//! replaced too. The *founder* is the instance whose compare-and-set replaces it, after the
+//! record's *wait* has let the old leases expire. It saves the new lineage as its *intent* first,
+//! so that it recognizes its own record after a crash.
 
 use std::{iter, time::Duration};
 
@@ -43,18 +50,19 @@ impl Protocol {
     }
 
     /// Notes whether the founder of the record's cluster, which may be this instance, is at work.
-    pub(super) fn follow_founder(&mut self, facts: &Facts<'_>) {
+    pub(super) fn track_founder(&mut self, facts: &Facts<'_>) {
         self.founding = None;
         let Some(record) = self.register.record() else { return };
         let Some(lineage) = record.lineage() else { return };
         let can_go_on = match &facts.standing {
-            // Its node may not start under a mark, so it founds anew.
+            // If the record has been marked since, the node may not start, and the founding begins
+            // anew.
             Standing::Outside { .. } => record.state == State::Founding,
             Standing::Member(member) => !member.status.disk.is_full,
             Standing::InTransition | Standing::Restarting(_) | Standing::Joining(_) => true,
         };
         // The intent is deleted once the node has a leader.
-        if self.intent == Some(lineage) && can_go_on && !self.has_error() {
+        if self.intent == Some(lineage) && can_go_on && !self.is_anchor_failing() {
             self.founding = Some(lineage);
         }
 
@@ -81,8 +89,8 @@ impl Protocol {
         let reading = self.register.reading().expect("the record is vacant");
         let vacant = reading.record.clone().expect("the record is vacant");
         if let Some(reason) = self.reason_not_to_found(&vacant, reading, facts) {
-            self.enter_in_record(false, facts);
-            self.count_down(&vacant, facts);
+            self.add_own_address(facts);
+            self.shorten_closed_wait(&vacant, facts);
             return Decision::wait(reason);
         }
 
@@ -95,12 +103,14 @@ impl Protocol {
         let is_recovery = vacant.is_automatic_mark();
         let record = self.founding_record(lineage, vacant, facts);
 
+        // The instance saves the intent before it sends the write of the same turn.
         let mut decision = Decision::wait(FOUNDING);
         if self.register.replace(record) {
             self.contested_zxid = vacant_zxid;
             self.is_recovering = is_recovery;
-            // With the option, the file must get the form that release 0.6 cannot read.
-            if self.intent != Some(lineage) || self.recover_after.is_some() {
+            // With automatic recovery, the file is always written again, because it must have the
+            // form that release 0.6 cannot read.
+            if self.intent != Some(lineage) || self.own_wait.is_some() {
                 self.intent = Some(lineage);
                 decision.step = Some(Step::SaveIntent(lineage));
             }
@@ -114,16 +124,19 @@ impl Protocol {
             Standing::Member(member) => member.status.zxid.as_u64(),
             _ => self.kept.as_ref().map_or(0, |kept| kept.record.zxid),
         };
-        // The record gets the first zxid now, because the founder may die before any renewal.
+        // The jump puts the new cluster's fencing tokens above all that the old one may have
+        // issued. The record gets that zxid now, because the founder may die before any renewal.
         let zxid = self.register.highest_zxid().max(own_zxid) + RESTORE_JUMP;
         let has_data = self.own_rank(&vacant, facts).is_some();
-        // Such a cluster serves only after its first renewal. If an empty founder dies before that,
-        // a survivor that returns still has the latest tree.
-        let starts_gated = vacant.is_automatic_mark() && self.recover_after.is_some();
+        // `generations` counts the lineages whose data a rescue may use, and an empty founder
+        // normally resets it. But a cluster with automatic recovery serves only after its first
+        // renewal. If its empty founder dies before that, a survivor that returns still has the
+        // latest tree.
+        let starts_gated = vacant.is_automatic_mark() && self.own_wait.is_some();
 
         let lineages = iter::once(lineage).chain(vacant.lineages).collect();
         let mut record = Record::new(State::Founding, lineages, zxid);
-        record.wait = self.recover_after.and_then(RecoveryWait::finite);
+        record.wait = self.own_wait.and_then(RecoveryWait::finite);
         if has_data || starts_gated {
             record.generations = vacant.generations.saturating_add(1);
         }
@@ -145,10 +158,11 @@ impl Protocol {
             return Some(format!(
                 "this instance cannot found a cluster, because its data directory has {} MiB free \
                  and needs {} MiB: free some space, or replace the instance",
-                free_bytes >> 20,
-                needed_bytes.div_ceil(1 << 20)
+                free_bytes / MIB,
+                needed_bytes.div_ceil(MIB)
             ));
         }
+        // No operator is involved in these two cases, which have their own rules.
         if record.is_automatic_mark() || record.idle_wait().is_some() {
             return self.reason_not_to_recover(record, reading, facts);
         }
@@ -166,6 +180,8 @@ impl Protocol {
         let Some(wait) = record.wait else {
             return Some("the anchor's record has an endless wait: delete the record".to_owned());
         };
+        // The record may have been deleted under a running cluster, which must get time to write it
+        // again.
         if record.state == State::Blank {
             if let Some(seed) = facts.seed_with_data {
                 return Some(format!(
@@ -173,7 +189,7 @@ impl Protocol {
                      that cluster access to this anchor, or stop it, or remove the seed"
                 ));
             }
-            if self.found_at_once || reading.abandoned_for() >= with_drift(wait) {
+            if self.found_at_once || reading.unrenewed_for() >= with_drift(wait) {
                 return None;
             }
             return Some(format!(
@@ -223,7 +239,8 @@ impl Protocol {
     /// instance stopped then, the next ones would need a rescue.
     pub(super) fn may_have_won(&self) -> bool {
         let Some(intent) = self.intent else { return false };
-        // Every founding raises the zxid, which tells a rival's record from a stale one.
+        // Every founding raises the zxid. A record whose zxid has not risen since this instance's
+        // attempt may be a stale read, while a higher one that names another cluster is a rival's.
         self.register.record().is_none_or(|record| {
             let is_own = record.state == State::Founding && record.lineage() == Some(intent);
             is_own || record.zxid <= self.contested_zxid
@@ -234,7 +251,7 @@ impl Protocol {
     /// expired. `wait` is the wait of that record.
     fn lease_expiry(&self, record: &Record, wait: Duration, reading: &Reading) -> Duration {
         // A leader may have renewed leases for as long as it was heard.
-        let expiry = reading.since.max(self.leader_heard_at) + with_drift(wait);
+        let expiry = reading.renewal_seen_at.max(self.leader_heard_at) + with_drift(wait);
         match self.closed_until {
             // A closed cluster stays closed, so an earlier reading still counts.
             Some((closed, until))
@@ -248,12 +265,13 @@ impl Protocol {
 
     /// Writes the remaining part of its wait to a closed record. Otherwise an application that
     /// gives up its start after less than that wait would begin anew after each restart.
-    fn count_down(&mut self, record: &Record, facts: &Facts<'_>) {
+    fn shorten_closed_wait(&mut self, record: &Record, facts: &Facts<'_>) {
         let (State::Closed, Some(lineage), Some(wait)) =
             (record.state, record.lineage(), record.wait)
         else {
             return;
         };
+        // A leader may still be renewing leases, so the earlier reading no longer counts.
         if facts.leader_of(Some(lineage)).is_some() {
             self.closed_until = None;
             return;
@@ -263,6 +281,7 @@ impl Protocol {
         self.closed_until = Some((lineage, expiry));
 
         let remaining = round_up_to_seconds(expiry.saturating_sub(facts.now));
+        // A write must save a whole interval, which limits their number.
         if remaining + RENEWAL_INTERVAL <= wait {
             // The shorter wait counts from this write, so the write must be a new renewal.
             self.register.replace(Record { wait: Some(remaining), ..record.clone() });
@@ -270,6 +289,7 @@ impl Protocol {
     }
 }
 
+const MIB: u64 = 1 << 20;
 /// The time that a founder gets for its first renewal once its node leads: a read and a write at
 /// their timeouts.
 const FIRST_RENEWAL_MAX: Duration = CALL_TIMEOUT.saturating_mul(2);

@@ -3,6 +3,11 @@
 //!
 //! Invariant: the node is suspended from before the first write with the line `idle`, until a write
 //! without that line has succeeded. No other member leads before such a write either.
+//!
+//! The *record* is the content of the external anchor, and *the line* is its line `idle`, which has
+//! that short wait. A *successor* is an instance that can take over the tree. Once it is the second
+//! voter, it can *claim* the record's *offer*, which lets one of two voters go on alone
+//! (docs/design/tie-break.md).
 
 use std::time::Duration;
 
@@ -22,7 +27,7 @@ use crate::{
     release::Release,
 };
 
-/// The state of the local node.
+/// The progress of the local node's suspension. The states are listed in their usual order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Idling {
     #[default]
@@ -34,7 +39,7 @@ pub(super) enum Idling {
     /// The node is still suspended, and may promote a successor. That one can then claim the offer
     /// and serve, so the line `idle` must not return once it has gone.
     Pairing { longest_ttl: Duration },
-    /// The line is no longer needed, but the record may still have it.
+    /// The line is no longer needed, but the record may still have it, so the node stays suspended.
     Resuming,
 }
 
@@ -44,6 +49,7 @@ impl Protocol {
     pub(in crate::member) fn set_suspended(&mut self, longest_ttl: Duration) {
         if self.idling == Idling::Suspending {
             self.idling = Idling::Idle { longest_ttl };
+            // Each write needs a read first, and the line should be written at once.
             self.register.read_now();
         }
     }
@@ -58,8 +64,8 @@ impl Protocol {
         self.idled_at.is_some_and(|at| now < at + POLL_INTERVAL)
     }
 
-    /// Dates the suspension, and forgets that of a node that has stopped.
-    pub(super) fn follow_idling(&mut self, facts: &Facts<'_>) {
+    /// Notes the last time of the suspension, and forgets that of a node that has stopped.
+    pub(super) fn track_idling(&mut self, facts: &Facts<'_>) {
         if self.is_idling() {
             self.idled_at = Some(facts.now);
         }
@@ -70,9 +76,9 @@ impl Protocol {
 
     /// Begins the suspension if this member is the last voter, and waits for a successor.
     pub(super) fn begin_idling(&mut self, member: &MemberFacts<'_>) {
-        // Without the anchor, the node could not resume for a successor. An earlier release would
-        // resume after a restart without a write.
-        let may_idle = !self.has_error() && member.status.release >= Release::V0_8;
+        // Without the anchor, the node could not resume for a successor. After a downgrade, a
+        // release before 0.8 would resume on this store without removing the line.
+        let may_idle = !self.is_anchor_failing() && member.status.release >= Release::V0_8;
         let waits = self.departure.is_some()
             && member.is_last_voter
             && member.successor != Successor::CaughtUp;
@@ -106,6 +112,8 @@ impl Protocol {
                 None
             }
             Idling::Resuming if !self.has_ended_idling(now) => None,
+            // No record can have the line: either a successor has caught up before the first write,
+            // or this member's own write has removed it.
             Idling::Suspending | Idling::Resuming => {
                 self.idling = Idling::Serving;
                 Some(Step::Unsuspend)
@@ -119,7 +127,8 @@ impl Protocol {
         record.idle_voter = record.idle.map(|_| status.id);
     }
 
-    /// Returns the wait for that line, if this member can vouch that its cluster serves nothing.
+    /// Returns the wait for the line, or `None` unless this member can vouch that its cluster
+    /// serves nothing.
     fn idle_wait(&self, status: &Status) -> Option<Duration> {
         let longest_ttl = match self.idling {
             Idling::Idle { longest_ttl } => longest_ttl,
@@ -127,7 +136,8 @@ impl Protocol {
             _ => return None,
         };
         // The tree must not be given up while this instance lives, even by a successor that cannot
-        // hear it yet. The wait therefore outlasts the time between two renewals.
+        // hear it yet. The wait therefore outlasts the time between two renewals: a read and a
+        // write, and two polls.
         let between_renewals = 2 * (POLL_INTERVAL + self.register.call_time());
         if Mutant::IdlesUnderLease.active() {
             return Some(round_up_to_seconds(between_renewals));
@@ -147,9 +157,9 @@ impl Protocol {
     /// Returns whether no instance can found a cluster any longer because this one was idle.
     fn has_ended_idling(&self, now: Duration) -> bool {
         // Only its own write shows this member that no earlier one is still on its way.
-        let is_latest = self.register.reading().is_some_and(|last| last.is_latest(now));
+        let is_just_written = self.register.reading().is_some_and(|last| last.is_just_written(now));
         let is_serving = |record: &Record| record.state == State::Running && record.idle.is_none();
-        (is_latest && self.register.record().is_some_and(is_serving))
+        (is_just_written && self.register.record().is_some_and(is_serving))
             || Mutant::ResumesWhileIdle.active()
     }
 }
@@ -162,7 +172,7 @@ impl Protocol {
         let Some(record) = &reading.record else { return false };
         let Some(wait) = record.idle_wait() else { return false };
         !self.is_idling()
-            && reading.abandoned_for() >= with_drift(wait)
+            && reading.unrenewed_for() >= with_drift(wait)
             && facts.leader_of(record.lineage()).is_none()
     }
 }
@@ -170,6 +180,7 @@ impl Protocol {
 /// Returns whether `record` relies on the suspension of the member `id` of the cluster `lineage`.
 /// No other member can lead without that one, so any other may restart under an idle record.
 pub(super) fn is_idle_by(record: &Record, lineage: Lineage, id: Option<NodeId>) -> bool {
+    // A line that names no voter may be that of any member.
     let is_other_member = record.idle_voter.is_some() && record.idle_voter != id;
     record.idle.is_some() && record.lineage() == Some(lineage) && !is_other_member
 }

@@ -3,6 +3,11 @@
 //!
 //! At a slow anchor, that write would either lose against every renewal, or win and cost the leader
 //! its permit. The cluster therefore names the processes that may write, and waits for them.
+//!
+//! The *record* is the content of the external anchor, and a *call* is one read or write of it. The
+//! cluster *renews* the record at intervals, and with automatic recovery its leader serves only on
+//! the *permit* that each renewal gives it. A new process *applies* by writing its random *nonce*
+//! to the record, as proof that it has the cluster's anchor.
 
 use std::time::Duration;
 
@@ -24,7 +29,7 @@ impl Protocol {
     /// Returns the time that the calls of this process take, if it asks for an invitation.
     pub(in crate::member) fn asks_for_invitation(&self) -> Option<Duration> {
         // The renewals would pause in vain for a process that cannot write.
-        if self.wants_to_apply && !self.has_error() {
+        if self.wants_to_apply && !self.is_anchor_failing() {
             Some(self.register.call_time())
         } else {
             None
@@ -36,18 +41,21 @@ impl Protocol {
         let Some(record) = &reading.record else { return false };
         let is_welcome = match &record.invitation {
             Some(invitation) => invitation.nonces.contains(&self.nonce),
-            // Only a cluster with the rules of 0.8 has an offer, and is certain to invite. If its
-            // anchor has just become slow, it needs a write of its own to say so.
+            // A record with an offer for tie-breaks is that of a cluster on release 0.8 or later,
+            // which is certain to invite. A slow process waits for that, because an anchor that has
+            // just become slow needs a write of the cluster to say so.
             None => record.offer.is_none() || self.register.call_time() <= FAST_CALL_MAX,
         };
-        // A leader that has lost the anchor invites nobody, but its followers can admit a process.
-        is_welcome || reading.abandoned_for() >= self.overdue_after(record)
+        // A leader that has lost the anchor invites no process, but its followers can still admit
+        // one.
+        is_welcome || reading.unrenewed_for() >= self.overdue_after(record)
     }
 
     /// Returns the time after which the next renewal of `record` is overdue, even if it has lost a
     /// race.
     pub(super) fn overdue_after(&self, record: &Record) -> Duration {
         let pause = record.invitation.as_ref().map_or(Duration::ZERO, |known| known.pause);
+        // The four calls are a read and a write, and both again after a lost race.
         OVERDUE + pause + 4 * self.register.call_time()
     }
 
@@ -68,17 +76,19 @@ impl Protocol {
         status: &Status,
         facts: &Facts<'_>,
     ) -> Option<Invitation> {
-        // Under earlier rules, a permit is too short for a pause.
+        // Before the upgrade to release 0.8, a permit cannot be lengthened for a pause.
         if status.recovery.is_some() && status.release < Release::V0_8 {
             return None;
         }
         let (nonces, call_time) = self.processes_to_invite(facts);
         if nonces.is_empty() {
-            // At a fast anchor, a lost race costs the leader nothing, so a process need not ask.
+            // An invitation without names makes new processes ask first. At a fast anchor they need
+            // not, because a lost race costs the leader nothing.
             let is_slow = call_time > FAST_CALL_MAX;
             return if is_slow { Some(Invitation { pause: Duration::ZERO, nonces }) } else { None };
         }
-        // All of them first finish a call or a wait. Then one wins each round of two calls.
+        // All invited processes first finish a call or a poll interval. Then one of them wins each
+        // round of a read and a write.
         let round = 2 * call_time + ROUND_DELAY;
         let pause = call_time + super::POLL_INTERVAL + round * nonces.len() as u32;
         Some(Invitation { pause: round_up_to_seconds(pause).min(PAUSE_MAX), nonces })
@@ -96,6 +106,7 @@ impl Protocol {
             };
             if !self.lists_applicant(peer.nonce) && nonces.len() < INVITED_MAX {
                 nonces.push(peer.nonce);
+                // The time comes from a peer, and no real call takes longer than its timeout.
                 call_time = call_time.max(time.min(CALL_TIMEOUT));
             }
         }
@@ -111,16 +122,17 @@ impl Protocol {
     }
 
     /// Returns whether the next renewal should wait for an invited process.
-    pub(super) fn leaves_room(&self, facts: &Facts<'_>) -> bool {
+    pub(super) fn waits_for_invited(&self, facts: &Facts<'_>) -> bool {
         let Some(reading) = self.register.reading() else { return false };
-        // A mark copies the invitation, and must be cancelled at once.
+        // A record that was marked for a recovery still has the invitation, but must be renewed at
+        // once.
         let Some(Record { state: State::Running, invitation: Some(invitation), .. }) =
             &reading.record
         else {
             return false;
         };
         !invitation.nonces.is_empty()
-            && facts.now < reading.since + invitation.pause
+            && facts.now < reading.renewal_seen_at + invitation.pause
             && !Mutant::NeverMakesRoom.active()
     }
 }

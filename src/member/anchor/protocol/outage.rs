@@ -1,5 +1,11 @@
 //! The voters as a stand-in for the anchor: the wait that a voter counts from its last promise, and
 //! the reports on how long an outage or a recovery can last (docs/design/outage.md).
+//!
+//! With automatic recovery, a cluster is replaced once the *record* in its external anchor has not
+//! been renewed for a *wait*. The first step is a *mark* in that record. To outlast an outage of
+//! the anchor, the leader writes a long wait, and *lists* its voters with the usual short one. It
+//! can then go on serving while each listed voter keeps *promising* not to mark the record within
+//! that short wait.
 
 use std::time::Duration;
 
@@ -17,22 +23,24 @@ use crate::{
     node::Status,
 };
 
-/// The state of these rules in one process.
+/// One process's state for outages of the anchor.
 #[derive(Debug)]
 pub(super) struct Outages {
     /// The longest outage that the cluster should outlast while this instance leads.
-    pub(super) option: Option<Duration>,
+    pub(super) own_outage: Option<Duration>,
     last_promise: Option<LastPromise>,
-    /// The wait that applies to this instance, while a recovery is possible.
-    recovery_wait: Option<Duration>,
+    /// The wait that applies to this instance, long or short, while a recovery is possible.
+    applicable_wait: Option<Duration>,
+    /// The time at which this instance expects to recover the cluster.
     recovery_time: AnnouncedTime,
+    /// The time at which this leader expects to stop serving.
     pause_time: AnnouncedTime,
 }
 
 /// The last promise of the local node.
 #[derive(Clone, Copy, Debug)]
 struct LastPromise {
-    /// The boot nonce of the node, and the number of its promises.
+    /// Identifies the promise by the boot nonce of the node, and the number of its promises.
     id: (u64, u64),
     /// The time at which a status first showed that promise, which is after the node has made it.
     seen_at: Duration,
@@ -43,11 +51,11 @@ struct LastPromise {
 struct AnnouncedTime(Option<Duration>);
 
 impl Outages {
-    pub(super) fn new(option: Option<Duration>) -> Self {
+    pub(super) fn new(own_outage: Option<Duration>) -> Self {
         Self {
-            option,
+            own_outage,
             last_promise: None,
-            recovery_wait: None,
+            applicable_wait: None,
             recovery_time: AnnouncedTime::default(),
             pause_time: AnnouncedTime::default(),
         }
@@ -57,7 +65,7 @@ impl Outages {
 impl Protocol {
     /// Notes whether the node has made a promise since the last turn. A new node counts as if it
     /// had, because its predecessor may have.
-    pub(super) fn follow_promises(&mut self, facts: &Facts<'_>) {
+    pub(super) fn track_promises(&mut self, facts: &Facts<'_>) {
         let Standing::Member(member) = &facts.standing else { return };
         let Some(permit) = member.status.permit else { return };
         let id = (member.status.incarnation.boot.nonce, permit.promises);
@@ -78,25 +86,25 @@ impl Protocol {
             return None;
         }
         // The node may have made a promise since its status, so only the time until then counts.
-        let start = self.outages.last_promise?.seen_at.max(reading.since);
+        let start = self.outages.last_promise?.seen_at.max(reading.renewal_seen_at);
         let silence = member.status.permit?.as_of.saturating_sub(start);
-        Some((listed.wait, silence.min(reading.abandoned_for())))
+        Some((listed.wait, silence.min(reading.unrenewed_for())))
     }
 
-    /// Works out when this instance would recover the cluster, should nobody renew the record.
+    /// Works out when this instance would recover the cluster if the record is not renewed.
     pub(super) fn estimate_recovery(&mut self, facts: &Facts<'_>) {
         let Some((wait, until_mark)) = self.time_until_mark(facts) else {
-            self.outages.recovery_wait = None;
+            self.outages.applicable_wait = None;
             return;
         };
-        self.outages.recovery_wait = Some(wait);
+        self.outages.applicable_wait = Some(wait);
         let wall = self.register.activity.wall();
         self.outages.recovery_time.update(wall, until_mark + with_drift(MARK_WAIT));
     }
 
     /// Says when a recovery follows, or returns `None` if the cluster needs a rescue.
     pub(in crate::member) fn describe_recovery(&self) -> Option<String> {
-        let wait = self.outages.recovery_wait?;
+        let wait = self.outages.applicable_wait?;
         let mut text = format!(
             "a recovery follows once the record has not been renewed for {wait:?}{}",
             self.outages.recovery_time.describe(", at about ")
@@ -117,6 +125,8 @@ impl Protocol {
         let Standing::Member(member) = &facts.standing else { return None };
         let Status { permit, waiting, .. } = member.status;
         let end = permit.as_ref()?.extendable_until?;
+        // Promises matter only after the permit of the last renewal, and before the end of its
+        // extensions. A node that waits has stopped serving already.
         if facts.now < self.renewals.renewed_until()? || facts.now >= end || waiting.is_some() {
             return None;
         }

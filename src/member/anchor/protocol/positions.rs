@@ -1,8 +1,13 @@
 //! The positions of the schedules in the records that this instance writes
 //! (docs/design/schedules.md, "A lost tree").
 //!
-//! A member takes them from its tree. Any other write copies those of the record that it replaces,
-//! and never of an earlier one: a release that drops them may have run the schedules since.
+//! The *record* is the content of the external anchor, and outlives the tree of a cluster. It
+//! carries the *position* of each schedule, which says how far that has run, and has a limited
+//! number of *places* for them. A *lineage* identifies one cluster from its founding on.
+//!
+//! A member takes the positions from a *survey* of its tree. Any other write copies those of the
+//! record that it replaces, and never of an earlier one: a release that drops them may have run the
+//! schedules since.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +24,7 @@ impl Protocol {
     }
 
     /// Returns the keys of the schedules that have a place in the record.
-    pub(in crate::member) fn placed_schedules(&self) -> BTreeSet<u64> {
+    pub(in crate::member) fn recorded_schedules(&self) -> BTreeSet<u64> {
         let positions = self.register.record().map_or(&[][..], |record| &record.positions);
         positions.iter().map(|position| position.key).collect_set()
     }
@@ -29,7 +34,8 @@ impl Protocol {
         let lineage = own.lineage().expect("a member's cluster has a lineage");
         let record = self.register.record().filter(|record| record.lineage() == Some(lineage));
         match (self.survey_of(lineage), record) {
-            // A member that lags must not put the schedules back. An idle one has the final state.
+            // A member that lags must not put the schedules back. But a last voter that has stopped
+            // serving, and writes the line `idle`, has the final state.
             (Some(survey), Some(record))
                 if survey.zxid.as_u64() < record.zxid && own.idle.is_none() =>
             {
@@ -42,7 +48,10 @@ impl Protocol {
     }
 
     /// Returns a warning if schedules of the cluster `lineage` have no place in the record.
-    pub(in crate::member) fn warning_of_places(&self, lineage: Lineage) -> Option<String> {
+    pub(in crate::member) fn unrecorded_schedules_warning(
+        &self,
+        lineage: Lineage,
+    ) -> Option<String> {
         let count = self.survey_of(lineage)?.without_place;
         if count == 0 {
             return None;

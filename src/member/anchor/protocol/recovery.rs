@@ -1,8 +1,14 @@
 //! The replacement of a cluster whose leader has stopped renewing the record
 //! (docs/design/recovery.md, "The rules").
 //!
-//! Any instance may mark such a record, and the one with the best data then founds the next
-//! cluster. Both steps obey the wait in the record, whatever the option of the instance is.
+//! The *record* is the content of the external anchor. A cluster with automatic recovery has a
+//! replicated *cluster wait*, and its leader serves only on a *permit* from a recent renewal. If
+//! renewals stop, any instance may *mark* the record as rescuing, shortly before that wait has
+//! passed. The instance with the best *rank*, which is the most recent data, then founds the next
+//! cluster. Both steps obey the wait in the record, whatever the instance's own wait is.
+//!
+//! An *idle* record, whose last voter has stopped serving, is replaced in the same way without a
+//! mark.
 
 use std::time::Duration;
 
@@ -32,7 +38,7 @@ impl Protocol {
         self.is_recovering
     }
 
-    /// Decides for a member whose cluster `own` has a setting, or is about to get one. Returns
+    /// Decides for a member whose cluster `own` has a cluster wait, or is about to get one. Returns
     /// `None` where the rules for all clusters with an anchor apply.
     pub(super) fn decide_with_recovery(
         &mut self,
@@ -42,7 +48,7 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<Decision> {
         let status = member.status;
-        let leads = self.renewals.is_active();
+        let leads = self.renewals.has_tenure();
         match relation {
             Relation::Current | Relation::Rescuing if leads => {
                 Some(self.renew_for_permit(own.clone(), status, facts))
@@ -53,8 +59,9 @@ impl Protocol {
                 self.mark_if_abandoned(facts);
                 Some(Decision::default())
             }
-            // A rescue waits only for leases, and a leader that cannot see it may have minutes of
-            // its permit left. This member does not know how many, so it writes an endless wait.
+            // A follower cancels an operator's mark. That rescue waits only for leases, and a
+            // leader that cannot see it may have minutes of its permit left. This member does not
+            // know how many, so it writes an endless wait.
             Relation::Rescuing
                 if status.working_leader().is_some()
                     && !self.is_marked()
@@ -75,10 +82,14 @@ impl Protocol {
 
     /// Marks the record if its cluster has not renewed it for all but the last part of its wait.
     pub(super) fn mark_if_abandoned(&mut self, facts: &Facts<'_>) {
-        let Some((_, Duration::ZERO)) = self.time_until_mark(facts) else { return };
+        let is_due = self.time_until_mark(facts).is_some_and(|(_, remaining)| remaining.is_zero());
+        if !is_due {
+            return;
+        }
         let Some(record) = self.register.record() else { return };
-        // This instance could not found beside that leader. If the record is a copy from another
-        // environment, it must also stay as it is, so that the instance can name that cause.
+        // An instance without data could not found beside a leader that it hears. If the record is
+        // a copy from another environment, it must also stay as it is, so that the instance can
+        // name that cause.
         if self.own_rank(record, facts).is_none() && facts.leader_of(record.lineage()).is_some() {
             return;
         }
@@ -97,20 +108,22 @@ impl Protocol {
         let reading = self.register.reading()?;
         let mut wait = reading.record.as_ref()?.recovery_wait()?;
         if Mutant::MarksByOwnOption.active() {
-            wait = self.recover_after.and_then(RecoveryWait::finite).unwrap_or(wait);
+            wait = self.own_wait.and_then(RecoveryWait::finite).unwrap_or(wait);
         }
         let remaining = |wait: Duration, passed: Duration| {
+            // The mark's own wait is the last part of the whole. The 2 % cover the drift of clocks.
             let silence = wait - MARK_WAIT;
             (silence + silence / 50).saturating_sub(passed)
         };
-        let for_anybody = remaining(wait, reading.abandoned_for());
+        let for_any_instance = remaining(wait, reading.unrenewed_for());
+        // A cluster that outlasts outages of its anchor gives its own voters a shorter wait.
         if let Some((short_wait, passed)) = self.wait_as_voter(reading, facts) {
             let for_voter = remaining(short_wait, passed);
-            if for_voter < for_anybody {
+            if for_voter < for_any_instance {
                 return Some((short_wait, for_voter));
             }
         }
-        Some((wait, for_anybody))
+        Some((wait, for_any_instance))
     }
 
     /// Notes whether an instance answers from which a recovery should continue instead.
@@ -142,12 +155,16 @@ impl Protocol {
         }
         // Only time in which the anchor has worked counts. After an outage, the leader and the best
         // survivor would otherwise lose a race against whichever instance reconnects first.
-        let marked_for = reading.abandoned_for();
+        let marked_for = reading.unrenewed_for();
 
-        // The probes are out of date after a short pause of this process, hence the earlier turns.
-        // An idle leader shows by its renewals that it lives, so it needs no such margin.
-        let memory = if record.idle_wait().is_some() { super::POLL_INTERVAL } else { wait };
-        let hears_better_data = self.better_data_heard_at.is_some_and(|at| facts.now < at + memory);
+        // The probes are out of date after a short pause of this process, so better data counts for
+        // a while after it was heard. An idle leader shows by its renewals that it lives, so it
+        // needs no such margin.
+        let remembered_for = if record.idle_wait().is_some() { super::POLL_INTERVAL } else { wait };
+        let hears_better_data =
+            self.better_data_heard_at.is_some_and(|at| facts.now < at + remembered_for);
+        // A survivor defers to better data only for a limited time. An instance without data defers
+        // for as long as any data answers, because it would lose the whole tree.
         let defers = if has_data || Mutant::EmptyStopsDeferring.active() {
             let is_patient = marked_for < wait + DEFERENCE || Mutant::DefersForever.active();
             hears_better_data && is_patient && !Mutant::NeverDefers.active()
@@ -179,15 +196,16 @@ impl Protocol {
         None
     }
 
-    /// Decides for a member under a setting whose anchor names an unrelated cluster. That may be a
-    /// distant successor, because a record lists only the latest predecessors.
+    /// Decides for a member with a cluster wait whose anchor names an unrelated cluster. That may
+    /// be a distant successor, because a record lists only the latest predecessors.
     fn decide_beside_unrelated_record(
         &mut self,
         own: &Record,
         member: &MemberFacts<'_>,
         facts: &Facts<'_>,
     ) -> Decision {
-        // Every founding raises the zxid, so a lower one may come from a stale read.
+        // Every founding raises the zxid, so a higher one is a successor's. A lower one may come
+        // from a stale read.
         if self.register.record().is_some_and(|record| record.zxid > own.zxid) {
             return Decision::step(Step::Retire);
         }
@@ -195,7 +213,7 @@ impl Protocol {
             if self.joinable_cluster(None, facts).is_some() {
                 return Decision::step(Step::Retire);
             }
-            self.enter_in_record(true, facts);
+            self.apply_for_admission(facts);
         }
         Decision { warning: Some(self.split_brain_message()), ..Decision::default() }
     }

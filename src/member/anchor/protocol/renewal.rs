@@ -3,6 +3,12 @@
 //!
 //! A renewal has four steps: a read of the record, a [`PermitRequest`] from the node, a write, and
 //! the return of that request as granted.
+//!
+//! The *record* is the content of the external anchor, and a *call* is one read or write of it. A
+//! *permit* lets the leader serve for a limited time after a renewal. It follows from the
+//! replicated *cluster wait*, after which other instances may replace a cluster that does not
+//! renew. A leader sets that to its *own wait*. During an outage of the anchor, the voters that the
+//! record *lists* can *extend* a permit (docs/design/outage.md).
 
 use std::time::Duration;
 
@@ -25,7 +31,7 @@ use crate::{
 /// The progress of the renewals.
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
-    /// `Some` while the node leads, and has a setting or is about to propose one.
+    /// `Some` while the node leads, and has a cluster wait or is about to propose one.
     tenure: Option<Tenure>,
     /// The request that the node has issued since the last turn.
     request: Option<PermitRequest>,
@@ -35,9 +41,10 @@ pub(super) struct Renewals {
     granted: Option<PermitRequest>,
 }
 
-/// The time in which a node leads in one term and under one setting. No permit outlasts it.
+/// The time in which a node leads in one term and under one cluster wait. No permit outlasts it.
 #[derive(Clone, Copy, Debug)]
 struct Tenure {
+    /// The cluster, the Raft term and the cluster wait.
     id: (Lineage, u64, Option<RecoverySetting>),
     began_at: Duration,
     first_renewed_at: Option<Duration>,
@@ -47,7 +54,8 @@ struct Tenure {
     reported_until: Option<Duration>,
     /// Whether the record lists the voters, and another member has got a vote since.
     has_unlisted_voter: bool,
-    /// The last time at which the record had no commit, so that a later leader may have written it.
+    /// The last time at which the record had no commit. Release 0.7 writes none, so a later leader
+    /// may have written that record without this one being able to tell.
     doubted_at: Option<Duration>,
 }
 
@@ -96,8 +104,8 @@ impl Renewals {
         self.request.as_ref().is_some_and(|request| request.started_empty)
     }
 
-    /// Returns whether this instance renews the record for permits.
-    pub(super) fn is_active(&self) -> bool {
+    /// Returns whether this instance leads, and renews the record for permits.
+    pub(super) fn has_tenure(&self) -> bool {
         self.tenure.is_some()
     }
 }
@@ -110,21 +118,23 @@ impl Protocol {
 
     /// Returns the time since which this leader should hand over to a voter that can use the
     /// anchor, if that time has come.
-    pub(in crate::member) fn hands_over_since(&self, now: Duration) -> Option<Duration> {
+    pub(in crate::member) fn handover_due_since(&self, now: Duration) -> Option<Duration> {
         let tenure = self.renewals.tenure?;
-        let (_, _, setting) = tenure.id;
+        let (_, _, cluster_wait) = tenure.id;
         let has_trouble = self.register.error().is_some() || self.is_anchor_too_slow();
-        if setting.is_none() || !has_trouble || Mutant::NeverHandsOver.active() {
+        if cluster_wait.is_none() || !has_trouble || Mutant::NeverHandsOver.active() {
             return None;
         }
-        // The successor cannot extend the permit. If the anchor turns out to fail for it too, an
-        // earlier handover would have stopped the cluster early.
+        // The handover waits until the permit is about to end, because the next leader cannot
+        // extend that permit. If the anchor turns out to fail for it too, an earlier handover would
+        // have stopped the cluster early.
         let mut permit_until = tenure.permit_until().unwrap_or_default();
         // An unlisted voter could not recover the cluster soon. Another voter that can still read
         // the record can probably also list it, so the handover does not wait for the extensions.
         if tenure.has_unlisted_voter && self.register.cannot_read() {
             permit_until = tenure.renewed_until.unwrap_or(permit_until);
         }
+        // A new leader first gets time for a renewal of its own, or the leadership would circle.
         let since = permit_until.saturating_sub(HANDOVER_TIME).max(tenure.began_at + HANDOVER_TIME);
         if now >= since { Some(since) } else { None }
     }
@@ -140,11 +150,11 @@ impl Protocol {
         // The node's status shows the pause until the permit has reached the node. A renewal that
         // has just succeeded must not turn that into a warning about the anchor.
         let is_under_way = tenure.first_renewed_at.is_none_or(|at| now < at + PERMIT_INTERVAL);
-        is_under_way && !self.has_error()
+        is_under_way && !self.is_anchor_failing()
     }
 
     /// Returns whether the last call to the anchor has failed.
-    pub(in crate::member) fn has_error(&self) -> bool {
+    pub(in crate::member) fn is_anchor_failing(&self) -> bool {
         self.register.error().is_some()
     }
 
@@ -153,15 +163,17 @@ impl Protocol {
         if status.recovery.is_none() {
             return false;
         }
+        // Three intervals allow for one missed renewal, and for the delay of this member's own
+        // read.
         let is_renewed = self
             .register
             .reading()
-            .is_some_and(|reading| now < reading.since + 3 * PERMIT_INTERVAL);
+            .is_some_and(|reading| now < reading.renewal_seen_at + 3 * PERMIT_INTERVAL);
         !is_renewed || self.is_marked()
     }
 
     /// Begins or ends a tenure. A new one starts with a renewal at once, because clients wait.
-    pub(super) fn follow_leadership(&mut self, facts: &Facts<'_>) {
+    pub(super) fn track_leadership(&mut self, facts: &Facts<'_>) {
         let status = match &facts.standing {
             Standing::Member(member) if self.needs_permits(member.status) => member.status,
             _ => {
@@ -206,11 +218,13 @@ impl Protocol {
             Some(request) if Some(request.lineage) == own.lineage() => request.clone(),
             _ => return self.ask_for_request(status, facts),
         };
-        // A process that has asked since would be invited without a reserve for its write.
+        // A process has asked for an invitation since this request was issued. The permit would be
+        // too short for the pause in which that process writes.
         if request.needs.permit_time < self.permit_needs(status, facts).permit_time {
             return self.ask_for_request(status, facts);
         }
-        // The permit of a later leader rests on the waits and the voters that it has written.
+        // A deposed leader must not write: the permit of a later leader rests on the waits and the
+        // voters that this later leader has written.
         let is_deposed = request.term() < self.register.latest_commit(request.lineage).term;
         if is_deposed && !Mutant::DeposedLeaderRenews.active() {
             // A store that was rolled back may lead for good, and the cluster must then recover.
@@ -223,14 +237,16 @@ impl Protocol {
         own.commit = request.commit;
         own.wait = request.record_wait;
         own.listed.clone_from(&request.listed);
-        // This leader may have been deposed all the same, because release 0.7 drops the commit from
-        // the record. Its successor may then hold a longer permit.
+        // This leader may have been deposed all the same, if the record has had no commit since a
+        // quorum last confirmed it, or has a higher zxid. Its successor may then hold a longer
+        // permit, so the wait must not become shorter for any instance.
         let doubted_at = self.renewals.tenure.and_then(|tenure| tenure.doubted_at);
         let is_in_doubt = doubted_at.is_some() && request.confirmed_at <= doubted_at;
         if (is_in_doubt || own.zxid < record.zxid) && !Mutant::StaleLeaderLowersWait.active() {
             own.listed = None;
             own.wait = match (own.wait, record.wait) {
                 (Some(own), Some(recorded)) => Some(own.max(recorded)),
+                // `None` is an endless wait.
                 (None, _) | (_, None) => None,
             };
         }
@@ -242,11 +258,13 @@ impl Protocol {
 
     /// Begins a renewal if a read has just finished, unless there is time to wait for an applicant.
     fn ask_for_request(&mut self, status: &Status, facts: &Facts<'_>) -> Decision {
-        // The invitation may be that of the previous leader, whose permit was longer.
+        // The invitation may be that of the previous leader, whose permit was longer. The wait for
+        // it must leave time for this leader's write, and for a handover if that fails.
         let reserve = self.register.call_time() * (SUCCESSION_CALLS + 1) + HANDOVER_TIME;
         let permit_until = self.renewals.tenure.and_then(|tenure| tenure.permit_until());
         let has_time = permit_until.is_some_and(|until| facts.now + reserve < until);
-        if (has_time && self.leaves_room(facts)) || !self.register.postpone_write() {
+        // The node's request takes a turn, so the right to write must be kept until then.
+        if (has_time && self.waits_for_invited(facts)) || !self.register.postpone_write() {
             return Decision::default();
         }
         Decision::step(Step::RequestPermit(self.permit_needs(status, facts)))
@@ -260,14 +278,15 @@ impl Protocol {
         let call_time =
             if invited.is_empty() { self.register.repeated_call_time() } else { slowest };
         let mut permit_time = call_time * RENEWAL_CALLS + TURNS_TIME;
-        // A longer permit delays a recovery, so an instance that is alone does without this.
+        // The permit must also last through a handover. That delays a recovery, so an instance that
+        // is alone does without it.
         if status.members.len() > 1 || !facts.peers.is_empty() {
             permit_time += call_time * SUCCESSION_CALLS + HANDOVER_TIME;
         }
         if let Some(invitation) = self.invitation_for_renewal(status, facts) {
             permit_time += invitation.pause;
         }
-        let extended_time = match self.outages.option {
+        let extended_time = match self.outages.own_outage {
             Some(outage) => outage + permit_time.max(OUTAGE_MARGIN),
             None => Duration::ZERO,
         };
@@ -276,26 +295,29 @@ impl Protocol {
 
     /// Returns whether a permit of the usual length would end before the next one arrives.
     fn is_anchor_too_slow(&self) -> bool {
-        let Some(wait) = self.recover_after else { return false };
+        let Some(wait) = self.own_wait else { return false };
         self.register.call_time() * RENEWAL_CALLS > wait.permit_time()
     }
 
+    /// Returns whether the node leads a cluster that has automatic recovery, or in which it is
+    /// going to turn that on.
     fn needs_permits(&self, status: &Status) -> bool {
-        let turns_on = self.recover_after.is_some() && status.release >= Release::V0_7;
+        let turns_on = self.own_wait.is_some() && status.release >= Release::V0_7;
         // A leader that cannot commit renews nothing, so that its cluster can be replaced.
         status.working_leader() == Some(status.id) && (status.recovery.is_some() || turns_on)
     }
 }
 
-/// The interval at which a leader under a setting renews the record, and the other members read it.
-/// The shortest permit thereby outlasts one call that hangs, which the usual interval would not.
+/// The interval at which a leader with a cluster wait renews the record, and the other members read
+/// it. The shortest permit thereby outlasts one call that hangs, which the usual interval would
+/// not.
 pub(super) const PERMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time before the end of its permit at which a leader hands over. If the handover takes
 /// longer, requests wait, and there are 5 s more until a recovery begins.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 /// The calls for which a permit must last: its own write, the next read and the next write.
 const RENEWAL_CALLS: u32 = 3;
-/// The time between those calls.
+/// The time between those calls, which the controller's turns take.
 const TURNS_TIME: Duration = Duration::from_secs(1);
 /// The calls for which the rest of a permit must last if another voter inherits it: a read, a write
 /// that loses against the last one of the previous leader, and both again.

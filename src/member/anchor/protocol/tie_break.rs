@@ -3,6 +3,12 @@
 //!
 //! Every write is a compare-and-set, so an offer that is copied from the record that it replaces
 //! cannot lose its winner. No other write may contain an earlier offer.
+//!
+//! The *record* is the content of the external anchor. Two voters are no quorum without either of
+//! them, and a voter that has lost its *partner* is in a *tie*. The leader keeps an open *offer* in
+//! the record. A voter in a tie *claims* it by writing its boot nonce there, and the one whose
+//! write succeeds goes on alone. A *mark* in the record begins the replacement of the whole
+//! cluster.
 
 use std::time::Duration;
 
@@ -28,6 +34,7 @@ pub(super) struct Claims {
     /// The offer whose win has been passed to the node since the last tie began.
     reported_win: Option<OfferId>,
     /// The term in which this process has last won, unless another member has caught up since.
+    /// While it is set, the loser may have the only other copy of the tree.
     won_in_term: Option<u64>,
 }
 
@@ -47,13 +54,13 @@ impl Protocol {
     pub(in crate::member) fn can_break_ties(&self, status: &Status) -> bool {
         status.release >= Release::V0_8
             && matches!(self.recorded(status.lineage).offer, RecordedOffer::Open(_))
-            && !self.has_error()
+            && !self.is_anchor_failing()
     }
 
     /// Claims the offer if the node is in a tie, and passes a win to the node. Returns `None` where
     /// the other rules apply.
     pub(super) fn decide_in_tie(&mut self, status: &Status, facts: &Facts<'_>) -> Option<Decision> {
-        self.follow_tie(status, facts.now);
+        self.track_tie(status, facts.now);
         // Once the record is marked, a successor may be founded without regard to a winner's
         // leases.
         let record = self.record_of_running_cluster(status.lineage)?.clone();
@@ -65,36 +72,40 @@ impl Protocol {
 
         // Only its own write shows this member that no mark has followed the claim. It uses the win
         // even if the partner is back, because the partner can no longer use the offer.
-        let is_latest = self.register.reading().is_some_and(|last| last.is_latest(facts.now));
-        if offer.winner == Some(boot_nonce) && is_latest {
+        let is_just_written =
+            self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
+        if offer.winner == Some(boot_nonce) && is_just_written {
             self.claims.reported_win = Some(offer.id);
             self.claims.won_in_term = Some(status.term);
             return Some(Decision::step(Step::BreakTie { offer: offer.id, boot_nonce }));
         }
 
-        let (confirmed, since) = self.claims.tie?;
+        // The node may claim only the offer that both voters have confirmed in their log.
+        let (confirmed_offer, since) = self.claims.tie?;
         let is_taken = offer.winner.is_some_and(|winner| winner != boot_nonce);
-        if confirmed != offer.id || (is_taken && !Mutant::BothWin.active()) {
+        if confirmed_offer != offer.id || (is_taken && !Mutant::BothWin.active()) {
             return None;
         }
-        // The departure begins only after the sessions are closed, which needs the tie to be
-        // broken.
+        // A shutdown counts too: the departure begins only after the sessions are closed, which
+        // needs the tie to be broken.
         let is_leaving = self.departure.is_some() || self.register.activity.is_shutting_down();
         let is_unfit = is_leaving || status.disk.is_full;
-        // This voter may write at once, while its partner still has to finish a call and to read.
+        // A voter that would soon be lost too lets its partner claim first. It could write at once,
+        // while the partner may still have to finish a call and to read.
         let head_start = HEAD_START + 2 * self.register.call_time();
         if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
             // The claim is a renewal, so that a mark or a rescue begins its wait anew.
             let offer = Some(Offer { id: offer.id, winner: Some(boot_nonce) });
             let mut claim = Record { offer, ..record };
-            // The successor of an idle voter is not suspended, and serves as soon as it has won.
+            // This removes the line `idle` of a last voter that has stopped serving. Its successor
+            // is not suspended, and serves as soon as it has won.
             if !Mutant::WinnerStaysIdle.active() {
                 self.set_idle_line(&mut claim, status);
             }
             self.register.replace(claim);
         }
         // All requests wait, so a write that loses a race is repeated without the usual delay.
-        if !self.has_error() {
+        if !self.is_anchor_failing() {
             self.register.read_soon();
         }
         let warning = self.register.error().map(|error| {
@@ -119,6 +130,7 @@ impl Protocol {
 
     /// Explains why a member without a leader stays so, if the record shows that.
     pub(super) fn explain_exclusion(&self, status: &Status) -> Option<&'static str> {
+        // A log that ends before the record's latest commit gets no vote.
         let log_end = Commit { term: status.last_term, index: status.last_index };
         if log_end < self.register.latest_commit(status.lineage) {
             return Some(
@@ -136,6 +148,7 @@ impl Protocol {
     /// Returns the offer for a renewal of the record by the member with this `status`.
     pub(super) fn offer_for_renewal(&mut self, status: &Status) -> Option<Offer> {
         if self.must_make_offer(status) {
+            // In the unlikely case that the number is 0, the next renewal makes the offer.
             let id = OfferId::new(self.register.random_number())?;
             return Some(Offer { id, winner: None });
         }
@@ -151,7 +164,8 @@ impl Protocol {
         let leads = status.working_leader() == Some(status.id) && status.tie.is_none();
         // The write that ends a winner's offer must have a commit that its partner lacks.
         let has_committed = status.commit_term == status.term;
-        // A write in place of a missing record can take effect again after the next deletion.
+        // The record must exist: a write in place of a missing one can take effect again after the
+        // next deletion, and would reopen its offer.
         let lacks_offer = self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage)
                 && record.offer.is_none_or(|offer| offer.winner.is_some())
@@ -160,8 +174,9 @@ impl Protocol {
         leads && has_committed && lacks_offer && status.release >= Release::V0_8
     }
 
-    /// Notes the beginning or the end of a tie, and the end of the time as the only copy.
-    fn follow_tie(&mut self, status: &Status, now: Duration) {
+    /// Notes the beginning or the end of a tie, and forgets a win once another member has the tree
+    /// again.
+    fn track_tie(&mut self, status: &Status, now: Duration) {
         let is_after_win = self.claims.won_in_term.is_some_and(|term| status.term > term);
         let follows_other = status.leader.is_some_and(|leader| leader != status.id);
         if is_after_win && (follows_other || !status.synced.is_empty()) {
@@ -178,6 +193,7 @@ impl Protocol {
         }
     }
 
+    /// Returns the record if it describes the cluster `lineage`, and is neither marked nor closed.
     fn record_of_running_cluster(&self, lineage: Lineage) -> Option<&Record> {
         let record = self.register.record()?;
         let is_current = record.relation(&[lineage]) == Relation::Current;

@@ -77,8 +77,8 @@ fn the_protocol_reports_an_anchor_that_does_not_answer() {
 #[test]
 fn a_write_proves_for_five_seconds_that_the_record_is_current() {
     let register = after_write(Reply::Replaced(true));
-    assert!(register.reading().unwrap().is_latest(at(4)));
-    assert!(!register.reading().unwrap().is_latest(at(5)));
+    assert!(register.reading().unwrap().is_just_written(at(4)));
+    assert!(!register.reading().unwrap().is_just_written(at(5)));
 }
 
 #[test]
@@ -111,19 +111,19 @@ fn a_failed_write_is_reported_until_another_is_answered_or_none_is_needed() {
 
 #[test]
 fn a_record_does_not_count_as_abandoned_while_the_anchor_may_have_been_down() {
-    let abandoned_for = |register: &Register| register.reading().unwrap().abandoned_for();
+    let unrenewed_for = |register: &Register| register.reading().unwrap().unrenewed_for();
     let mut register = Register::new("a".to_owned(), NONCE);
     answer(&mut register, found(), at(0));
     answer(&mut register, found(), at(4));
-    assert_eq!(abandoned_for(&register), at(4));
+    assert_eq!(unrenewed_for(&register), at(4));
     answer(&mut register, found(), at(10));
-    assert_eq!(abandoned_for(&register), at(0), "the reads have paused");
+    assert_eq!(unrenewed_for(&register), at(0), "the reads have paused");
 
     answer(&mut register, found(), at(14));
     register.amend(record());
     answer(&mut register, Reply::Failed("read only".to_owned()), at(14));
     answer(&mut register, found(), at(15));
-    assert_eq!(abandoned_for(&register), at(1), "no member could write either");
+    assert_eq!(unrenewed_for(&register), at(1), "no member could write either");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_lost_race_at_a_slow_anchor_does_not_count_as_an_outage() {
         let call = register.next_call(Duration::ZERO, at(start)).unwrap();
         register.receive(call.number, reply, at(start + 3));
     }
-    assert_eq!(register.reading().unwrap().abandoned_for(), at(6));
+    assert_eq!(register.reading().unwrap().unrenewed_for(), at(6));
 }
 
 #[test]

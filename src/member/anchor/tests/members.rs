@@ -145,7 +145,7 @@ fn a_member_gives_way_to_an_unrelated_cluster_only_after_it_has_been_isolated() 
             voter.assert_waits_for("split brain");
             assert_eq!(voter.record().applicants, [NONCE]);
             assert!(voter.record().members.is_empty(), "it has no data of that cluster");
-            voter.protocol.set_proven(OTHER);
+            voter.protocol.set_proven_cluster(OTHER);
         }
         assert_eq!(voter.run(1), Some(Step::Retire));
     }

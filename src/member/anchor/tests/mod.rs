@@ -128,7 +128,7 @@ impl Instance {
     /// Gives the instance the data of the cluster `OLD`, which has ended in this `state`.
     fn keep_data(&mut self, state: State) {
         let kept = KeptData { record: Record::new(state, vec![OLD], 7), log_end: LOG_END };
-        self.protocol.set_saved(Some(kept), None);
+        self.protocol.set_anchor_files(Some(kept), None);
     }
 
     fn hear(&mut self, anchored: Anchored) {

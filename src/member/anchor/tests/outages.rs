@@ -100,13 +100,13 @@ fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_rep
         leader.protocol.set_permit_request(request);
         leader.run(1);
         assert_eq!(leader.permits, 1);
-        assert_eq!(leader.protocol.hands_over_since(seconds(60)), None, "its anchor works");
+        assert_eq!(leader.protocol.handover_due_since(seconds(60)), None, "its anchor works");
 
         leader.fails_reads = true;
         leader.report_permit().until = extended_until;
         leader.run(6);
-        assert_eq!(leader.protocol.hands_over_since(seconds(since - 1)), None);
-        assert_eq!(leader.protocol.hands_over_since(seconds(since)), Some(seconds(since)));
+        assert_eq!(leader.protocol.handover_due_since(seconds(since - 1)), None);
+        assert_eq!(leader.protocol.handover_due_since(seconds(since)), Some(seconds(since)));
     }
 }
 
@@ -158,7 +158,7 @@ fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_
         leader.run(1);
         leader.protocol.set_permit_request(request);
         leader.turn();
-        assert_eq!(leader.protocol.hands_over_since(seconds(60)), Some(seconds(since)));
+        assert_eq!(leader.protocol.handover_due_since(seconds(60)), Some(seconds(since)));
     }
 }
 

@@ -10,7 +10,7 @@ fn a_newcomer_joins_only_a_cluster_that_has_a_leader_and_has_found_it_in_the_anc
     assert_eq!(newcomer.record().applicants, [NONCE]);
     assert_eq!(newcomer.writes, 1);
 
-    newcomer.protocol.set_proven(OLD);
+    newcomer.protocol.set_proven_cluster(OLD);
     assert_eq!(newcomer.run(1), Some(Step::Join(OLD)));
     newcomer.peer = None;
     assert_eq!(newcomer.run(1), None);
@@ -76,7 +76,7 @@ fn a_joining_node_stops_when_it_leaves_or_its_cluster_has_ended() {
 fn a_founder_starts_its_node_only_after_a_write_of_its_own() {
     for is_stale in [false, true] {
         let mut founder = Instance::new(State::Founding, 0);
-        founder.protocol.set_saved(None, Some(OLD));
+        founder.protocol.set_anchor_files(None, Some(OLD));
         if is_stale {
             founder.stale_record = founder.record.clone();
             founder.record().lineages.insert(0, OTHER);
@@ -88,11 +88,11 @@ fn a_founder_starts_its_node_only_after_a_write_of_its_own() {
 #[test]
 fn a_lineage_is_never_founded_twice() {
     let mut running = Instance::new(State::Running, 0);
-    running.protocol.set_saved(None, Some(OLD));
+    running.protocol.set_anchor_files(None, Some(OLD));
     assert_eq!(running.run(3), None);
 
     let mut closed = Instance::new(State::Closed, 0);
-    closed.protocol.set_saved(None, Some(OLD));
+    closed.protocol.set_anchor_files(None, Some(OLD));
     assert!(closed.founds_within(1));
     assert_ne!(closed.record().lineages[0], OLD);
     assert_eq!(closed.record().lineages[1..], [OLD]);
@@ -112,7 +112,7 @@ fn the_intent_is_saved_with_the_first_write_and_not_before() {
 fn a_founder_that_leaves_stops_only_if_no_later_instance_would_wait_for_it() {
     for (state, stops) in [(State::Founding, false), (State::Running, true)] {
         let mut founder = Instance::new(state, 0);
-        founder.protocol.set_saved(None, Some(OLD));
+        founder.protocol.set_anchor_files(None, Some(OLD));
         founder.protocol.leave(Patience::DEFAULT, founder.now);
         assert_eq!(founder.run(1) == Some(Step::Stop), stops, "{state:?}");
     }

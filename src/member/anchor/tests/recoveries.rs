@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl Instance {
-    /// Returns a voter of a cluster with the shortest setting.
+    /// Returns a voter of a cluster with the shortest cluster wait.
     pub(super) fn under_setting(leader: u64) -> Self {
         let mut voter = Self::voter_with_leader(Some(leader));
         let wait = RecoveryWait::new(RecoveryWait::MIN).unwrap();

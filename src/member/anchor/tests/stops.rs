@@ -211,7 +211,7 @@ fn a_member_writes_its_own_positions_unless_those_of_the_record_are_newer() {
         }
         voter.run(1);
         assert_eq!(voter.record().positions, positions(key, false));
-        assert_eq!(voter.protocol.placed_schedules(), [key].into());
+        assert_eq!(voter.protocol.recorded_schedules(), [key].into());
     }
 
     let mut voter = Instance::voter_with_leader(Some(1));
@@ -219,10 +219,10 @@ fn a_member_writes_its_own_positions_unless_those_of_the_record_are_newer() {
     voter.record = None;
     voter.run(1);
     assert_eq!(voter.record().positions, positions(2, false));
-    assert_eq!(voter.protocol.warning_of_places(OLD), None);
+    assert_eq!(voter.protocol.unrecorded_schedules_warning(OLD), None);
     voter.protocol.set_survey(OLD, Survey { without_place: 3, ..Survey::default() });
-    assert!(voter.protocol.warning_of_places(OLD).unwrap().contains("another 3"));
-    assert_eq!(voter.protocol.warning_of_places(OTHER), None);
+    assert!(voter.protocol.unrecorded_schedules_warning(OLD).unwrap().contains("another 3"));
+    assert_eq!(voter.protocol.unrecorded_schedules_warning(OTHER), None);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_founder_that_answers_is_neither_marked_nor_replaced() {
 fn a_founder_says_that_it_is_at_work_only_while_it_can_go_on() {
     let mut founder = Instance::voter_with_leader(None);
     founder.record = Instance::new(State::Founding, 20).record;
-    founder.protocol.set_saved(None, Some(OLD));
+    founder.protocol.set_anchor_files(None, Some(OLD));
     founder.run(60);
     assert_eq!((founder.record().state, founder.protocol.founding()), (State::Founding, Some(OLD)));
     founder.member().status.disk.is_full = true;

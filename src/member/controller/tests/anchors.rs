@@ -120,7 +120,7 @@ fn a_voter_that_lags_is_replaced_although_it_responds_and_a_learner_is_kept() {
     cluster.status.synced = [id(2), id(4)].into();
     assert_eq!(cluster.next_change(5), None);
     cluster.turn();
-    assert_eq!(cluster.controller.changing(), Some(id(3)));
+    assert_eq!(cluster.controller.member_being_changed(), Some(id(3)));
 }
 
 #[test]

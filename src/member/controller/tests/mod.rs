@@ -18,7 +18,7 @@ use crate::{
     config::Config,
     id::{Boot, ClusterId, StoreId},
     member::introduction::{Introduction, LogPosition, PeerEntry, Stage},
-    node::{MemberEntry, Node, Restored},
+    node::{Conflict, MemberEntry, Node, Restored},
     tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
