@@ -100,7 +100,7 @@ pub use crate::task::Clock;
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
-/// use quorate::{CreateMode, node::Consistency};
+/// use quorate::{Consistency, CreateMode};
 /// let path = "/config".parse()?;
 /// client.create(&path, "v1", CreateMode::Persistent).wait()?;
 /// let (data, stat) = client.get(&path, Consistency::Linearizable).wait()?;
@@ -109,13 +109,32 @@ pub use crate::task::Clock;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Differences from `Service`
+///
+/// Most applications use a [`Service`](crate::service::Service), which is built on a client. Its
+/// writes are retried, and apply in order and at most once. Those of a client have no session, so a
+/// failure can leave their outcome unknown. Some methods also share a name but not a meaning:
+///
+/// | method | on `Client` | on `Service` |
+/// |---|---|---|
+/// | [`get`](Self::get) | fails on a missing znode | returns `None` |
+/// | [`list`](Self::list) | returns one page | returns all names |
+/// | [`create`](Self::create) | fails if the znode exists | returns `false` |
+/// | [`create`](Self::create) | fails without the parent | creates the parents |
+/// | [`delete`](Self::delete) | fails on a missing znode | succeeds |
+/// | [`delete_tree`](Self::delete_tree) | is atomic, up to a size limit | takes steps above it |
+///
+/// Each read of a client takes a [`Consistency`], while `get`, `list` and `scan` of a service are
+/// always linearizable.
 #[doc(alias("ZooKeeper", "CuratorFramework", "KV"))]
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
-    who: Identities,
+    /// The identities against which the ACLs of this handle's calls are checked.
+    identities: Identities,
     /// Set for a remote client, which stops when its last handle is dropped.
-    _count: Option<HandleCount>,
+    _handle_count: Option<HandleCount>,
 }
 
 /// A reference count of a remote client's handles.
@@ -138,6 +157,8 @@ impl Clone for HandleCount {
 
 impl Drop for HandleCount {
     fn drop(&mut self) {
+        // The thread that drops a handle may be about to end the process, and must then wait until
+        // the client has sent its last requests.
         #[cfg(feature = "tcp")]
         exit::install();
         let Some(handles) = &self.0.handles else { return };
@@ -150,9 +171,9 @@ impl Drop for HandleCount {
 }
 
 impl Client {
-    pub(crate) fn new(shared: Arc<Shared>, who: Identities) -> Self {
-        let _count = if shared.is_remote() { Some(HandleCount::new(&shared)) } else { None };
-        Self { shared, who, _count }
+    pub(crate) fn new(shared: Arc<Shared>, identities: Identities) -> Self {
+        let _handle_count = if shared.is_remote() { Some(HandleCount::new(&shared)) } else { None };
+        Self { shared, identities, _handle_count }
     }
 
     /// Returns a handle to the same node that has `identities` instead of this handle's.
@@ -177,18 +198,18 @@ impl Client {
     #[doc(alias("addAuthInfo", "add_auth"))]
     #[must_use]
     pub fn with_identities(&self, identities: Identities) -> Self {
-        Self { who: identities, ..self.clone() }
+        Self { identities, ..self.clone() }
     }
 
     /// Returns the identities that are used for this handle's ACL checks.
     pub fn identities(&self) -> &Identities {
-        &self.who
+        &self.identities
     }
 
     /// Submits a transaction without a session. Creating an ephemeral znode requires a [`Session`].
     #[doc(alias("multi", "transaction"))]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        let request = Request::Txn { identities: self.who.clone(), txn };
+        let request = Request::Txn { identities: self.identities.clone(), txn };
         self.request(written, |reply| Call::Submit { request, reply })
     }
 
@@ -199,7 +220,7 @@ impl Client {
     pub fn observe(&self, path: &Path) -> Observation {
         let cell = Arc::new(Stream::new());
         let id = self.next_id();
-        let who = self.who.clone();
+        let who = self.identities.clone();
         self.call(Call::Observe { id, who, path: path.clone(), cell: Arc::clone(&cell) });
         Observation::new(id, cell, Arc::clone(&self.shared.mailbox))
     }
@@ -213,13 +234,14 @@ impl Client {
         self.open_or_reopen_session(ttl, false)
     }
 
-    /// Opens a session. A full disk does not prevent one that replaces an unused session.
+    /// Opens a session. `is_reopening` is whether it replaces a session that was given up unused,
+    /// in which case a full disk does not prevent it.
     pub(crate) fn open_or_reopen_session(
         &self,
         ttl: Duration,
         is_reopening: bool,
     ) -> Completion<Session> {
-        let identities = self.who.clone();
+        let identities = self.identities.clone();
         self.request(identity, |promise| Call::Open {
             secret: None,
             is_reopening,
@@ -244,7 +266,7 @@ impl Client {
     /// session of that error, and a greater epoch. A remote client attaches its sessions after each
     /// failover, and a retry itself does so if an earlier handle may still be in use.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
-        let identities = self.who.clone();
+        let identities = self.identities.clone();
         self.request(identity, |promise| Call::Open {
             secret: Some(secret),
             is_reopening: false,
@@ -271,7 +293,7 @@ impl Client {
     /// ```
     #[doc(alias = "resume_session")]
     pub fn attach(&self, key: SessionKey) -> Completion<Session> {
-        let identities = self.who.clone();
+        let identities = self.identities.clone();
         self.request(identity, |promise| Call::Attach { key, identities, promise })
     }
 
@@ -282,7 +304,7 @@ impl Client {
     /// use, each turn publishes one and calls complete immediately.
     pub fn view(&self) -> Completion<View> {
         if let Some(view) = self.published_view() {
-            return Completion::ready(Ok(view.seen_by(self.who.clone())));
+            return Completion::ready(Ok(view.seen_by(self.identities.clone())));
         }
         let caller = self.caller();
         self.request(identity, |promise| Call::Local(LocalCall::view(caller, promise)))
@@ -338,6 +360,8 @@ impl Client {
             let deadline = client.now().saturating_add(timeout);
             loop {
                 match client.promote(id).await {
+                    // These refusals end by themselves: with an election, the return of a voter,
+                    // the learner's progress, or the end of another change.
                     Err(Error::Request(
                         RequestError::NoLeader
                         | RequestError::NoMajorityLeft { .. }
@@ -363,7 +387,8 @@ impl Client {
 
     /// Demotes a voter to learner. To demote the leader, transfer the leadership first.
     ///
-    /// Requires the rules of release 0.3, and is not available to remote clients.
+    /// Fails until the cluster has finished its upgrade to release 0.3 or later. Not available to
+    /// remote clients.
     pub fn demote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Demote(id))
     }
@@ -419,12 +444,15 @@ impl Client {
         self.shared.clock.now()
     }
 
-    /// Returns the host's latest published view, which bypasses ACLs.
+    /// Returns the view of the tree that the host has published in its latest turn, if it has. It
+    /// bypasses ACLs.
     pub(crate) fn published_view(&self) -> Option<View> {
         self.shared.published.view()
     }
 
-    /// Sends a call, and returns the completion for its decoded result.
+    /// Sends a call, and returns the completion for its result. `call` builds the call around the
+    /// promise that the host fills. `decode` converts the host's result, and is `identity` where
+    /// that needs no conversion.
     pub(crate) fn request<R, T: Send + 'static>(
         &self,
         decode: impl Decode<R, T>,
@@ -440,7 +468,8 @@ impl Client {
         self.decoding(identity)
     }
 
-    /// See [`Completion::decoding`].
+    /// Returns a completion, and the promise whose value `decode` converts for it. A blocking wait
+    /// for that completion on the host's own thread panics, because it would never end.
     pub(crate) fn decoding<R, T: Send + 'static>(
         &self,
         decode: impl Decode<R, T>,
@@ -454,7 +483,8 @@ impl Client {
         crate::time::with_margin(*self.shared.request_timeout.lock())
     }
 
-    /// Returns the time at which a call of the application times out, if it begins now.
+    /// Returns the time at which a call of the application times out, if it begins now. While a
+    /// member with an anchor is starting, the timeout counts from the expected end of that start.
     pub(crate) fn call_deadline(&self) -> Duration {
         self.shared.start.counts_from(self.now()).saturating_add(self.call_timeout())
     }
@@ -473,6 +503,7 @@ impl Client {
         &self.shared
     }
 
+    /// Queues `call` for the host's next turn.
     pub(crate) fn call(&self, call: Call) {
         self.shared.mailbox.call(call);
     }
@@ -481,6 +512,7 @@ impl Client {
         self.shared.is_remote()
     }
 
+    /// Returns a number that is unique among all handles of this member or remote client.
     pub(crate) fn next_id(&self) -> u64 {
         self.shared.next_id.fetch_add(1, Ordering::Relaxed)
     }
@@ -490,19 +522,23 @@ impl Client {
         &self.shared.mailbox
     }
 
+    /// Returns the signal that wakes the host.
     pub(crate) fn signal(&self) -> &Arc<HostSignal> {
         &self.shared.signal
     }
 
+    /// Returns this client. The methods of `calls!` need this, because `Session` has them too.
     fn client(&self) -> &Self {
         self
     }
 
+    /// Returns the caller of this handle's reads and watches, which belong to no session.
     fn caller(&self) -> Caller {
-        Caller::Plain(self.who.clone())
+        Caller::Plain(self.identities.clone())
     }
 
-    /// Calls `run` with the member's node, in the host's next turn.
+    /// Calls `run` with the member's node, in the host's next turn. Fails on a remote client, and
+    /// while the member has no node.
     #[cfg(feature = "tcp")]
     pub(crate) fn on_node<T: Send + 'static>(
         &self,
