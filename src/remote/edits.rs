@@ -3,6 +3,12 @@
 //! The initial content and the events of each transaction replace the [`Base`] of their
 //! watch, on the member when they are sent, and on the client when they arrive. Edits name the
 //! zxid of their base, so the client notices if the two differ.
+//!
+//! A *follower* keeps a client's copy of a znode up to date. Its watch delivers the znode's
+//! *initial content*, and then an event with the new data for each change. Large values often
+//! change in only a few lines, so the member can send *edits* instead, from which the client
+//! *restores* the data. The client's *window* is the amount of data that it allows the member to
+//! send.
 
 use std::{collections::BTreeMap, io::BufRead};
 
@@ -44,6 +50,7 @@ impl EditEncoder {
         self.bases.insert(watch, None);
     }
 
+    /// Forgets a watch that has ended, and frees the room of its base.
     pub(super) fn forget(&mut self, watch: u64) {
         if let Some(Some(base)) = self.bases.remove(&watch) {
             self.base_bytes -= base.data.len();
@@ -55,7 +62,8 @@ impl EditEncoder {
         self.restored_bytes = 0;
     }
 
-    /// Records the next events of a watch. Returns a shorter message for them, if there is one.
+    /// Records the next events of a watch. Returns a shorter message for them, if there is one. The
+    /// base is replaced in either case, because the client does the same.
     pub(super) fn encode(&mut self, watch: u64, events: &[Event]) -> Option<ServerPayload> {
         if !self.bases.contains_key(&watch) {
             return None;
@@ -94,6 +102,7 @@ impl EditEncoder {
 impl Base {
     /// Returns the base after the events of one transaction, if edits to it could save much.
     pub(super) fn of(events: &[Event]) -> Option<Self> {
+        // A message with edits carries exactly one event, and a deletion leaves no data to edit.
         let [Event { zxid, after: Some(after), .. }] = events else { return None };
         Self::new(*zxid, &after.data)
     }
@@ -129,6 +138,7 @@ impl Base {
 /// the lines are sorted.
 fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Bytes> {
     cost::count(Unit::Byte, old.len() + new.len());
+    // Edits that save less than half of the value are not worth restoring.
     let bytes_max = new.len() / 2;
     let mut edits = Vec::new();
     let mut keep = 0;
@@ -137,6 +147,7 @@ fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Bytes> {
     for _ in 0..LINES_MAX {
         cost::count(Unit::Visit, 1);
         let mut edit = EditRecord { keep, ..EditRecord::default() };
+        // The last edit keeps the matching lines. The rest of `old` is dropped implicitly.
         if new_line.is_empty() {
             put_delimited(&mut edits, &edit);
             return Some(edits.into());
@@ -147,6 +158,7 @@ fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Bytes> {
             new_line = take_line(&mut new);
             continue;
         }
+        // In sorted data, the smaller of two different lines has no counterpart on the other side.
         if !old_line.is_empty() && old_line < new_line {
             edit.skip = old_line.len() as u64;
             old_line = take_line(&mut old);

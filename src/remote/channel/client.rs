@@ -1,4 +1,10 @@
-//! The channels of a remote client, which carry out the actions of its dialer.
+//! The channels of a remote client on the application's message transport.
+//!
+//! The [`Dialer`] decides which members to contact, as it does for TCP. This file carries out its
+//! actions, with a [`Channel`] in place of each socket. A *dial* is an attempt to open a channel:
+//! the client repeats `Open` with a *nonce* that identifies the attempt, until the member responds
+//! with `Accept` and the channel's *token*. Packets with another token belong to an earlier
+//! channel.
 
 use std::{fmt, mem, time::Duration};
 
@@ -20,9 +26,12 @@ pub(crate) struct ClientChannels {
     /// The members by the addresses that the dialer has for them.
     members: SmallMap<String, NodeId>,
     limits: Limits,
-    next_nonce: u64,
+    /// The nonce of the latest dial. It starts at random, so that a restarted client does not take
+    /// a delayed response to its predecessor for its own.
+    last_nonce: u64,
     dials: SmallMap<SocketId, Dial>,
     connection: Option<Connection>,
+    /// The packets that the next call of `transmit` returns.
     outgoing: Vec<(NodeId, Bytes)>,
 }
 
@@ -41,8 +50,10 @@ struct Dial {
     opened_at: Duration,
     /// The time at which the request to open the channel is sent again.
     repeat_at: Duration,
+    /// The channel, once the member has accepted it.
     accepted: Option<Channel>,
-    /// Whether the response has been delivered as that of another member.
+    /// Whether the transport has named another member as the sender of the response. The dial still
+    /// times out, but with an error that points to the application's transport.
     has_wrong_sender: bool,
 }
 
@@ -52,7 +63,8 @@ struct Connection {
     id: SocketId,
     member: NodeId,
     channel: Channel,
-    /// An empty frame, which makes the member report its state.
+    /// An empty frame, until it is sent. The member reports its state only after a packet has
+    /// brought the token back, and the link sends nothing before it has that state.
     first_frame: Option<Bytes>,
 }
 
@@ -66,13 +78,13 @@ impl ClientChannels {
         mut random: impl FnMut() -> u64 + Send + 'static,
     ) -> Self {
         let members = members.iter().map(|id| (format!("member {id}"), *id)).collect_small_map();
-        let next_nonce = random();
+        let last_nonce = random();
         let fraction = move || random() as f64 / u64::MAX as f64;
         Self {
             dialer: Dialer::new(members.keys().cloned().collect(), logger, fraction),
             members,
             limits: Limits { message_bytes, frame_bytes },
-            next_nonce,
+            last_nonce,
             dials: SmallMap::new(),
             connection: None,
             outgoing: Vec::new(),
@@ -128,7 +140,9 @@ impl ClientChannels {
             dial.has_wrong_sender = true;
             return;
         }
+        // The member names the lower of the two limits, but a faulty one must not raise ours.
         let bytes_max = bytes_max.min(self.limits.message_bytes);
+        // This is too long if a packet was lost, so the channel caps it.
         let round_trip = now.saturating_sub(dial.opened_at);
         dial.accepted = Some(Channel::new(token, bytes_max, round_trip));
         self.dialer.established(id, now);
@@ -186,7 +200,8 @@ impl ClientChannels {
         mem::take(&mut self.outgoing)
     }
 
-    /// Returns the time of the next dial or retransmission.
+    /// Returns the time of the next dial or retransmission. The timeout of a dial needs no deadline
+    /// of its own, because each repetition of its request checks it.
     pub(crate) fn deadline(&self, link: &Link) -> Duration {
         let waiting = self.dials.values().filter(|dial| dial.accepted.is_none());
         let retransmission = self.connection.as_ref().and_then(|used| used.channel.deadline());
@@ -200,13 +215,14 @@ impl ClientChannels {
         self.connection.as_ref().map(|connection| connection.member)
     }
 
+    /// Carries out one action of the dialer.
     fn act(&mut self, action: DialAction, now: Duration) {
         match action {
             DialAction::Open { socket, address, .. } => {
                 // Members report no addresses over a channel.
                 let Some(&member) = self.members.get(&address) else { return };
-                self.next_nonce = self.next_nonce.wrapping_add(1);
-                let nonce = self.next_nonce;
+                self.last_nonce = self.last_nonce.wrapping_add(1);
+                let nonce = self.last_nonce;
                 let dial = Dial {
                     member,
                     nonce,
@@ -240,6 +256,7 @@ impl ClientChannels {
         }
     }
 
+    /// Drops the channel in use, and lets the dialer find another member.
     fn disconnect(&mut self, why: &dyn fmt::Display, link: &mut Link, now: Duration) {
         if let Some(connection) = self.connection.take() {
             self.dialer.failed(connection.id, why, link, now);

@@ -6,6 +6,10 @@
 //! half, and `sender` the sending half. `client` opens a client's channels, and
 //! `driver::server::channels` accepts them on a member.
 //!
+//! A *frame* is one unit of the remote protocol, of any size. The *window* is the range of
+//! [`WINDOW`] segment numbers that the receiver buffers. It advances only as frames are consumed,
+//! so a receiver that stops reading also stops the sender.
+//!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
 //! limit. At most a window of segments and one incomplete frame are buffered in each direction. The
 //! first is asserted in `next_frame`, the second is asserted in `encode`, and the third is
@@ -81,6 +85,7 @@ impl Channel {
         while let Some(segment) = self.received.remove(&self.next) {
             debug_assert_eq!(segment.number, self.next, "a segment is consumed out of order");
             self.next += 1;
+            // The window has moved, and the peer may be waiting for that.
             self.owes_ack = true;
             if self.frame.len() + segment.bytes.len() > bytes_max {
                 return Err(FrameTooLong(bytes_max));
@@ -94,7 +99,7 @@ impl Channel {
     }
 
     /// Returns the packets that are due. `next_frame` is called only when a frame can begin at
-    /// once.
+    /// once, so that waiting messages stay with the caller, where urgent ones can pass them.
     pub(crate) fn transmit(
         &mut self,
         now: Duration,
@@ -103,6 +108,7 @@ impl Channel {
         let segments = self.sender.transmit(now, next_frame);
         let owes_ack = mem::take(&mut self.owes_ack);
         let ack = Ack::new(self.next, self.received.keys().copied());
+        // Every segment carries the acknowledgement, so only an idle sender needs a packet for it.
         if owes_ack && segments.is_empty() {
             return vec![self.encode(ack, None)];
         }

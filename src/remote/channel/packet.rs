@@ -1,5 +1,9 @@
 //! The messages of a channel, and their encoding.
 //!
+//! A channel is a reliable connection over a transport that may lose or damage messages. The
+//! client's *nonce* identifies its request for a channel, and the member's *token* identifies the
+//! channel from then on.
+//!
 //! Each field below has its offset, its size in bytes, and its content.
 //!
 //! ```text
@@ -10,6 +14,8 @@
 //! ack     9 8 token   17 8 next segment   25 32 bitmap of the received segments from there on
 //! data    like ack, then   57 8 number of the segment   65 .. its bytes
 //! ```
+
+use std::ops::Range;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -82,8 +88,8 @@ impl Packet {
                 }
             }
         }
-        let checksum = crc32c::crc32c(&out[8..]);
-        out[4..8].copy_from_slice(&checksum.to_le_bytes());
+        let checksum = crc32c::crc32c(&out[CHECKSUM.end..]);
+        out[CHECKSUM].copy_from_slice(&checksum.to_le_bytes());
         out.into()
     }
 
@@ -98,16 +104,18 @@ impl Packet {
         }
 
         let kind = rest.try_get_u8().ok()?;
-        let first = rest.try_get_u64_le().ok()?;
+        let nonce_or_token = rest.try_get_u64_le().ok()?;
         Some(match kind {
-            OPEN => Self::Open { nonce: first, bytes_max: size_limit(&mut rest)? },
+            OPEN => Self::Open { nonce: nonce_or_token, bytes_max: size_limit(&mut rest)? },
             ACCEPT => Self::Accept {
-                nonce: first,
+                nonce: nonce_or_token,
                 bytes_max: size_limit(&mut rest)?,
                 token: rest.try_get_u64_le().ok()?,
             },
-            CLOSE => Self::Close { token: first },
-            ACK => Self::Data { token: first, ack: Ack::decode(&mut rest)?, segment: None },
+            CLOSE => Self::Close { token: nonce_or_token },
+            ACK => {
+                Self::Data { token: nonce_or_token, ack: Ack::decode(&mut rest)?, segment: None }
+            }
             DATA | LAST_DATA => {
                 let ack = Ack::decode(&mut rest)?;
                 let segment = Segment {
@@ -116,7 +124,7 @@ impl Packet {
                     bytes: Bytes::copy_from_slice(rest),
                     ends_frame: kind == LAST_DATA,
                 };
-                Self::Data { token: first, ack, segment: Some(segment) }
+                Self::Data { token: nonce_or_token, ack, segment: Some(segment) }
             }
             _ => return None,
         })
@@ -146,7 +154,8 @@ impl Ack {
     }
 }
 
-/// Reads a size limit. Returns `None` if it is missing or out of range.
+/// Reads a size limit. Returns `None` if it is missing or out of range. The minimum ensures that a
+/// packet has room for data after its header.
 fn size_limit(rest: &mut &[u8]) -> Option<usize> {
     let bytes = rest.try_get_u32_le().ok()? as usize;
     if !(FRAME_LIMIT_MIN..=PACKET_BYTES_MAX).contains(&bytes) {
@@ -161,10 +170,16 @@ pub(super) const WINDOW: usize = 256;
 pub(super) const HEADER_BYTES: usize = 65;
 /// The size of a packet if the transport allows it. A receiver buffers a window of them.
 pub(super) const PACKET_BYTES_MAX: usize = 8 << 10;
+/// The first bytes of every packet, which tell it from the frames between members.
 const MAGIC: &[u8; 4] = b"QRC1";
+/// The position of the checksum, which covers all bytes after it.
+const CHECKSUM: Range<usize> = 4..8;
+
+// The kinds of packets.
 const OPEN: u8 = 1;
 const ACCEPT: u8 = 2;
 const CLOSE: u8 = 3;
 const ACK: u8 = 4;
 const DATA: u8 = 5;
+/// Like `DATA`, for the last segment of a frame.
 const LAST_DATA: u8 = 6;

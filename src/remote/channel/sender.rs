@@ -1,4 +1,8 @@
 //! The sending half of a channel: segmentation, retransmission and congestion control.
+//!
+//! A frame is cut into numbered *segments*. Each sending of a segment is a *transmission*, and has
+//! a number of its own. A segment counts as lost if a later transmission was acknowledged and it
+//! has had time to arrive, or if nothing was acknowledged within the retransmission timeout.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -11,17 +15,20 @@ use crate::invariant::{check_consecutive, ensure};
 /// The segments that a channel has yet to deliver, and the estimates that decide when to send them.
 #[derive(Debug)]
 pub(super) struct Sender {
+    /// The largest size of a segment's data.
     pub(super) segment_bytes: usize,
     /// The rest of the frame that is being sent.
     unsent: Option<Bytes>,
     /// The segments that the peer has not consumed, with consecutive numbers.
     window: VecDeque<Sent>,
+    /// The number of the next new segment.
     next_number: u64,
     /// The number of transmissions so far, including repeated ones. It also numbers them, from 1.
     transmissions: u64,
     /// The number of the latest transmission that has been acknowledged.
-    acknowledged: u64,
-    /// The time from which the retransmission timeout runs.
+    newest_acknowledged: u64,
+    /// The time from which the retransmission timeout runs: that of the last new acknowledgement,
+    /// of the last timeout, or of the first transmission after a pause.
     progress_at: Duration,
     round_trip: RoundTrip,
     congestion: Congestion,
@@ -35,6 +42,7 @@ struct Sent {
     /// The number of the segment's last transmission, or 0 before the first.
     transmission: u64,
     sent_at: Duration,
+    /// Whether the segment was sent more than once.
     is_repeated: bool,
 }
 
@@ -52,6 +60,7 @@ enum State {
 struct RoundTrip {
     mean: Duration,
     deviation: Duration,
+    /// Whether an acknowledgement has replaced the initial estimate.
     is_measured: bool,
     /// The number of timeouts since the last measurement.
     timeouts: u32,
@@ -81,7 +90,7 @@ impl Sender {
             window: VecDeque::new(),
             next_number: 0,
             transmissions: 0,
-            acknowledged: 0,
+            newest_acknowledged: 0,
             progress_at: Duration::ZERO,
             round_trip: RoundTrip::new(round_trip.min(ESTIMATE_MAX)),
             congestion: Congestion {
@@ -106,15 +115,16 @@ impl Sender {
             if sent.state == State::Received || !ack.covers(sent.segment.number) {
                 continue;
             }
+            // A segment that is due again has already been counted as lost.
             if sent.state == State::InFlight {
-                self.congestion.count(State::Received);
+                self.congestion.count_received();
             }
             // The acknowledgement of a repeated segment may be for any of its copies.
             if !sent.is_repeated {
                 sample = Some(now.saturating_sub(sent.sent_at));
             }
             sent.state = State::Received;
-            self.acknowledged = self.acknowledged.max(sent.transmission);
+            self.newest_acknowledged = self.newest_acknowledged.max(sent.transmission);
             self.progress_at = now;
         }
         if let Some(sample) = sample {
@@ -130,7 +140,8 @@ impl Sender {
         }
     }
 
-    /// Returns the segments to send now: first the lost ones, and then new ones.
+    /// Returns the segments to send now: first the lost ones, and then new ones. `next_frame`
+    /// supplies a frame when the previous one has been cut up completely.
     pub(super) fn transmit(
         &mut self,
         now: Duration,
@@ -175,6 +186,7 @@ impl Sender {
 
     /// Appends the next segment. Returns `false` if there is nothing to send.
     fn extend_window(&mut self, next_frame: impl FnOnce() -> Option<Bytes>) -> bool {
+        debug_assert!(self.window.len() < WINDOW, "the peer would drop a further segment");
         let Some(mut rest) = self.unsent.take().or_else(next_frame) else { return false };
         let bytes = rest.split_to(rest.len().min(self.segment_bytes));
         self.window.push_back(Sent {
@@ -199,20 +211,22 @@ impl Sender {
             let is_lost = has_timed_out || self.lost_at(sent).is_some_and(|at| at <= now);
             if sent.state == State::InFlight && is_lost {
                 self.window[position].state = State::Due;
-                self.congestion.count(State::Due);
+                self.congestion.count_lost();
             }
         }
         if has_timed_out {
             self.round_trip.timeouts += 1;
             self.progress_at = now;
             // The peer may have all segments, and its report that it has consumed them may be lost.
+            // Nothing is in flight then, so repeat one segment to make the peer report again.
             self.window[0].state = State::Due;
         }
     }
 
     /// Returns the time at which a segment that a later one has overtaken counts as lost.
     fn lost_at(&self, sent: &Sent) -> Option<Duration> {
-        let is_overtaken = sent.state == State::InFlight && sent.transmission < self.acknowledged;
+        let is_overtaken =
+            sent.state == State::InFlight && sent.transmission < self.newest_acknowledged;
         if !is_overtaken {
             return None;
         }
@@ -247,6 +261,7 @@ impl RoundTrip {
         if !self.is_measured {
             *self = Self { is_measured: true, ..Self::new(sample) };
         }
+        // The weights are those of RFC 6298, as is the factor of 4 in `timeout`.
         self.deviation = (self.deviation * 3 + self.mean.abs_diff(sample)) / 4;
         self.mean = (self.mean * 7 + sample) / 8;
         self.timeouts = 0;
@@ -261,27 +276,40 @@ impl RoundTrip {
     /// Returns the retransmission timeout, which doubles with each consecutive timeout.
     fn timeout(&self) -> Duration {
         let first = self.mean + (4 * self.deviation).max(MARGIN_MIN);
-        first.saturating_mul(1 << self.timeouts.min(16)).min(BACKOFF_MAX).max(first)
+        // The exponent is limited only to keep the shift from overflowing.
+        let backed_off = first.saturating_mul(1 << self.timeouts.min(16));
+        // On a long link, even the first timeout exceeds `BACKOFF_MAX`.
+        backed_off.min(BACKOFF_MAX).max(first)
     }
 }
 
 impl Congestion {
-    /// Counts a transmission as received if `outcome` is `Received`, and otherwise as lost. Adjusts
-    /// the limit at the end of a round.
-    fn count(&mut self, outcome: State) {
-        if outcome == State::Received {
-            self.received += 1;
-        } else {
-            self.lost += 1;
-        }
+    fn count_received(&mut self) {
+        self.received += 1;
+        self.adjust_after_round();
+    }
+
+    fn count_lost(&mut self) {
+        self.lost += 1;
+        self.adjust_after_round();
+    }
+
+    /// Adjusts the limit and starts the next round, if the current one is complete.
+    fn adjust_after_round(&mut self) {
         if self.received + self.lost < self.limit {
             return;
         }
 
-        if self.lost > (self.limit / 8).max(1) {
+        // The loss of more than an eighth of a round is taken as the overflow of a queue.
+        let is_heavy_loss = self.lost > (self.limit / 8).max(1);
+        if is_heavy_loss {
+            // The received segments show how much the path can carry, so halving goes no further
+            // than to three quarters of them.
             self.limit = (self.limit / 2).max(self.received / 4 * 3).max(IN_FLIGHT_MIN);
             self.has_overflowed = true;
         } else if self.was_reached {
+            // Only a limit that was reached has been tested. An unused one would grow without
+            // bound.
             let growth = if self.has_overflowed { self.limit.div_ceil(8) } else { self.limit };
             self.limit = WINDOW.min(self.limit + growth);
         }
@@ -297,9 +325,12 @@ const IN_FLIGHT_MIN: usize = 8;
 /// The highest initial estimate of the round trip. A handshake that took longer includes a lost
 /// packet.
 const ESTIMATE_MAX: Duration = Duration::from_millis(300);
+/// The least time beyond the round trip that an overtaken segment gets to arrive.
 const REORDERING_MIN: Duration = Duration::from_millis(2);
 /// The least time beyond the round trip that the peer's loop gets to respond.
 const MARGIN_MIN: Duration = Duration::from_millis(25);
+/// The longest retransmission timeout that doubling leads to. It is short, so that a channel
+/// resumes soon after an outage.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! The addresses that a client knows, and the order in which it dials them.
+//!
+//! An address is *given* by the application, or learned from a member. It is *due* once its backoff
+//! has passed. The *preferred* addresses are the given ones and those of voters.
 
 use std::time::Duration;
 
@@ -17,6 +20,7 @@ pub(super) struct Candidates(SmallMap<String, Candidate>);
 struct Candidate {
     /// Whether the application has given the address. Such an address is never forgotten.
     is_given: bool,
+    /// Whether a member has reported the address as that of a voter.
     is_voter: bool,
     /// Whether a socket to it is open.
     is_dialed: bool,
@@ -24,6 +28,7 @@ struct Candidate {
     failures: u32,
     /// The last of those failures, with its error message.
     failure: Option<(Failure, String)>,
+    /// The end of the backoff after the last failure.
     retry_at: Duration,
     /// The time until which the other addresses get their turn first.
     avoided_until: Duration,
@@ -48,8 +53,8 @@ impl Candidates {
         Self(candidates.collect_small_map())
     }
 
-    /// Adds the addresses that a member has reported. A complete list replaces the earlier ones,
-    /// except for that of the member itself, which it does not list.
+    /// Adds the addresses that a member has reported. A complete list replaces the earlier ones. A
+    /// member does not list itself, so addresses with an open socket are kept too.
     pub(super) fn learn(&mut self, reported: ReportedAddresses) {
         let ReportedAddresses { addresses, voters, is_complete } = reported;
         if is_complete {
@@ -60,6 +65,7 @@ impl Candidates {
         for (position, address) in addresses.into_iter().enumerate() {
             if self.0.len() < ADDRESSES_MAX || self.0.contains_key(&address) {
                 let candidate = self.0.entry(address).or_default();
+                // An incomplete list may be out of date, so it cannot demote a voter.
                 let stays_voter = candidate.is_voter && !is_complete;
                 candidate.is_voter = position < voters || stays_voter;
             }
@@ -75,6 +81,7 @@ impl Candidates {
             .filter(|(_, candidate, _)| candidate.rank() == best_rank)
             .map(|(address, ..)| address)
             .collect();
+        // The remainder keeps the index in range if `random` is exactly 1.
         let address = best[(random * best.len() as f64) as usize % best.len()].clone();
         let candidate = self.0.get_mut(&address)?;
         candidate.is_dialed = true;
@@ -98,7 +105,10 @@ impl Candidates {
         random: f64,
     ) {
         let Some(candidate) = self.0.get_mut(address) else { return };
+        // The exponent is limited only to keep the shift from overflowing.
         let doubled = BACKOFF_MIN.saturating_mul(1 << candidate.failures.min(16));
+        // Between half and all of it, so that clients that have failed together do not retry
+        // together.
         let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);
         candidate.retry_at = now.saturating_add(backoff);
         if failure == Failure::Abandoned {
@@ -198,6 +208,7 @@ impl Candidate {
     }
 }
 
+/// The backoff after the first failure of an address, and the limit of its doubling.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The time for which an abandoned member is avoided. It covers an election or a distant handshake,

@@ -4,6 +4,10 @@
 //! It owns no socket or clock. The owner of the sockets reports what becomes of each one, and
 //! carries out the actions of [`Dialer::poll`].
 //!
+//! To *dial* is to connect to an address and complete the handshake, after which the socket is
+//! *established*. Dials overlap: each runs alone for a short time, its *stagger*, before the next
+//! one starts. An established socket that the link does not use is a *spare*.
+//!
 //! Invariant: the link uses at most one socket. The others stay open until its member serves it,
 //! because the first member to respond may be one that cannot. Checked by `check_invariants`.
 
@@ -31,6 +35,7 @@ pub(crate) struct Dialer {
     current: Option<SocketId>,
     /// Whether the link has accepted that socket's member, which ends the search.
     is_settled: bool,
+    /// The actions that `poll` has yet to return.
     actions: VecDeque<DialAction>,
     /// The socket that was opened last, and when.
     newest: Option<(SocketId, Duration)>,
@@ -40,8 +45,8 @@ pub(crate) struct Dialer {
     failed_dials: usize,
     /// The time that the last successful dial took.
     dial_time: Duration,
-    /// Whether the last member declined the client right after connecting, as in an election.
-    was_turned_away: bool,
+    /// Whether the last member declined the client before the search had ended, as in an election.
+    was_declined_at_once: bool,
     /// The time at which the last connection ended, and the share of the link's reconnect delay
     /// that must pass from then on.
     pause: Option<(Duration, f64)>,
@@ -95,7 +100,7 @@ impl Dialer {
             dialing_since: None,
             failed_dials: 0,
             dial_time: Duration::ZERO,
-            was_turned_away: false,
+            was_declined_at_once: false,
             pause: None,
         }
     }
@@ -121,6 +126,7 @@ impl Dialer {
         link: &mut Link,
         now: Duration,
     ) {
+        // If the link has already decided to leave this member, its reason is the more exact one.
         self.sync_with_link(link, now);
         if self.current == Some(id) {
             self.end_connection(Failure::Declined, why.to_string(), link, now);
@@ -171,6 +177,7 @@ impl Dialer {
     /// Returns the time of the next dial. A new request can bring it forward.
     pub(crate) fn next_at(&self, link: &Link) -> Duration {
         let is_serial = Mutant::DialsOneByOne.active() && !self.sockets.is_empty();
+        // A spare is tried first if the current member turns out to be unusable.
         if self.is_settled || self.has_spare_socket() || is_serial {
             return Duration::MAX;
         }
@@ -191,12 +198,15 @@ impl Dialer {
     fn staggered_until(&self) -> Duration {
         let Some((newest, opened_at)) = self.newest else { return Duration::ZERO };
         let earliest = opened_at.saturating_add(STAGGER_MIN);
+        // A dial that has failed holds back nothing.
         if !self.sockets.contains_key(&newest) {
             return earliest;
         }
 
-        // Members that are slow to turn clients away would only get slower with more handshakes.
-        let stagger = if self.was_turned_away { self.dial_time / 2 * 3 } else { Duration::ZERO };
+        // Members that are slow to turn clients away would only get slower with more handshakes. A
+        // dial then runs alone for 1.5 times as long as the last one took.
+        let stagger =
+            if self.was_declined_at_once { self.dial_time / 2 * 3 } else { Duration::ZERO };
         let mut until = opened_at.saturating_add(stagger.max(STAGGER));
         // After a long silence, most of the known addresses are likely to be out of date.
         if let Some(since) = self.dialing_since {
@@ -228,6 +238,8 @@ impl Dialer {
     fn settle(&mut self, current: SocketId, link: &Link) {
         self.is_settled = true;
         self.dialing_since = None;
+        // A member without a leader is accepted only for admin requests. Forgetting the failures
+        // for it would end the backoff in the middle of an outage.
         if link.is_up() {
             self.candidates.reset();
         }
@@ -257,7 +269,7 @@ impl Dialer {
     /// Disconnects the link from its socket, and starts the random pause before the next dial.
     fn end_connection(&mut self, failure: Failure, why: String, link: &mut Link, now: Duration) {
         let Some(id) = self.current.take() else { return };
-        self.was_turned_away = !self.is_settled && failure == Failure::Declined;
+        self.was_declined_at_once = !self.is_settled && failure == Failure::Declined;
         self.is_settled = false;
         self.pause = Some((now, (self.random)()));
         link.disconnected();
@@ -309,6 +321,7 @@ impl Dialer {
 const SOCKET_ID_MAX: usize = 1 << 22;
 /// The time that a handshake gets. The kernel of a paused process still accepts connections.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a connection to an address that has failed before.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of an address's first connection. It is short because the kernel repeats a lost
 /// SYN only after a second.

@@ -1,4 +1,8 @@
-//! Requests for a member's status, its image or a leadership transfer. Responses arrive in chunks.
+//! Admin requests: for a member's status, its image, the load of its clients, or a leadership
+//! transfer.
+//!
+//! An *image* is a copy of the whole replicated state. A response arrives in chunks, and the link
+//! asks for each chunk after the first, so a large one does not delay other responses.
 
 use std::time::Duration;
 
@@ -14,44 +18,45 @@ use crate::{
 /// An administrative request whose response is not complete yet.
 #[derive(Debug)]
 pub(super) struct PendingAdminRequest {
-    what: AdminRequest,
+    kind: AdminRequest,
     /// Whether the request was sent to the current member.
-    sent: bool,
+    is_sent: bool,
     /// The chunks received from the current member.
     chunks: Vec<Bytes>,
     /// The time of the request or of the last chunk.
-    last_received: Duration,
+    progress_at: Duration,
 }
 
 impl PendingAdminRequest {
     pub(super) fn is_sent(&self) -> bool {
-        self.sent
+        self.is_sent
     }
 
     /// Restarts the request, because the response of the next member may differ.
     pub(super) fn disconnected(&mut self) {
-        self.sent = false;
+        self.is_sent = false;
         self.chunks.clear();
     }
 
-    /// Returns whether a member without a leader can answer this request.
+    /// Returns whether a member without a leader can answer this request. Its image may be out of
+    /// date, so that needs the application's consent (`allows_images`).
     fn needs_no_leader(&self, allows_images: bool) -> bool {
-        matches!(self.what, AdminRequest::Status | AdminRequest::Loads)
-            || (self.what == AdminRequest::Image && allows_images)
+        matches!(self.kind, AdminRequest::Status | AdminRequest::Loads)
+            || (self.kind == AdminRequest::Image && allows_images)
     }
 }
 
 impl Link {
     /// Accepts an image from a member without a leader.
     pub(crate) fn allow_stale_images(&mut self) {
-        self.stale_images = true;
+        self.allows_stale_images = true;
     }
 
     /// Submits a request, and returns the ticket that its response will carry.
-    pub(crate) fn admin_request(&mut self, what: AdminRequest) -> Ticket {
+    pub(crate) fn admin_request(&mut self, kind: AdminRequest) -> Ticket {
         let number = self.next_number();
         let request =
-            PendingAdminRequest { what, sent: false, chunks: Vec::new(), last_received: self.now };
+            PendingAdminRequest { kind, is_sent: false, chunks: Vec::new(), progress_at: self.now };
         self.admin_requests.insert(number, request);
         self.unanswered += 1;
         self.send_admin_requests();
@@ -62,30 +67,30 @@ impl Link {
     pub(super) fn send_admin_requests(&mut self) {
         let mut unsupported = Vec::new();
         for (&number, request) in &mut self.admin_requests {
-            if request.sent {
+            if request.is_sent {
                 continue;
             }
-            request.sent = match self.connection {
+            request.is_sent = match self.connection {
                 ConnectionState::Up { .. } => true,
                 ConnectionState::Leaderless { allows_images, .. } => {
                     request.needs_no_leader(allows_images)
                 }
                 _ => false,
             };
-            if !request.sent {
+            if !request.is_sent {
                 continue;
             }
             // An older member could not decode the request, and would close the connection.
-            match request.what {
-                AdminRequest::TransferLeader(_) if self.member_version < 2 => {
+            match request.kind {
+                AdminRequest::TransferLeader(_) if self.member_version < TRANSFER_VERSION => {
                     unsupported.push((number, Release::V0_3));
                 }
-                AdminRequest::Loads if self.member_version < 4 => {
+                AdminRequest::Loads if self.member_version < LOADS_VERSION => {
                     unsupported.push((number, Release::V0_5));
                 }
-                what => {
+                kind => {
                     self.outbox
-                        .push_back(ClientMessage { number, what: ClientPayload::Admin(what) });
+                        .push_back(ClientMessage { number, what: ClientPayload::Admin(kind) });
                 }
             }
         }
@@ -105,6 +110,7 @@ impl Link {
     pub(super) fn handle_admin_response(&mut self, number: u64, what: ServerPayload) {
         match what {
             ServerPayload::Chunk { data, last } => self.receive_chunk(number, data, last),
+            // This is how a member denies the permission.
             ServerPayload::Reply { result: Err(error), .. } => {
                 self.admin_requests.remove(&number);
                 self.link_events.push_back(LinkEvent::AdminResponse(Ticket(number), Err(error)));
@@ -122,8 +128,9 @@ impl Link {
     /// Stores a chunk, and either requests the next one or reports the complete response.
     fn receive_chunk(&mut self, number: u64, data: Bytes, last: bool) {
         let Some(request) = self.admin_requests.get_mut(&number) else { return };
-        request.last_received = self.now;
+        request.progress_at = self.now;
         request.chunks.push(data);
+        // The link leaves a silent member without a leader, but a long transfer is not silence.
         if let ConnectionState::Leaderless { since, .. } = &mut self.connection {
             *since = self.now;
         }
@@ -154,14 +161,20 @@ impl Link {
         let late = self
             .admin_requests
             .iter()
-            .filter(|(_, request)| now.saturating_sub(request.last_received) >= request_timeout);
+            .filter(|(_, request)| now.saturating_sub(request.progress_at) >= request_timeout);
         for number in late.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.admin_requests.remove(&number);
             let ticket = Ticket(number);
-            self.link_events.push_back(match self.tried_members.clone() {
+            // If no member is reachable, the addresses and their errors say more than a timeout.
+            self.link_events.push_back(match self.failed_addresses.clone() {
                 Some(tried) => LinkEvent::Refused(ticket, SubmitError::Unreachable { tried }),
                 None => LinkEvent::AdminResponse(ticket, Err(RequestError::TimedOut)),
             });
         }
     }
 }
+
+/// The first version of the protocol in which a client can request a leadership transfer.
+const TRANSFER_VERSION: u32 = 2;
+/// The first version of the protocol in which a member reports the load of its clients.
+const LOADS_VERSION: u32 = 4;

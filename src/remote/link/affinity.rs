@@ -1,5 +1,9 @@
 //! The choice of the cluster that a client belongs to (docs/design/remote.md, "Staying in one
 //! cluster").
+//!
+//! A *lineage* identifies the history of a cluster. A restore, a rescue or a recovery starts a new
+//! one, which lists the earlier ones as its *predecessors*. A client *pins* the first lineage that
+//! it meets, so that a stale address cannot lead it into an unrelated cluster.
 
 use thiserror::Error;
 
@@ -54,12 +58,16 @@ impl Affinity {
                 if found == pinned || found == Lineage::NONE {
                     return Ok(());
                 }
-                let Some(age) = member.predecessors.iter().position(|old| *old == pinned) else {
+                let position = member.predecessors.iter().position(|old| *old == pinned);
+                let Some(position) = position else {
                     return Err(ForeignMember::OtherLineage { pinned, found });
                 };
-                // A copy of the anchor's record recovers as an empty successor, and one of its
-                // instances may have taken the address of a former member.
-                let lacks_tree = member.inherited.is_some_and(|count| age >= count as usize);
+                // The predecessors are listed newest first, and the cluster has kept the tree of
+                // only the first `inherited` ones.
+                let lacks_tree = member.inherited.is_some_and(|count| position >= count as usize);
+                // Another environment with a copy of the anchor's record also recovers as an empty
+                // successor, and may have taken the address of a former member. Only an address
+                // from the application shows that this cluster is the intended one.
                 if lacks_tree && is_learned {
                     return Err(ForeignMember::UnprovenSuccessor);
                 }

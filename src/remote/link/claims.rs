@@ -1,5 +1,8 @@
-//! Claims, which each new attachment checks before it extends them (docs/design/claims.md, "Remote
-//! clients").
+//! The tracking of claims across failovers (docs/design/claims.md, "Remote clients").
+//!
+//! A *claim* is the ephemeral znode by which a session holds a lock. A renewal of the session must
+//! never extend a claim that another client has removed. The member therefore tracks each claim,
+//! and a new member *checks* that the claim still exists before the link reports further renewals.
 //!
 //! A claim has an entry among the link's watches, because the link falls back on a watch while its
 //! member is older than release 0.6.
@@ -32,6 +35,7 @@ impl Link {
 
     /// Asks the member to check and track a claim, as soon as its session is attached.
     pub(super) fn request_claim(&mut self, number: u64, claim: Claim) {
+        // The link calls this again when the session is attached.
         if !self.sessions.get(&claim.session).is_some_and(|session| session.is_attached()) {
             return;
         }
@@ -52,6 +56,7 @@ impl Link {
             if watch.claim.is_none() {
                 continue;
             }
+            // The member tracks a claim only for one attachment, so the claim is requested again.
             watch.disconnected();
             // A claim that has never been checked has not been granted, so no job relies on it.
             if watch.is_established {
@@ -64,13 +69,14 @@ impl Link {
     pub(super) fn claim_checked(&mut self, number: u64, status: ClaimStatus) {
         // The claim may have been released in the meantime.
         let Some(watch) = self.watches.get_mut(&number) else { return };
+        // The number is that of an ordinary watch.
         if watch.claim.is_none() {
             return self.leave("it sent an unexpected response");
         }
         match status {
             ClaimStatus::Present => {
                 watch.is_established = true;
-                self.arming.remove(&number);
+                self.arming_watches.remove(&number);
                 self.claim_updates.push_back((WatchId(number), status));
                 self.release_renewals(number);
             }
@@ -95,6 +101,7 @@ impl Link {
         }
     }
 
+    /// Returns whether the renewals of `session` must be withheld from the handles.
     pub(super) fn has_unchecked_claim(&self, session: SessionId) -> bool {
         self.unchecked_claims.range((session, 0)..=(session, u64::MAX)).next().is_some()
     }

@@ -2,13 +2,17 @@
 //!
 //! A member begins each connection by reporting its state, and repeats it when it changes. That
 //! report may be stale, so the link also sends *probes*: linearizable reads, which only a member
-//! with a quorum can answer (rule 3). `liveness` detects a member that does not respond at all.
+//! with a quorum can answer (docs/design/remote.md, "Rules", rule 3). `liveness` detects a member
+//! that does not respond at all, and measures the *slack*: the extra time that slow commits need.
+//!
+//! A member that *refuses* clients reports a reason, for example that it is stopping. The link
+//! *pins* the lineage of its cluster, and accepts no unrelated one (see `affinity`).
 
 use std::time::Duration;
 
 use super::{
-    ConnectionState, LEADERLESS, Link, ReportedAddresses, SILENCE_MAX, admin::PendingAdminRequest,
-    affinity::Affinity,
+    CANNOT_SERVE, ConnectionState, Link, ReportedAddresses, SILENCE_MAX,
+    admin::PendingAdminRequest, affinity::Affinity,
 };
 use crate::{
     id::{Lineage, Zxid},
@@ -25,16 +29,17 @@ impl Link {
         let is_unused =
             self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty();
         let probe_interval = if is_unused { UNUSED_PROBE_INTERVAL } else { PROBE_INTERVAL };
-        let awaits_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
+        let awaits_admin_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
         // Only sessions keep the measurement of commits up to date.
-        let has_session = !self.sessions.is_empty() || !self.attempts.is_empty();
+        let has_session = !self.sessions.is_empty() || !self.attach_attempts.is_empty();
         let slack = if has_session { self.liveness.slack() } else { Duration::ZERO };
 
         match self.connection {
+            // The link stays with a member without a leader only to finish its admin requests.
             ConnectionState::Leaderless { since, .. }
-                if !awaits_response || now.saturating_sub(since) >= SILENCE_MAX =>
+                if !awaits_admin_response || now.saturating_sub(since) >= SILENCE_MAX =>
             {
-                self.connection = ConnectionState::Left(LEADERLESS);
+                self.connection = ConnectionState::Left(CANNOT_SERVE);
             }
             ConnectionState::New { since }
                 if now.saturating_sub(since) >= self.liveness.state_timeout() =>
@@ -67,7 +72,7 @@ impl Link {
     pub(super) fn handle_state(&mut self, state: MemberState) {
         if let Err(foreign) = self.affinity.check(&state, self.is_address_learned) {
             self.rejection = Some(foreign.to_string());
-            self.connection = ConnectionState::Left(LEADERLESS);
+            self.connection = ConnectionState::Left(CANNOT_SERVE);
             return;
         }
 
@@ -78,14 +83,17 @@ impl Link {
             self.pin_lineage(state.lineage);
         }
 
-        // A member without a history may be about to join any cluster.
+        // The addresses of another cluster would lead the dialer astray. A member without a history
+        // may be about to join any cluster, so its addresses count only until a lineage is pinned.
         let is_own_cluster = state.lineage == self.affinity.lineage();
+        // A member that refuses clients is trusted only if it has served this connection so far.
         let is_trusted = is_own_cluster && (self.rejection.is_none() || self.is_up());
         let is_ignored = self.is_up() && Mutant::DialsOneByOne.active();
         if is_trusted && !is_ignored {
-            self.addresses = Some(ReportedAddresses {
+            self.reported_addresses = Some(ReportedAddresses {
                 addresses: state.addresses,
                 voters: state.voters,
+                // A member that has had a leader until now still knows the current members.
                 is_complete: (state.has_leader && has_history) || self.is_up(),
             });
         }
@@ -93,14 +101,15 @@ impl Link {
         self.member_version = state.version;
         let has_usable_data = has_history && self.rejection.is_none();
         if !(state.has_leader && has_usable_data) {
-            self.handle_leaderless(self.stale_images && has_usable_data);
+            self.handle_leaderless(self.allows_stale_images && has_usable_data);
         } else if matches!(
             self.connection,
             ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
         ) {
             self.connection = ConnectionState::Up { quorum_at: self.now, probe: None };
             self.liveness.unusable_connections = 0;
-            self.tried_members = None;
+            self.failed_addresses = None;
+            // A repeated state of a member that is already in use does not get here.
             self.resume(state.zxid);
         }
     }
@@ -118,8 +127,10 @@ impl Link {
     /// Stays with a member that has no leader only if it can answer a pending admin request.
     fn handle_leaderless(&mut self, allows_images: bool) {
         match self.connection {
+            // The status of such a member is how an operator finds out what is wrong with it.
             ConnectionState::New { .. } if self.has_leaderless_request(allows_images) => {
                 self.connection = ConnectionState::Leaderless { since: self.now, allows_images };
+                // An image needs the identities of a superuser.
                 if allows_images {
                     self.send_login();
                 }
@@ -132,7 +143,7 @@ impl Link {
                 let until = self.now + (self.ttl_min / 4).clamp(LEAVE_WAIT_MIN, LEAVE_WAIT_MAX);
                 self.connection = ConnectionState::Leaving { until };
             }
-            _ => self.connection = ConnectionState::Left(LEADERLESS),
+            _ => self.connection = ConnectionState::Left(CANNOT_SERVE),
         }
     }
 
@@ -140,11 +151,12 @@ impl Link {
     pub(super) fn finish_leaving(&mut self) {
         if let ConnectionState::Leaving { until } = self.connection {
             if self.now >= until || !self.has_unrepeatable() {
-                self.connection = ConnectionState::Left(LEADERLESS);
+                self.connection = ConnectionState::Left(CANNOT_SERVE);
             }
         }
     }
 
+    /// Sends the user and password, if there are any. A member forgets them with the connection.
     fn send_login(&mut self) {
         if let Some((user, password)) = self.login.clone() {
             self.outbox.push_back(ClientMessage {

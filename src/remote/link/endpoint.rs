@@ -1,4 +1,8 @@
 //! The `Endpoint` implementation of a link, which serves the handles of a remote client.
+//!
+//! [`Endpoint`] documents the methods. A node answers some of them at once from its own tree. A
+//! link has no tree, so it returns `None` for such a result, and reports the member's response
+//! later as an event.
 
 use std::time::Duration;
 
@@ -22,6 +26,7 @@ impl Endpoint for Link {
     }
 
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
+        // A link has a backlog only while it paces a session after a refusal.
         self.check_throttle(session)
     }
 
@@ -52,7 +57,8 @@ impl Endpoint for Link {
     }
 
     fn take_shared_events(&mut self) -> EventList {
-        // Only a faulty member sends a message without events.
+        // A member sends each watch its own events, so a link has no shared lists. This is called
+        // only if a faulty member has sent a message without events.
         Vec::new().into()
     }
 
@@ -79,12 +85,14 @@ impl Endpoint for Link {
     }
 
     fn end_scan(&mut self, zxid: Zxid) {
+        // An older member could not decode the message. Without it, the snapshot expires by itself.
         if self.is_up() && self.check_version(Release::V0_5).is_ok() {
             self.outbox.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
         }
     }
 
     fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
+        // The TTL is remembered, because each new member has to be asked again.
         if let Some(state) = self.sessions.get_mut(&session) {
             state.short_ttl = Some(ttl);
         }
@@ -92,6 +100,7 @@ impl Endpoint for Link {
     }
 
     fn session_ttl(&self, session: SessionId) -> Option<Duration> {
+        // The key `None` stands for the session's own lease.
         Some(self.sessions.get(&session)?.leases.get(&None)?.ttl())
     }
 
@@ -100,7 +109,7 @@ impl Endpoint for Link {
     }
 
     fn assign_opened(&mut self, _: &Attachment, _: OpenerKind) -> Option<u64> {
-        // The member has decided this before it responded.
+        // If the session needs a new holder, the member has attached it before it responded.
         None
     }
 
@@ -111,10 +120,13 @@ impl Endpoint for Link {
     }
 
     fn session_secret(&self, session: SessionId) -> Option<Secret> {
+        // A retry of the request to open the session may have drawn a new secret.
         self.sessions.get(&session).map(|state| state.secret)
     }
 
     fn has_leader(&self) -> bool {
+        // Without a leader, the dispatcher would load followers from the local tree. A link has
+        // none, and looks for a member with a leader instead.
         true
     }
 

@@ -1,4 +1,7 @@
 //! The checks of a link's invariants, which the simulator runs after every turn.
+//!
+//! The checks visit at most [`SCAN_MAX`] entries of a collection, so that a long backlog does not
+//! make a simulation quadratic. A comparison of totals is skipped for a larger collection.
 
 use super::{ConnectionState, Link};
 use crate::invariant::{SCAN_MAX, check_total, ensure};
@@ -18,6 +21,7 @@ impl Link {
         Ok(())
     }
 
+    /// Returns whether the link has a connection, even one that it is about to leave.
     pub(in crate::remote) fn is_connected(&self) -> bool {
         self.connection != ConnectionState::Down
     }
@@ -32,6 +36,7 @@ impl Link {
         if self.pending.len() > SCAN_MAX || self.link_events.len() > SCAN_MAX {
             return Ok(());
         }
+        // A write that has timed out stays pending, but its caller has had a response.
         let waiting = self.pending.values().filter(|pending| !pending.timeout_reported).count()
             + self.admin_requests.len();
         let queued = self.link_events.iter().filter(|event| event.is_response()).count();
@@ -43,22 +48,22 @@ impl Link {
         Ok(())
     }
 
-    /// Checks that `awaited` has exactly those writes of sessions whose callers still wait.
+    /// Checks that `awaited_writes` has exactly those writes of sessions whose callers still wait.
     fn check_session_writes(&self) -> Result<(), String> {
         let mut count = 0;
         for (number, pending) in self.pending.iter().take(SCAN_MAX) {
-            let Some((session, seq)) = pending.what.sequence() else { continue };
+            let Some((session, seq)) = pending.operation.sequence() else { continue };
             let has_session = self.sessions.contains_key(&session);
             ensure!(has_session, "request {number} has outlived session {session}");
             if !pending.timeout_reported {
-                let is_awaited = self.awaited.contains(&(session, *number));
+                let is_awaited = self.awaited_writes.contains(&(session, *number));
                 ensure!(is_awaited, "write {seq} of session {session} is pending, but not awaited");
                 count += 1;
             }
         }
-        let awaited = self.awaited.len();
-        let is_complete = self.pending.len() <= SCAN_MAX;
-        ensure!(!is_complete || count == awaited, "{awaited} writes are awaited, not {count}");
+        let awaited = self.awaited_writes.len();
+        let has_seen_all = self.pending.len() <= SCAN_MAX;
+        ensure!(!has_seen_all || count == awaited, "{awaited} writes are awaited, not {count}");
         Ok(())
     }
 }

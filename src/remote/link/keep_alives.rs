@@ -1,4 +1,10 @@
-//! The keep-alives of sessions and of their leases (rules 3 and 4).
+//! The keep-alives of sessions and of their leases (docs/design/remote.md, "Rules", rules 3 and 4).
+//!
+//! The client's handles request a keep-alive after each third of a TTL. The member's response is
+//! its *confirmation*, which the link reports to the handles as a *renewal* with a new deadline.
+//! The link leaves a member that is late with a confirmation, while there is still time to renew
+//! the lease elsewhere. The *slack* is the extra time that it allows for slow commits (see
+//! `liveness`).
 //!
 //! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
 //! one confirms it. Waiting for the next one instead would use up a third of the TTL. Checked by
@@ -41,6 +47,7 @@ pub(super) struct KeptLease {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Renewal {
     session: SessionId,
+    /// The additional lease that is renewed, or `None` for the session itself.
     lease: Option<LeaseId>,
     sent_at: Duration,
 }
@@ -82,11 +89,15 @@ impl KeptLease {
 
     /// Returns whether the handles still renew the lease. They do not announce that they stop, so a
     /// whole TTL without a request counts as that.
-    fn is_kept(&self, now: Duration) -> bool {
+    fn is_still_renewed(&self, now: Duration) -> bool {
         now.saturating_sub(self.requested_at) < self.ttl
     }
 
     /// Returns the time that a member gets to confirm a keep-alive, before any slack.
+    ///
+    /// A keep-alive is sent after a third of the TTL, so a wait of a sixth leaves half of the TTL
+    /// for a failover. A short TTL needs a larger share, because members batch keep-alives. Five
+    /// twelfths still leave a quarter.
     fn timeout(&self) -> Duration {
         (self.ttl / 6).max(RENEWAL_TIMEOUT_MIN.min(self.ttl / 12 * 5))
     }
@@ -109,6 +120,7 @@ impl KeptLease {
         if self.sign_of_life_due_at().is_some_and(|due_at| liveness.received_at >= due_at) {
             // Under load, the queues may take all the time that a renewal has (`QueueTime`). A move
             // would discard a renewal that is on its way, and start over behind the same queues.
+            // The member is alive, so it gets the remaining two thirds of the lease.
             timeout = self.ttl / 3 * 2;
         }
         let waited = now.saturating_sub(since);
@@ -124,6 +136,7 @@ impl KeptLease {
         // If all members are slow, a move takes too long to help. A healthy member also needs time
         // for a batch and a commit, so only a longer wait counts against it.
         let would_move_help = move_time <= self.ttl / 6 && waited >= BATCH_WAIT_MAX + 2 * move_time;
+        // A move cannot save a lease that had already run out.
         let was_valid_when_sent = since.saturating_sub(self.confirmed_at) < self.ttl;
         let is_running_out = now.saturating_sub(self.confirmed_at) >= self.ttl / 3 * 2;
         would_move_help && was_valid_when_sent && is_running_out
@@ -142,7 +155,8 @@ impl KeptLease {
 }
 
 impl Link {
-    /// Renews a session, and acknowledges its replies up to `acked`.
+    /// Renews a session, and acknowledges its replies up to the sequence number `acked`. The
+    /// cluster retains a reply until then, in case the write is repeated.
     pub(super) fn keep_alive(
         &mut self,
         session: SessionId,
@@ -165,6 +179,7 @@ impl Link {
         let Some(state) = self.sessions.get_mut(&session) else {
             return Err(SubmitError::NotAttached { session, epoch });
         };
+        // The session's own lease always exists, so this concerns an additional one.
         let Some(kept) = state.leases.get_mut(&lease) else {
             return Err(SubmitError::NoLease { session, lease: lease.unwrap_or(session.lease()) });
         };
@@ -178,10 +193,11 @@ impl Link {
     /// Sends the keep-alives of a session that could not be sent, or were lost or refused.
     pub(super) fn send_due_keep_alives(&mut self, session: SessionId) {
         let Some(state) = self.sessions.get(&session) else { return };
-        if !state.is_renewed() {
+        if !state.expects_renewals() {
             return;
         }
-        let due = state.leases.iter().filter(|(_, kept)| kept.is_due && kept.is_kept(self.now));
+        let due =
+            state.leases.iter().filter(|(_, kept)| kept.is_due && kept.is_still_renewed(self.now));
         for lease in due.map(|(&lease, _)| lease).collect::<Vec<_>>() {
             self.send_keep_alive(session, lease);
         }
@@ -191,14 +207,15 @@ impl Link {
     /// have stopped doing so. Once the close has timed out, the session is left to expire.
     pub(super) fn keep_alive_until_close(&mut self, session: SessionId) {
         let Some(state) = self.sessions.get(&session) else { return };
-        let Some(close) = state.closed_by.and_then(|number| self.pending.get(&number)) else {
+        let Some(close) = state.close_request.and_then(|number| self.pending.get(&number)) else {
             return;
         };
         if close.timeout_reported {
             return;
         }
         let due = state.leases.iter().filter(|(_, kept)| {
-            kept.is_kept(close.requested_at)
+            // A lease that the handles had given up before the close is not revived.
+            kept.is_still_renewed(close.requested_at)
                 && self.now.saturating_sub(kept.sent_at) >= kept.ttl / 3
         });
         for lease in due.map(|(&lease, _)| lease).collect::<Vec<_>>() {
@@ -229,7 +246,8 @@ impl Link {
         number
     }
 
-    /// Asks the member to shorten the TTL of a session, if the handles have requested that.
+    /// Asks the member to lower the TTL of a session below the cluster's minimum, if the handles
+    /// have requested that. A member that is too old for this keeps the longer TTL.
     pub(super) fn send_short_ttl(&mut self, session: SessionId) {
         let Some(state) = self.sessions.get(&session) else { return };
         if !self.is_up() || !state.is_attached() || self.member_version < SHORTENING_VERSION {
@@ -307,19 +325,21 @@ impl Link {
         if let (Some(lease), SubmitError::NoLease { .. }) = (lease, error) {
             return self.lease_ended(session, lease);
         }
+        // Any other refusal may pass, so the next tick sends the keep-alive again.
         let kept = self.sessions.get_mut(&session).and_then(|state| state.leases.get_mut(&lease));
         if let Some(kept) = kept {
             kept.is_due = true;
         }
     }
 
-    /// Records a session's lease and its TTL.
+    /// Records an additional lease of a session and its TTL, so that it can be renewed.
     pub(super) fn learn_lease(&mut self, session: SessionId, lease: LeaseId, ttl: Duration) {
         if let Some(state) = self.sessions.get_mut(&session) {
             state.leases.entry(Some(lease)).or_insert(KeptLease::new(ttl, self.now));
         }
     }
 
+    /// Forgets an additional lease that has ended, and tells the handles.
     pub(super) fn lease_ended(&mut self, session: SessionId, lease: LeaseId) {
         if let Some(state) = self.sessions.get_mut(&session) {
             state.leases.remove(&Some(lease));
@@ -330,7 +350,7 @@ impl Link {
 
     /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`.
     pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
-        let sessions = self.sessions.values().filter(|state| state.is_renewed());
+        let sessions = self.sessions.values().filter(|state| state.expects_renewals());
         let mut leases = sessions.flat_map(|state| state.leases.values());
         leases.any(|kept| kept.is_overdue(self.now, slack, &self.liveness))
     }
@@ -338,7 +358,7 @@ impl Link {
     /// Returns whether a short lease is halfway through its timeout, and nothing has arrived from
     /// the member since then.
     fn awaits_sign_of_life(&self) -> bool {
-        let sessions = self.sessions.values().filter(|session| session.is_renewed());
+        let sessions = self.sessions.values().filter(|session| session.expects_renewals());
         let leases = sessions.flat_map(|session| session.leases.values());
         let mut due_times = leases.filter_map(KeptLease::sign_of_life_due_at);
         due_times.any(|due_at| self.liveness.received_at < due_at && due_at <= self.now)
@@ -348,19 +368,21 @@ impl Link {
     pub(super) fn maintain_leases(&mut self) {
         let now = self.now;
         let leases = self.sessions.values().flat_map(|state| state.leases.values());
-        let ttls = leases.filter(|kept| kept.is_kept(now)).map(|kept| kept.ttl);
+        let ttls = leases.filter(|kept| kept.is_still_renewed(now)).map(|kept| kept.ttl);
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
 
         if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
             self.leave("a keep-alive timed out");
         } else if self.is_up() && !self.liveness.is_pinging() && self.awaits_sign_of_life() {
+            // The response shows that the member is alive, which extends the timeout.
             self.ping();
         }
 
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.send_due_keep_alives(session);
         }
-        // Drop old keep-alives whose responses were superseded by later ones.
+        // A member confirms only the newest of several keep-alives, so the others are never
+        // answered.
         let oldest = now.saturating_sub(RENEWALS_KEPT);
         self.renewals.retain(|_, renewal| renewal.sent_at >= oldest);
     }

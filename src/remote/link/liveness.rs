@@ -3,6 +3,9 @@
 //! If a response is due and nothing arrives, the link sends a *ping*: a read that the member can
 //! answer alone. It leaves a member that then stays silent. This module also measures how long a
 //! commit takes. The *slack* that follows from this lengthens the link's other timeouts.
+//!
+//! A *dial* is the establishment of a connection, including its handshake. A *probe* is a read that
+//! needs a quorum (see `connection`).
 
 use std::time::Duration;
 
@@ -25,8 +28,10 @@ pub(super) struct Liveness {
     pinged_at: Option<Duration>,
     /// The number of recent timeouts, each of which doubles the next.
     timeouts: u32,
+    /// The time of the latest of those timeouts.
     timed_out_at: Duration,
-    /// The number of connections since the last one to a usable member.
+    /// The number of connections since the last one to a usable member. Each doubles the delay
+    /// before the next reconnect.
     pub(super) unusable_connections: u32,
     /// Whether the client knows of no other member.
     has_no_choice: bool,
@@ -50,7 +55,8 @@ impl Liveness {
         PING_TIMEOUT + self.dial_time.max(self.commit_time).min(LATENCY_MAX)
     }
 
-    /// Returns the time that a member gets to report its state on a new connection.
+    /// Returns the time that a member gets to report its state on a new connection. If there is no
+    /// other member to try, it gets the maximum.
     pub(super) fn state_timeout(&self) -> Duration {
         if self.has_no_choice { SILENCE_MAX } else { (2 * self.timeout()).min(SILENCE_MAX) }
     }
@@ -58,7 +64,9 @@ impl Liveness {
     /// Returns the extra time for requests that need a quorum. Slow commits are slow on every
     /// member, so a client that kept moving would complete nothing.
     pub(super) fn slack(&self) -> Duration {
-        (self.dial_time.min(LATENCY_MAX).max(self.commit_time) / 2 * 3).min(SLACK_MAX)
+        let measured = self.dial_time.min(LATENCY_MAX).max(self.commit_time);
+        // Half as much again allows for variation.
+        (measured / 2 * 3).min(SLACK_MAX)
     }
 
     /// Returns the extra time for a keep-alive. The measured commit may have found all disks idle,
@@ -70,6 +78,7 @@ impl Liveness {
     /// Corrects the commit time with that of a keep-alive, which also includes an unknown wait for
     /// the leader's next batch.
     pub(super) fn renewed_in(&mut self, time: Duration) {
+        // The estimate changes only if it is impossible with any wait for the batch.
         self.commit_time = self.commit_time.clamp(time.saturating_sub(BATCH_WAIT_MAX), time);
         self.note_commit(time);
     }
@@ -103,6 +112,7 @@ impl Liveness {
         self.dial_time
     }
 
+    /// Forgets the fastest commit, which says nothing about the next member.
     pub(super) fn disconnected(&mut self) {
         self.commit_time_min = None;
     }
@@ -125,6 +135,7 @@ impl Link {
         self.end_silence();
     }
 
+    /// Restarts the time after which the member is pinged.
     fn end_silence(&mut self) {
         self.liveness.quiet_since = self.now;
         self.liveness.pinged_at = None;
@@ -143,7 +154,8 @@ impl Link {
     /// Returns the longest random delay before the client reconnects. The delay spreads the load
     /// when all clients of a member move at once.
     pub(crate) fn reconnect_delay_max(&self) -> Duration {
-        let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { RECONNECT_DELAY_MIN };
+        // If no caller waits, only the leases limit the delay, and it uses a small part of them.
+        let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { BUSY_RECONNECT_DELAY };
         delay
             .saturating_mul(1 << self.liveness.unusable_connections.min(DOUBLINGS_MAX))
             .min(RECONNECT_DELAY_MAX)
@@ -152,6 +164,8 @@ impl Link {
     /// Pings a member that owes a response, and leaves it if it stays silent.
     pub(super) fn check_liveness(&mut self) {
         let now = self.now;
+        // The doubling prevents constant moves while all members are slow, and must not outlast
+        // that.
         if now.saturating_sub(self.liveness.timed_out_at) >= TIMEOUTS_KEPT {
             self.liveness.timeouts = 0;
         }
@@ -181,11 +195,11 @@ impl Link {
         let ConnectionState::Up { probe, .. } = self.connection else { return false };
         let is_waiting = probe.is_some()
             || !self.pending.is_empty()
-            || !self.attempts.is_empty()
+            || !self.attach_attempts.is_empty()
             // The slack is for slow commits, and does not excuse silence.
             || self.has_overdue_keep_alive(Duration::ZERO);
         // The ping passes the requests that wait, but not those in the network.
-        let has_backlog = self.window.bytes() > 2 * WINDOW_BYTES_MIN;
+        let has_backlog = self.send_window.bytes() > 2 * WINDOW_BYTES_MIN;
         // Leaving would make the outcome of an unrepeatable request unknown.
         is_waiting && !has_backlog && !self.liveness.has_no_choice && !self.has_unrepeatable()
     }
@@ -212,10 +226,13 @@ const DIAL_ROUND_TRIPS_MAX: u32 = 5;
 /// The longest wait of a keep-alive for the leader's next batch: the default renewal interval and
 /// two ticks.
 pub(super) const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
+/// The most slack, so that one very slow commit does not tie the client to a failed member.
 const SLACK_MAX: Duration = Duration::from_secs(6);
+/// The most times that the timeout of a ping, or the delay before a reconnect, is doubled.
 const DOUBLINGS_MAX: u32 = 3;
 /// The time without a timeout after which the doubling is undone.
 const TIMEOUTS_KEPT: Duration = Duration::from_secs(30);
 /// The limit of the delay before a reconnect while requests are waiting, before any doubling.
-const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(50);
+const BUSY_RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// The limit of that delay in any case.
 const RECONNECT_DELAY_MAX: Duration = Duration::from_millis(300);

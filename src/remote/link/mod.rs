@@ -8,6 +8,10 @@
 //! member. The submodules add the methods of [`Link`] for one topic each. The rules that comments
 //! cite by number are in docs/design/remote.md, "Rules".
 //!
+//! The *host* is the loop that owns the link, and the *handles* are the application's `Client` and
+//! the values that derive from it. The *dialer* chooses the member, and owns the policy for
+//! connections.
+//!
 //! Invariants: each submitted request other than a keep-alive is answered exactly once, and a
 //! session's writes keep their sequence numbers across connections until answered. Both are checked
 //! by `Link::check_invariants`. A write without a session is never resent. Asserted in
@@ -93,6 +97,7 @@ pub(crate) struct Link {
     login: Option<(String, Password)>,
     /// The name that the connected member has been sent.
     announced_name: Option<String>,
+    /// The time of the current turn.
     now: Duration,
     /// The last number that was assigned to a request, a watch or a keep-alive.
     last_number: u64,
@@ -104,15 +109,16 @@ pub(crate) struct Link {
     pending_bytes: usize,
     /// The number of accepted requests whose response the host has not taken yet.
     unanswered: usize,
+    /// The limit on the pages of scans in flight.
     pages: pages::PageWindow,
     /// The session and request number of each write whose caller still waits. Sequence numbers are
     /// not unique: a close can take one that the handles use again.
-    awaited: BTreeSet<(SessionId, u64)>,
+    awaited_writes: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
     /// The sessions whose requests are paced after a refusal, or were until recently.
     throttles: BTreeMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
-    attempts: BTreeMap<u64, Attempt>,
+    attach_attempts: BTreeMap<u64, Attempt>,
     /// The link's latest attempt to attach each of its sessions again.
     reattachments: BTreeMap<SessionId, Reattachment>,
     /// The latest attempt of a call to take over each session, until the result is known. It
@@ -120,32 +126,36 @@ pub(crate) struct Link {
     takeovers: BTreeMap<SessionId, Takeover>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
+    /// The watches and claims, by number.
     watches: BTreeMap<u64, LinkWatch>,
     /// The watches of each session.
     session_watches: BTreeSet<(SessionId, u64)>,
     /// Watches that must deliver their missed events before any request is sent.
-    lagging: BTreeSet<u64>,
+    lagging_watches: BTreeSet<u64>,
     /// The claims that the member has yet to check, each with its session. The handles are not told
     /// of that session's renewals meanwhile.
     unchecked_claims: BTreeSet<(SessionId, u64)>,
     /// The changes in the status of claims, until the host takes them.
     claim_updates: VecDeque<(WatchId, ClaimStatus)>,
     /// New watches that are not established yet, each with the time of its last progress.
-    arming: BTreeMap<u64, Duration>,
+    arming_watches: BTreeMap<u64, Duration>,
     /// Watches whose content is requested again as soon as no request is in flight.
     reloads: Vec<u64>,
     /// The protocol version of the connected member.
     member_version: u32,
     /// The shortest TTL of any session or lease, updated at each tick.
     ttl_min: Duration,
+    /// The requests for a status, an image and the like, by number.
     admin_requests: BTreeMap<u64, PendingAdminRequest>,
     /// Whether a member without a leader may provide an image.
-    stale_images: bool,
+    allows_stale_images: bool,
     /// Watches that the member refused for now, and that are retried at the next tick.
     watches_to_retry: Vec<u64>,
     /// The highest zxid that was reported to the application. Later reads are at least as new.
     seen_zxid: Zxid,
+    /// Set while the link finds out whether a member that is behind `seen_zxid` has lost data.
     rollback_check: Option<RollbackCheck>,
+    /// The clusters whose members the link accepts.
     affinity: Affinity,
     /// Whether the address of the current connection is known only from other members.
     is_address_learned: bool,
@@ -154,13 +164,17 @@ pub(crate) struct Link {
     /// The messages for the member. A request that does not fit into the send window moves from
     /// here to the queue of that window.
     outbox: VecDeque<ClientMessage>,
-    window: SendWindow,
+    /// The limit on the requests in flight.
+    send_window: SendWindow,
+    /// The limit on the data that the member may send.
     receive_window: ReceiveWindow,
+    /// The events that the host has yet to take.
     link_events: VecDeque<LinkEvent>,
     /// The addresses that the member has reported, until the dialer takes them.
-    addresses: Option<ReportedAddresses>,
-    /// A list of the addresses that failed, each with its error, for error messages.
-    tried_members: Option<String>,
+    reported_addresses: Option<ReportedAddresses>,
+    /// The addresses that have failed since a member last served the link, each with its error.
+    /// Requests that time out meanwhile report this text.
+    failed_addresses: Option<String>,
 }
 
 /// The state of the connection to the current member.
@@ -181,7 +195,8 @@ enum ConnectionState {
     Up {
         /// The last time that the member was known to be in contact with a quorum.
         quorum_at: Duration,
-        /// The number and send time of the unanswered probe, if any.
+        /// The number of the unanswered probe, if any, and the start of its timeout. A probe is a
+        /// read that only a member with a quorum can answer.
         probe: Option<(u64, Duration)>,
     },
     /// The member refuses new requests, and has until this time to answer those that cannot be
@@ -242,36 +257,36 @@ impl Link {
             pending_bytes: 0,
             unanswered: 0,
             pages: pages::PageWindow::default(),
-            awaited: BTreeSet::new(),
+            awaited_writes: BTreeSet::new(),
             sessions: BTreeMap::new(),
             throttles: BTreeMap::new(),
-            attempts: BTreeMap::new(),
+            attach_attempts: BTreeMap::new(),
             reattachments: BTreeMap::new(),
             takeovers: BTreeMap::new(),
             renewals: BTreeMap::new(),
             watches: BTreeMap::new(),
             session_watches: BTreeSet::new(),
-            lagging: BTreeSet::new(),
+            lagging_watches: BTreeSet::new(),
             unchecked_claims: BTreeSet::new(),
             claim_updates: VecDeque::new(),
-            arming: BTreeMap::new(),
+            arming_watches: BTreeMap::new(),
             reloads: Vec::new(),
             member_version: PROTOCOL_VERSION,
             ttl_min: Duration::MAX,
             admin_requests: BTreeMap::new(),
             is_address_learned: false,
-            stale_images: false,
+            allows_stale_images: false,
             watches_to_retry: Vec::new(),
             seen_zxid: Zxid::ZERO,
             rollback_check: None,
             affinity: Affinity::Any,
             rejection: None,
             outbox: VecDeque::new(),
-            window: SendWindow::default(),
+            send_window: SendWindow::default(),
             receive_window: ReceiveWindow::default(),
             link_events: VecDeque::new(),
-            addresses: None,
-            tried_members: None,
+            reported_addresses: None,
+            failed_addresses: None,
         }
     }
 
@@ -304,6 +319,7 @@ impl Link {
     pub(crate) fn connected(&mut self) {
         self.disconnected();
         self.connection = ConnectionState::New { since: self.now };
+        // This is reset as soon as the member turns out to be usable.
         self.liveness.unusable_connections = self.liveness.unusable_connections.saturating_add(1);
     }
 
@@ -318,17 +334,19 @@ impl Link {
         self.rollback_check = None;
         self.outbox.clear();
         self.announced_name = None;
-        self.window = SendWindow::default();
+        self.send_window = SendWindow::default();
         self.receive_window = ReceiveWindow::default();
         self.liveness.disconnected();
         self.pages = pages::PageWindow::default();
         self.throttles.clear();
-        self.attempts.clear();
+        self.attach_attempts.clear();
         self.renewals.clear();
         self.watches_to_retry.clear();
-        self.lagging.clear();
+        self.lagging_watches.clear();
         self.unchecked_claims.clear();
         self.reloads.clear();
+        // Until the next member reports its version, all requests are accepted. `send` checks
+        // again.
         self.member_version = PROTOCOL_VERSION;
 
         // These outlive the connection, and are resumed on the next one.
@@ -346,7 +364,7 @@ impl Link {
 
     /// Records the addresses that failed since the last connection, each with its error.
     pub(crate) fn set_failed_addresses(&mut self, members: String) {
-        self.tried_members = Some(members);
+        self.failed_addresses = Some(members);
     }
 
     /// Returns the reason to close the connection and fail over, if there is one.
@@ -361,7 +379,7 @@ impl Link {
 
     /// Returns whether the member has said that it cannot serve, as opposed to failing to respond.
     pub(crate) fn was_turned_away(&self) -> bool {
-        self.connection == ConnectionState::Left(LEADERLESS)
+        self.connection == ConnectionState::Left(CANNOT_SERVE)
     }
 
     /// Returns whether the connected member has reported its state, and the link stays with it.
@@ -371,7 +389,7 @@ impl Link {
 
     /// Takes the addresses that the member has reported since the last call.
     pub(crate) fn take_addresses(&mut self) -> Option<ReportedAddresses> {
-        self.addresses.take()
+        self.reported_addresses.take()
     }
 
     /// Processes a frame from the member.
@@ -433,23 +451,25 @@ impl Link {
     pub(crate) fn time_until_tick(&self) -> Duration {
         let is_idle = self.is_up()
             && self.pending.is_empty()
-            && self.attempts.is_empty()
+            && self.attach_attempts.is_empty()
             && !self.liveness.is_pinging()
             && self.watches_to_retry.is_empty()
-            && self.arming.is_empty();
-        if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
+            && self.arming_watches.is_empty();
+        // An idle link must still notice an overdue keep-alive within a small part of the TTL.
+        if is_idle { (self.ttl_min / 16).min(IDLE_TICK_INTERVAL_MAX) } else { BUSY_TICK_INTERVAL }
     }
 
     /// Passes a message from the member to the handler for its kind, unless the message must wait
     /// or be discarded.
     fn handle_message(&mut self, message: ServerMessage) {
         let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
-        self.window.received(number, &what, self.now);
+        self.send_window.received(number, &what, self.now);
 
         let is_leaving =
             matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Leaving { .. });
         if is_leaving && !self.is_needed_while_leaving(number, &what) {
             // The watch's later events would move its cursor past the message that it has missed.
+            // Marking it as not requested discards those too.
             if let Some(watch) = self.watches.get_mut(&number) {
                 watch.disconnected();
             }
@@ -458,6 +478,7 @@ impl Link {
         if self.admin_requests.contains_key(&number) {
             return self.handle_admin_response(number, what);
         }
+        // A page whose request has timed out keeps its place in the window until it arrives.
         if !self.pending.contains_key(&number) {
             self.pages.answered_late(number);
         }
@@ -466,6 +487,7 @@ impl Link {
         }
 
         match what {
+            // The chunks of pending admin requests were handled above.
             ServerPayload::Chunk { last, .. } => self.discard_late_chunk(number, last),
             ServerPayload::State(state) => self.handle_state(state),
             ServerPayload::Reply { zxid, result } => self.handle_reply(number, zxid, result),
@@ -585,13 +607,13 @@ fn check_identities(who: &Identities) -> Result<(), SubmitError> {
 /// The first version of the protocol in which a client can send its name.
 const NAME_VERSION: u32 = 5;
 /// The time between two ticks of a busy link, and the longest such time of an idle one.
-const REST_MIN: Duration = Duration::from_millis(100);
-const REST_MAX: Duration = Duration::from_secs(1);
+const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending requests, and their total size.
 const PENDING_MAX: usize = 8_192;
 const PENDING_BYTES_MAX: usize = 64 << 20;
 /// The longest wait for a response from a member, apart from the slack for slow commits.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The reason for leaving a member that cannot serve this client. `Link::rejection` may have a more
-/// exact one.
-const LEADERLESS: &str = "it has no leader";
+/// The reason for leaving a member that has said that it cannot serve this client. It also marks
+/// that case for the dialer, so it is used even if `Link::rejection` has a more exact text.
+const CANNOT_SERVE: &str = "it has no leader";

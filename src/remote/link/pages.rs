@@ -1,6 +1,9 @@
 //! The window of scan pages in flight (docs/design/watches.md, "Scans").
 //!
 //! Responses arrive in order, so every requested page delays the writes and keep-alives behind it.
+//!
+//! A *scan* reads many znodes from one snapshot, a page at a time. The first page creates that
+//! snapshot on the member. Requests are identified by the link's numbers for them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,6 +15,7 @@ use crate::op::List;
 /// The requests for pages that are in flight, and those that wait for room, by number.
 #[derive(Debug, Default)]
 pub(super) struct PageWindow {
+    /// The requests that have been admitted, and whose pages have not arrived.
     in_flight: BTreeSet<u64>,
     /// The waiting requests in the order of their priority, each with the time at which it began to
     /// wait.
@@ -62,10 +66,14 @@ impl PageWindow {
             first_pages.clone().find(|(_, since)| now.saturating_sub(**since) < timeout / 2);
 
         let Some((&later_key, &later_since)) = later_pages.next() else {
+            // If none has half of its time left, the newest has the best chance.
             return candidate.or(first_pages.next_back()).map(|(&key, _)| key);
         };
 
-        // Long scans must not keep others from beginning, unless they already fill the link.
+        // Long scans must not keep others from beginning, so a first page that has waited for an
+        // eighth of the timeout passes them. That is only done while the later pages are few and
+        // move quickly. Otherwise the link is full, and another scan would make all of them time
+        // out.
         let overdue_after = timeout / 8;
         let has_capacity =
             now.saturating_sub(later_since) < overdue_after && later_pages.nth(LATER_MAX).is_none();
@@ -80,6 +88,7 @@ impl PageWindow {
     /// Records the size of a page. A large one shrinks the window at once; small ones widen it
     /// gradually, unless they are only the remainder of a scan with larger pages.
     pub(super) fn record(&mut self, bytes: usize, is_remainder: bool) {
+        // The first page of a session's scan bypasses the window, and must not size an empty one.
         if !self.in_flight.is_empty() {
             let expected = self.expected_bytes();
             let least = if is_remainder { expected } else { expected / 4 * 3 };
@@ -87,9 +96,11 @@ impl PageWindow {
         }
     }
 
+    /// Forgets a request that was answered or has failed.
     pub(super) fn remove(&mut self, number: u64, kind: PageKind) {
         self.in_flight.remove(&number);
         self.waiting.remove(&(kind, number));
+        // The next scans may read other znodes, so they start with the cautious estimate again.
         if self.in_flight.is_empty() && self.waiting.is_empty() {
             self.page_bytes = None;
         }
@@ -103,10 +114,12 @@ impl PageWindow {
     /// Frees the place of an abandoned request, if `number` is one.
     pub(super) fn answered_late(&mut self, number: u64) {
         if self.in_flight.contains(&number) {
+            // The kind matters only for a waiting request, which this is not.
             self.remove(number, PageKind::Later);
         }
     }
 
+    /// Returns the expected size of a page. Without a measurement, that is the largest possible.
     fn expected_bytes(&self) -> usize {
         self.page_bytes.unwrap_or(List::BYTES_MAX)
     }
@@ -116,7 +129,7 @@ impl PageWindow {
     }
 }
 
-/// The expected size of all pages in flight.
+/// The expected size of all pages in flight. A few full pages keep the connection busy.
 const WINDOW_BYTES: usize = 4 * List::BYTES_MAX;
 /// The smallest expected size of a page, which limits the window to 256 pages.
 const PAGE_BYTES_MIN: usize = WINDOW_BYTES / 256;

@@ -1,5 +1,12 @@
 //! Requests that a member refuses (docs/design/remote.md, "Refusals").
 //!
+//! A refused request has had no effect. The writes of a session have consecutive *sequence
+//! numbers*, so a refusal also concerns the writes that were sent behind it. If the link retries
+//! the request, those are *superseded*: their responses are discarded, and they are sent again. If
+//! it reports the refusal, they are *withheld*: they fail without being applied.
+//!
+//! `Detach::Moved` ends a session for this client only. The session remains until it expires.
+//!
 //! Invariant: a session's write that has timed out is applied before its later ones, or the session
 //! ends. It is never dropped. Asserted in `drop_unapplied`.
 
@@ -24,14 +31,15 @@ impl Link {
             return self.attach_refused(number, &error);
         };
         // A member that has refused to open or attach a session must not be left for being late.
-        self.attempts.remove(&number);
+        self.attach_attempts.remove(&number);
         if matches!(error, SubmitError::OutOfSequence { .. } | SubmitError::Misuse(_)) {
-            // Attaching to the next member resolves that.
+            // The member expects another sequence number. A new attachment makes both sides agree.
             return self.leave("its state of the session differs");
         }
 
         match error.disposition() {
             Disposition::SessionLost => self.leave("it no longer serves the session"),
+            // The cause concerns only this member, such as a full disk.
             Disposition::Elsewhere if pending.refusals < REFUSALS_MAX => {
                 pending.refusals += 1;
                 self.leave("it is not accepting requests");
@@ -44,8 +52,9 @@ impl Link {
             // The link has caused the burst: the application made these requests over time.
             Disposition::Retry if pending.is_delayed || pending.timeout_reported => {
                 let delay = error.retry_after().unwrap_or(RETRY_DELAY);
-                match pending.what.session() {
+                match pending.operation.session() {
                     Some(_) => self.retry_later(number, &error, delay),
+                    // Only the requests of a session are paced.
                     None => self.report_refusal(number, error),
                 }
             }
@@ -69,13 +78,14 @@ impl Link {
 
     /// Takes back a session's request and those behind it, to send them again in the same order.
     fn retry_later(&mut self, number: u64, error: &SubmitError, delay: Duration) {
-        let Some(session) = self.pending.get(&number).and_then(|pending| pending.what.session())
+        let Some(session) =
+            self.pending.get(&number).and_then(|pending| pending.operation.session())
         else {
             return;
         };
-        self.put_back(number);
+        self.mark_for_resend(number);
         let later = self.pending.range_mut(number..).map(|(_, pending)| pending);
-        for pending in later.filter(|pending| pending.what.session() == Some(session)) {
+        for pending in later.filter(|pending| pending.operation.session() == Some(session)) {
             pending.is_superseded = pending.in_flight;
             pending.is_delayed = true;
         }
@@ -85,8 +95,9 @@ impl Link {
     /// Passes a refusal on to the caller.
     fn report_refusal(&mut self, number: u64, error: SubmitError) {
         let Some(pending) = self.pending.get(&number) else { return };
-        let is_close = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
-        let sequence = pending.what.sequence();
+        let is_close =
+            matches!(pending.operation, Operation::Request(Request::CloseSession { .. }));
+        let sequence = pending.operation.sequence();
         if let Some((session, _)) = sequence {
             // A write that has timed out must be applied before any later one. That is impossible
             // if it is the refused write, or would be withheld behind it.
@@ -94,15 +105,15 @@ impl Link {
                 .requests_of(session)
                 .any(|(other, write)| other >= number && write.timeout_reported)
             {
-                return self.session_over(session, Detach::Moved);
+                return self.end_session(session, Detach::Moved);
             }
         }
 
         self.drop_unapplied(number);
         self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
         match sequence {
-            // The session is no longer being renewed.
-            Some((session, _)) if is_close => self.session_over(session, Detach::Moved),
+            // The close has stopped the keep-alives, so the session cannot go on.
+            Some((session, _)) if is_close => self.end_session(session, Detach::Moved),
             Some((session, seq)) => self.withhold(session, seq),
             None => {}
         }
@@ -114,15 +125,15 @@ impl Link {
         let mut behind = Vec::new();
         let mut close = None;
         for (&number, pending) in &mut self.pending {
-            if pending.what.session() != Some(session) {
+            if pending.operation.session() != Some(session) {
                 continue;
             }
-            match &mut pending.what {
+            match &mut pending.operation {
                 Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
                     seq.seq = freed_seq;
                     close = Some(number);
                 }
-                what if what.sequence().is_some_and(|(_, seq)| seq > freed_seq) => {
+                operation if operation.sequence().is_some_and(|(_, seq)| seq > freed_seq) => {
                     behind.push(number)
                 }
                 _ => {}
@@ -140,12 +151,14 @@ impl Link {
 
     /// Removes a request that has had no effect.
     fn drop_unapplied(&mut self, number: u64) {
-        let has_timed_out = self.remove(number).is_some_and(|pending| pending.timeout_reported);
+        let has_timed_out =
+            self.remove_request(number).is_some_and(|pending| pending.timeout_reported);
         debug_assert!(!has_timed_out, "write {number} is dropped after it has timed out");
     }
 }
 
-/// The number of members that may reject a request for lack of capacity before it fails.
+/// The number of times that one request makes the link move to another member. After that, the
+/// cause is likely to be the same on all of them.
 const REFUSALS_MAX: u32 = 2;
 /// The pause after a refusal that names none, and the longest pause.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -3,6 +3,11 @@
 //! A request is checked, and stored as [`Pending`]. It is sent as soon as the link has a member and
 //! its session is attached there, and again after each failover if that is safe. `responses` and
 //! `refusals` handle the member's answer.
+//!
+//! Requests are identified by the link's numbers for them. A session's writes also have consecutive
+//! *sequence numbers*. The cluster retains the reply to each until the client *acknowledges* it, so
+//! a write that is sent again is answered without being applied twice. The rules that comments cite
+//! by number are in docs/design/remote.md, "Rules".
 
 use std::time::Duration;
 
@@ -27,12 +32,12 @@ use crate::{
 /// A request that has no response yet.
 #[derive(Debug)]
 pub(super) struct Pending {
-    pub(super) what: Operation,
+    pub(super) operation: Operation,
     pub(super) requested_at: Duration,
     /// The size of the transaction, or 0 for any other request.
     pub(super) bytes: usize,
     /// Whether the request may have reached any member.
-    pub(super) sent: bool,
+    pub(super) was_sent: bool,
     /// Whether the request was sent to the current member, or is queued for it.
     pub(super) in_flight: bool,
     /// Whether this is a session's write whose caller was told that it has timed out. The write is
@@ -56,11 +61,11 @@ pub(super) struct Pending {
 impl Pending {
     /// Returns whether the request may be sent to another member after it has reached one.
     pub(super) fn is_repeatable(&self) -> bool {
-        match &self.what {
+        match &self.operation {
             // A retry with the same secret could move the session that it has opened.
             Operation::Request(Request::OpenSession { .. }) => self.has_generated_secret,
             Operation::Request(Request::Attach { .. }) | Operation::Read(_) => true,
-            Operation::Request(_) => self.what.sequence().is_some(),
+            Operation::Request(_) => self.operation.sequence().is_some(),
         }
     }
 }
@@ -96,6 +101,7 @@ impl Operation {
         }
     }
 
+    /// Returns the session among whose requests this one must keep its order.
     pub(super) fn session(&self) -> Option<SessionId> {
         match self {
             Self::Read(read) => read.caller.session(),
@@ -108,6 +114,7 @@ impl Link {
     /// Checks and accepts any request other than a read.
     pub(super) fn submit_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
         self.check_request_version(&request)?;
+        // The handles acknowledge all that they have seen, which may be more than is safe here.
         if let Request::KeepAlive { session, acked, .. }
         | Request::SessionTxn { seq: Seq { session, acked, .. }, .. }
         | Request::CloseSession { seq: Seq { session, acked, .. } } = &mut request
@@ -143,10 +150,10 @@ impl Link {
                 bytes = check_txn(txn)?;
             }
             Request::SessionTxn { seq, txn } => {
-                self.check_attached(seq.session, seq.epoch)?;
+                self.check_held(seq.session, seq.epoch)?;
                 bytes = check_txn(txn)?;
             }
-            Request::CloseSession { seq } => self.check_attached(seq.session, seq.epoch)?,
+            Request::CloseSession { seq } => self.check_held(seq.session, seq.epoch)?,
             _ => {}
         }
         self.accept(Operation::Request(request), bytes)
@@ -155,8 +162,8 @@ impl Link {
     /// Returns the highest sequence number whose reply may be acknowledged. A later write can fail
     /// first, for example with a timeout, while an earlier one still needs its retained reply.
     pub(super) fn acked_max(&self, session: SessionId) -> u64 {
-        let oldest = self.awaited.range((session, 0)..=(session, u64::MAX)).next();
-        match oldest.and_then(|(_, number)| self.pending.get(number)?.what.sequence()) {
+        let oldest = self.awaited_writes.range((session, 0)..=(session, u64::MAX)).next();
+        match oldest.and_then(|(_, number)| self.pending.get(number)?.operation.sequence()) {
             Some((_, seq)) => seq.saturating_sub(1),
             None => u64::MAX,
         }
@@ -166,7 +173,8 @@ impl Link {
     pub(super) fn submit_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_version(read_release(&read.op))?;
         if let Some(session) = read.caller.session() {
-            self.check_attached(session, 0)?;
+            // A read has no epoch to name in the error.
+            self.check_held(session, 0)?;
         }
         if let Some(list) = read.op.list() {
             // A member cannot decode a longer bound, and would close the connection.
@@ -190,6 +198,7 @@ impl Link {
 
     fn check_request_version(&self, request: &Request) -> Result<(), SubmitError> {
         match request {
+            // A current member can decode everything, which saves a walk over the transaction.
             Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }
                 if self.member_version < PROTOCOL_VERSION =>
             {
@@ -206,6 +215,7 @@ impl Link {
             ..=1 => Release::V0_2,
             2 => Release::V0_3,
             3 => Release::V0_4,
+            // Version 5 has added no operations or reads that an older member would reject.
             4.. => Release::V0_5,
         };
         if needed > known {
@@ -215,7 +225,7 @@ impl Link {
     }
 
     /// Makes a checked request pending, and sends it if possible. Fails if too many are pending.
-    fn accept(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
+    fn accept(&mut self, operation: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
         if self.pending.len() >= PENDING_MAX {
             let max = PENDING_MAX as u64;
             return Err(SubmitError::Overloaded { what: "requests in flight", max });
@@ -225,23 +235,23 @@ impl Link {
             return Err(SubmitError::Overloaded { what: "bytes in flight", max });
         }
 
-        let is_throttled = match what.session() {
+        let is_throttled = match operation.session() {
             Some(session) => self.join_backlog(session),
             None => false,
         };
         let number = self.next_number();
-        if let Some((session, _)) = what.sequence() {
-            self.awaited.insert((session, number));
+        if let Some((session, _)) = operation.sequence() {
+            self.awaited_writes.insert((session, number));
         }
         self.pending_bytes += bytes;
-        if let Operation::Request(Request::CloseSession { seq }) = &what {
+        if let Operation::Request(Request::CloseSession { seq }) = &operation {
             self.mark_closing(seq.session, number);
         }
         let pending = Pending {
-            what,
+            operation,
             requested_at: self.now,
             bytes,
-            sent: false,
+            was_sent: false,
             in_flight: false,
             timeout_reported: false,
             has_timeout: true,
@@ -255,6 +265,7 @@ impl Link {
 
         self.send_request(number);
         if let Some(pending) = self.pending.get_mut(&number) {
+            // This decides whether a temporary refusal is retried, or reported to the caller.
             pending.is_delayed = is_throttled || !pending.in_flight;
         }
         Ok(Ticket(number))
@@ -275,27 +286,33 @@ impl Link {
         if pending.in_flight {
             return;
         }
-        if pending.what.session().is_some_and(|session| !self.session_may_send(session, number)) {
+        if pending
+            .operation
+            .session()
+            .is_some_and(|session| !self.session_may_send(session, number))
+        {
             return;
         }
-        if let Some(kind) = pending.what.page() {
+        if let Some(kind) = pending.operation.page() {
             if !self.pages.admit(number, kind, self.now) {
                 return;
             }
         }
 
-        let what = match pending.what.clone() {
+        let what = match pending.operation.clone() {
             Operation::Read(read) => ClientPayload::Read(self.make_monotonic(read)),
             Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
                 // Rule 1: a delayed copy of the previous attempt must not be mistaken for this one.
-                let is_retry = pending.sent && !Mutant::SecretKept.active();
+                let is_retry = pending.was_sent && !Mutant::SecretKept.active();
                 let secret = if is_retry { self.generate_secret() } else { Some(secret) };
+                // Without random bytes, the request stays pending until it is sent again or times
+                // out.
                 let Some(secret) = secret else { return };
                 ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
             }
             // The attach would overtake a waiting close, whose epoch would then be outdated.
             Operation::Request(Request::Attach { session, .. })
-                if self.sessions.get(&session).is_some_and(|own| own.closed_by.is_some()) =>
+                if self.sessions.get(&session).is_some_and(|own| own.close_request.is_some()) =>
             {
                 return;
             }
@@ -332,7 +349,7 @@ impl Link {
         }
         let Some(state) = self.sessions.get(&session) else { return false };
         // Rule 7: no request overtakes a waiting close.
-        state.is_attached() && state.closed_by.is_none_or(|close| number <= close)
+        state.is_attached() && state.close_request.is_none_or(|close| number <= close)
     }
 
     /// Sends the waiting pages that the window has room for.
@@ -344,14 +361,16 @@ impl Link {
         }
     }
 
+    /// Records that a request is queued for the current member, so that it is not sent twice.
     pub(super) fn mark_in_flight(&mut self, number: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {
             pending.in_flight = true;
         }
     }
 
-    /// Marks a request to be resent when its session is attached again.
-    pub(super) fn put_back(&mut self, number: u64) {
+    /// Marks a request as not in flight, so that it is sent again, for example when its session is
+    /// attached.
+    pub(super) fn mark_for_resend(&mut self, number: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {
             pending.in_flight = false;
         }
@@ -376,12 +395,12 @@ impl Link {
     /// Returns a session's unanswered requests with their numbers, in order.
     pub(super) fn requests_of(&self, session: SessionId) -> impl Iterator<Item = (u64, &Pending)> {
         let all = self.pending.iter().map(|(&number, pending)| (number, pending));
-        all.filter(move |(_, pending)| pending.what.session() == Some(session))
+        all.filter(move |(_, pending)| pending.operation.session() == Some(session))
     }
 
     /// Returns the position of a request in its session, if it is a session's write.
     pub(super) fn seq_mut(&mut self, number: u64) -> Option<&mut Seq> {
-        match &mut self.pending.get_mut(&number)?.what {
+        match &mut self.pending.get_mut(&number)?.operation {
             Operation::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
                 Some(seq)
             }
@@ -398,9 +417,9 @@ impl Link {
             pending.is_delayed = true;
         }
         let lost =
-            self.pending.iter().filter(|(_, pending)| pending.sent && !pending.is_repeatable());
+            self.pending.iter().filter(|(_, pending)| pending.was_sent && !pending.is_repeatable());
         for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {
-            self.fail(number, RequestError::Unknown(Unknown::ConnectionLost));
+            self.fail_request(number, RequestError::Unknown(Unknown::ConnectionLost));
         }
     }
 
@@ -408,7 +427,7 @@ impl Link {
     pub(super) fn has_unrepeatable(&self) -> bool {
         self.pending
             .values()
-            .any(|pending| pending.in_flight && pending.sent && !pending.is_repeatable())
+            .any(|pending| pending.in_flight && pending.was_sent && !pending.is_repeatable())
     }
 
     /// Fails the requests that have timed out.
@@ -436,13 +455,14 @@ impl Link {
         }
         let mut abandoned = Vec::new();
         for (&number, pending) in &self.pending {
-            let is_waiting_read = matches!(pending.what, Operation::Read(_)) && !pending.in_flight;
+            let is_waiting_read =
+                matches!(pending.operation, Operation::Read(_)) && !pending.in_flight;
             if is_waiting_read && is_abandoned(Ticket(number)) {
                 abandoned.push(number);
             }
         }
         for number in abandoned {
-            self.fail(number, RequestError::TimedOut);
+            self.fail_request(number, RequestError::TimedOut);
         }
     }
 
@@ -452,41 +472,43 @@ impl Link {
 
         // A session's write stays pending even if it was never sent, because the later writes of
         // the session need its sequence number to be used.
-        if let Some((session, _)) = pending.what.sequence() {
+        if let Some((session, _)) = pending.operation.sequence() {
             pending.timeout_reported = true;
-            self.awaited.remove(&(session, number));
+            self.awaited_writes.remove(&(session, number));
             let result = Err(RequestError::Unknown(Unknown::TimedOut));
             self.emit(Output::Reply { ticket: Ticket(number), zxid: self.seen_zxid, result });
             return;
         }
 
-        if !pending.sent {
-            if let Some(tried) = self.tried_members.clone() {
-                self.remove(number);
+        // A request that was never sent has had no effect, and the failed addresses say why.
+        if !pending.was_sent {
+            if let Some(tried) = self.failed_addresses.clone() {
+                self.remove_request(number);
                 let error = SubmitError::Unreachable { tried };
                 self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
                 return;
             }
         }
 
-        let error = match pending.what {
+        let error = match pending.operation {
             Operation::Read(_) => RequestError::TimedOut,
-            Operation::Request(_) if pending.sent => RequestError::Unknown(Unknown::TimedOut),
+            Operation::Request(_) if pending.was_sent => RequestError::Unknown(Unknown::TimedOut),
+            // Unlike a timeout, this error tells the caller that the write has had no effect.
             Operation::Request(_) => RequestError::NoLeader,
         };
-        let awaits_page = self.window.has_sent(number) && pending.what.page().is_some();
-        self.fail(number, error);
+        let awaits_page = self.send_window.has_sent(number) && pending.operation.page().is_some();
+        self.fail_request(number, error);
         if awaits_page {
             self.pages.abandon(number);
         }
     }
 
     /// Fails a request and removes it.
-    pub(super) fn fail(&mut self, number: u64, error: RequestError) {
-        let Some(pending) = self.remove(number) else { return };
+    pub(super) fn fail_request(&mut self, number: u64, error: RequestError) {
+        let Some(pending) = self.remove_request(number) else { return };
         let ticket = Ticket(number);
         let zxid = self.seen_zxid;
-        self.emit(match pending.what {
+        self.emit(match pending.operation {
             Operation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
             Operation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
                 Output::Session { ticket, result: Err(error) }
@@ -496,14 +518,14 @@ impl Link {
     }
 
     /// Removes a pending request. The caller reports its result.
-    pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
+    pub(super) fn remove_request(&mut self, number: u64) -> Option<Pending> {
         let pending = self.pending.remove(&number)?;
         self.pending_bytes -= pending.bytes;
-        if let Some(kind) = pending.what.page() {
+        if let Some(kind) = pending.operation.page() {
             self.pages.remove(number, kind);
         }
-        if let Some((session, _)) = pending.what.sequence() {
-            self.awaited.remove(&(session, number));
+        if let Some((session, _)) = pending.operation.sequence() {
+            self.awaited_writes.remove(&(session, number));
         }
         debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "the window has leaked");
         Some(pending)
@@ -512,7 +534,7 @@ impl Link {
     /// Fails the requests of an ended session. The outcome of its writes is unknown.
     pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
         for number in self.requests_of(session).map(|(number, _)| number).collect::<Vec<_>>() {
-            let Some(pending) = self.remove(number) else { continue };
+            let Some(pending) = self.remove_request(number) else { continue };
             // The caller of a write that has timed out has had its response.
             if pending.timeout_reported {
                 continue;
@@ -521,14 +543,15 @@ impl Link {
             let ticket = Ticket(number);
             let zxid = self.seen_zxid;
             let ended = OpError::SessionEnded { session };
-            let is_closed = cause != Detach::Moved;
-            self.emit(match pending.what {
+            // A session that has moved still exists, so its close has not succeeded.
+            let has_ended = cause != Detach::Moved;
+            self.emit(match pending.operation {
                 Operation::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
                 // The close has achieved its purpose.
-                Operation::Request(Request::CloseSession { .. }) if is_closed => {
+                Operation::Request(Request::CloseSession { .. }) if has_ended => {
                     Output::Reply { ticket, zxid, result: Ok(Some(Outcome::Closed)) }
                 }
-                Operation::Request(_) if is_closed && !pending.sent => {
+                Operation::Request(_) if has_ended && !pending.was_sent => {
                     Output::Reply { ticket, zxid, result: Err(ended.into()) }
                 }
                 Operation::Request(_) => {
@@ -541,31 +564,34 @@ impl Link {
 
     /// Returns whether `number` is that of a pending request without a session.
     pub(super) fn is_sessionless(&self, number: u64) -> bool {
-        self.pending.get(&number).is_some_and(|pending| pending.what.session().is_none())
+        self.pending.get(&number).is_some_and(|pending| pending.operation.session().is_none())
     }
 
     /// Returns whether a caller is still waiting for a response.
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn has_waiting_caller(&self) -> bool {
         // The caller of a request without a timeout keeps a handle for as long as it waits.
         !self.admin_requests.is_empty()
-            || !self.arming.is_empty()
+            || !self.arming_watches.is_empty()
             || self.pending.values().any(|pending| pending.has_timeout && !pending.timeout_reported)
     }
 
-    /// Returns whether no session has a request in flight, or no member is connected.
+    /// Returns whether a process that exits has nothing to wait for: no session has a request in
+    /// flight, or no member is connected.
     pub(crate) fn is_flushed(&self) -> bool {
         !self.is_up()
             || self
                 .pending
                 .values()
-                .all(|pending| pending.timeout_reported || pending.what.session().is_none())
+                .all(|pending| pending.timeout_reported || pending.operation.session().is_none())
     }
 
     /// Returns a session's first unanswered write.
     fn first_write_of(&self, session: SessionId) -> Option<u64> {
         self.pending
             .iter()
-            .find(|(_, pending)| pending.what.sequence().is_some_and(|(owner, _)| owner == session))
+            .find(|(_, pending)| {
+                pending.operation.sequence().is_some_and(|(owner, _)| owner == session)
+            })
             .map(|(&number, _)| number)
     }
 
@@ -577,6 +603,7 @@ impl Link {
             Consistency::AtLeast(zxid) => Consistency::AtLeast(zxid.max(seen)),
             other => other,
         };
+        // The member takes the identities from the connection.
         let caller = match read.caller {
             Caller::Plain(_) => Caller::world(),
             session => session,
@@ -605,7 +632,8 @@ fn read_release(op: &ReadOp) -> Release {
 /// Rejects a transaction that every member would reject. Returns its size in bytes.
 fn check_txn(txn: &Txn) -> Result<usize, SubmitError> {
     txn.check_created_paths()?;
-    // A member cannot decode such a transaction, and would close the connection.
+    // A member cannot decode a transaction with too many operations, and would close the
+    // connection. The limit on bytes is configurable, so it is left to the member.
     if let Some((limit, value, max)) = txn.excess_over(u64::MAX, TXN_OPS_MAX) {
         return Err(SubmitError::Limit { limit, value, max });
     }

@@ -2,6 +2,9 @@
 //!
 //! Some failures describe only the current member or attachment. They are not passed on: the
 //! request stays pending, and is sent again. `refusals` handles the requests that a member refuses.
+//!
+//! A member sends a `Reply` for each write and each failure, and for a read whose result could also
+//! be that of an operation in a transaction. The results of other reads arrive as `Found`.
 
 use super::{
     Link,
@@ -27,27 +30,28 @@ impl Link {
             return self.attach_failed(number, result.err());
         };
         let ticket = Ticket(number);
-        match (&pending.what, result) {
+        match (&pending.operation, result) {
             (Operation::Read(_), Ok(Some(outcome))) => {
                 let Some(outcome) = read_outcome(outcome) else {
                     return self.leave("it sent an unexpected response");
                 };
                 self.note_zxid(zxid);
-                self.remove(number);
+                self.remove_request(number);
                 self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
             }
             (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
                 // The session's state is reported next, or on the next connection.
-                self.put_back(number);
+                self.mark_for_resend(number);
             }
             (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
-                self.attempts.remove(&number);
-                self.fail(number, error);
+                self.attach_attempts.remove(&number);
+                self.fail_request(number, error);
             }
+            // A successful attach is answered with `Attached`, so any reply is a failure.
             (Operation::Request(Request::Attach { .. }), result) => {
                 self.attach_failed(number, result.err());
             }
-            (Operation::Request(_), result) if pending.what.sequence().is_some() => {
+            (Operation::Request(_), result) if pending.operation.sequence().is_some() => {
                 self.handle_write_reply(number, zxid, result);
             }
             (_, Err(error)) => {
@@ -55,11 +59,12 @@ impl Link {
                 if matches!(error, RequestError::Op(_)) {
                     self.note_zxid(zxid);
                 }
-                self.fail(number, error);
+                self.fail_request(number, error);
             }
+            // A write without a session, or a membership change.
             (Operation::Request(_), Ok(outcome)) => {
                 self.note_zxid(zxid);
-                self.remove(number);
+                self.remove_request(number);
                 self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
             }
             (Operation::Read(_), Ok(None)) => self.leave("it sent an unexpected response"),
@@ -83,13 +88,15 @@ impl Link {
             Err(
                 RequestError::Unknown(Unknown::SessionEnded | Unknown::NodeEnded)
                 | RequestError::Op(OpError::Moved { .. } | OpError::SessionEnded { .. }),
-            ) => return self.put_back(number),
+            ) => return self.mark_for_resend(number),
             _ => {}
         }
 
         self.note_zxid(zxid);
-        let Some(pending) = self.remove(number) else { return };
-        let Some((session, seq)) = pending.what.sequence() else { return };
+        let Some(pending) = self.remove_request(number) else { return };
+        let Some((session, seq)) = pending.operation.sequence() else { return };
+        // A later attachment with a lower sequence number then proves that the cluster was rolled
+        // back.
         if result.is_ok() {
             if let Some(state) = self.sessions.get_mut(&session) {
                 state.applied_seq = state.applied_seq.max(seq);
@@ -103,11 +110,11 @@ impl Link {
         if !pending.timeout_reported {
             self.emit(Output::Reply { ticket: Ticket(number), zxid, result });
         }
-        if matches!(pending.what, Operation::Request(Request::CloseSession { .. })) {
-            return self.session_over(session, Detach::Closed);
+        if matches!(pending.operation, Operation::Request(Request::CloseSession { .. })) {
+            return self.end_session(session, Detach::Closed);
         }
-        // A close may have waited for this response (rule 7).
-        if let Some(close) = self.sessions.get(&session).and_then(|session| session.closed_by) {
+        // A close waits for all earlier responses, because it discards the retained replies.
+        if let Some(close) = self.sessions.get(&session).and_then(|session| session.close_request) {
             self.send_request(close);
         }
     }
@@ -118,14 +125,20 @@ impl Link {
         if self.finish_probe(number) {
             return self.finish_rollback_check(zxid);
         }
-        let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
+        // The response to a ping, or to a read that has timed out, needs no handling.
+        let Some(Pending { operation: Operation::Read(read), .. }) = self.pending.get(&number)
+        else {
             return;
         };
 
         if let ReadOutcome::Scanned { page, .. } = &outcome {
             let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
-            self.pages.record(page.children_bytes(), is_later && page.head.resume.is_none());
+            // The last of several pages is usually short, and says little about the next scan.
+            let is_remainder = is_later && page.head.resume.is_none();
+            self.pages.record(page.children_bytes(), is_remainder);
         }
+        // The link needs the TTL to renew a lease that an earlier holder of the session has
+        // created.
         if let ReadOutcome::Lease(stat) = &outcome {
             if let Some(session) = read.caller.session() {
                 self.learn_lease(session, stat.lease, stat.ttl);
@@ -133,7 +146,7 @@ impl Link {
         }
 
         self.note_zxid(zxid);
-        self.remove(number);
+        self.remove_request(number);
         self.emit(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
     }
 }

@@ -1,5 +1,8 @@
 //! Detection of a cluster that has lost changes which this client has seen (docs/design/remote.md,
 //! "A cluster that was rolled back").
+//!
+//! That happens if all data directories are replaced with older copies. The cluster then issues the
+//! same zxids again, so the client's sessions and watch positions have lost their meaning.
 
 use super::{ConnectionState, Link};
 use crate::{
@@ -32,6 +35,8 @@ impl Link {
             self.connection,
             ConnectionState::Up { probe: Some((number, _)), .. } if number == message.number
         );
+        // The probe's response ends the check, a new state may end the connection, and admin
+        // requests do not depend on the client's history.
         let is_exempt = is_probe
             || matches!(message.what, ServerPayload::State(_))
             || self.admin_requests.contains_key(&message.number);
@@ -64,13 +69,14 @@ impl Link {
 
     /// Ends the watches and sessions, which belong to a history that no longer exists.
     pub(super) fn end_rolled_back(&mut self) {
-        // Otherwise the end of a watch could release the requests of a session.
+        // Detach the sessions first. Ending a watch releases the requests that wait for it, and
+        // those of a session must not be sent into the new history.
         for session in self.sessions.values_mut() {
             session.disconnected();
         }
         self.end_rolled_back_watches();
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.session_over(session, Detach::RolledBack);
+            self.end_session(session, Detach::RolledBack);
         }
     }
 }

@@ -2,7 +2,13 @@
 //!
 //! Each attachment has a higher epoch than the last. The upper bits of an epoch identify the
 //! *holder*, which is the client that uses the session, and the lower bits count that holder's
-//! attempts (rule 6). A link can therefore tell its own earlier attempt from another client's.
+//! attempts (docs/design/remote.md, "Rules", rule 6). A link can therefore tell its own earlier
+//! attempt from another client's.
+//!
+//! A *call* is a pending request of the application, unlike the attach requests that the link makes
+//! by itself. A call that *takes over* a session passes its *key*: the id, the secret, and the
+//! epoch that the previous holder has reported. The cluster refuses an attach whose epoch is not
+//! above the current one with `Moved`, which names the current epoch.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,15 +34,16 @@ pub(super) struct LinkSession {
     /// The epoch of the last confirmed attachment.
     pub(super) epoch: u64,
     /// Whether the session is attached to the current member.
-    attached: bool,
-    /// The highest sequence number that is known to have been applied.
+    is_attached: bool,
+    /// The highest sequence number of a write that is known to have been applied.
     pub(super) applied_seq: u64,
-    /// The sequence number up to which keep-alives acknowledge the replies.
+    /// The sequence number up to which keep-alives acknowledge the replies, so that the cluster
+    /// need not retain them.
     pub(super) acked: u64,
     /// The TTL below the cluster's minimum that the handles have asked for.
     pub(super) short_ttl: Option<Duration>,
     /// The number of the pending close request.
-    pub(super) closed_by: Option<u64>,
+    pub(super) close_request: Option<u64>,
     /// The session's own lease under `None`, and its additional leases.
     pub(super) leases: BTreeMap<Option<LeaseId>, KeptLease>,
 }
@@ -80,7 +87,7 @@ enum Purpose {
 
 impl LinkSession {
     pub(super) fn is_attached(&self) -> bool {
-        self.attached
+        self.is_attached
     }
 
     /// Returns the epoch that the handles see. It is the last that this link can use, so the next
@@ -90,12 +97,12 @@ impl LinkSession {
     }
 
     /// Returns whether the current member is expected to renew the session.
-    pub(super) fn is_renewed(&self) -> bool {
-        self.attached && self.closed_by.is_none()
+    pub(super) fn expects_renewals(&self) -> bool {
+        self.is_attached && self.close_request.is_none()
     }
 
     pub(super) fn disconnected(&mut self) {
-        self.attached = false;
+        self.is_attached = false;
         for lease in self.leases.values_mut() {
             lease.disconnected();
         }
@@ -103,6 +110,7 @@ impl LinkSession {
 }
 
 impl Link {
+    /// Returns a new secret for a session, or `None` if there are no random bytes.
     pub(super) fn generate_secret(&mut self) -> Option<Secret> {
         (self.random_bytes)().map(Secret::from_bytes)
     }
@@ -113,12 +121,12 @@ impl Link {
     }
 
     fn begin_attempt(&mut self, number: u64, purpose: Purpose, secret: Secret) {
-        self.attempts.insert(number, Attempt { purpose, secret, requested_at: self.now });
+        self.attach_attempts.insert(number, Attempt { purpose, secret, requested_at: self.now });
     }
 
     /// Fails unless this client holds `session`. The session need not be attached to the current
     /// member yet.
-    pub(super) fn check_attached(&self, session: SessionId, epoch: u64) -> Result<(), SubmitError> {
+    pub(super) fn check_held(&self, session: SessionId, epoch: u64) -> Result<(), SubmitError> {
         if !self.sessions.contains_key(&session) {
             return Err(SubmitError::NotAttached { session, epoch });
         }
@@ -130,11 +138,12 @@ impl Link {
         let Some(state) = self.sessions.get(&session) else { return };
         let secret = state.secret;
         let epoch = state.epoch;
+        // An attempt whose response was lost may have succeeded, so its epoch is not used again.
         let attempted = self.reattachments.get(&session).map_or(0, |latest| latest.epoch);
         let mut next = epoch.max(attempted) + 1;
         // The link has used up its epochs, and the next one could supersede another holder's.
         if holder(next) != holder(epoch) {
-            return self.session_over(session, Detach::Moved);
+            return self.end_session(session, Detach::Moved);
         }
         if Mutant::TakenBack.active() {
             next += 1 << 40;
@@ -154,6 +163,7 @@ impl Link {
         secret: Secret,
         epoch: u64,
     ) {
+        // The key has passed its check, and a holder has been chosen.
         if let Some(tried) = self.takeover_epoch(session, epoch) {
             self.record_takeover(session, tried + 1);
             self.begin_attempt(number, Purpose::TakeOver(session), secret);
@@ -176,7 +186,8 @@ impl Link {
     fn continue_as_new_holder(&mut self, number: u64, session: SessionId, epoch: u64) {
         if self.takeover_epoch(session, epoch).is_none() {
             // Another client may be taking the session over concurrently. A random offset makes it
-            // unlikely that both choose the same holder.
+            // unlikely that both choose the same holder. It has 24 bits, which leaves room for
+            // about a million takeovers.
             let offset = match (self.random_bytes)() {
                 Some(bytes) => u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]),
                 None => 0,
@@ -184,14 +195,15 @@ impl Link {
             let next = holder(epoch) + 1 + u64::from(offset);
             // The epoch would wrap around, and the key would be checked again and again.
             if next > holder(u64::MAX) {
-                return self.fail(number, OpError::Moved { session, epoch }.into());
+                return self.fail_request(number, OpError::Moved { session, epoch }.into());
             }
             self.record_takeover(session, first_epoch_of(next));
         }
-        self.put_back(number);
+        self.mark_for_resend(number);
         self.send_request(number);
     }
 
+    /// Sends the request `number` to attach `session` with `epoch`.
     fn attach(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
         self.mark_in_flight(number);
         let request = Request::Attach { session, secret, epoch, identities: Identities::none() };
@@ -200,7 +212,8 @@ impl Link {
 
     /// Handles a successful open or attach request, and sends all that has waited for the session.
     pub(super) fn handle_attached(&mut self, number: u64, attachment: Attachment) {
-        let Some(Attempt { purpose, secret, requested_at }) = self.attempts.remove(&number) else {
+        let Some(Attempt { purpose, secret, requested_at }) = self.attach_attempts.remove(&number)
+        else {
             // The caller no longer waits, so the session is left to expire.
             return;
         };
@@ -212,11 +225,12 @@ impl Link {
         // the call has timed out. This response may have overtaken the member's notice of that.
         let has_new_holder = match purpose {
             Purpose::TakeOver(_) => true,
+            // A member may make a new holder if the secret is that of an existing session.
             Purpose::Open => holder(epoch) > holder(FIRST_EPOCH),
             Purpose::AttachAgain(_) | Purpose::CheckKey { .. } => false,
         };
         if has_new_holder {
-            self.session_over(session, Detach::Moved);
+            self.end_session(session, Detach::Moved);
         }
         if let Some(state) = self.sessions.get_mut(&session) {
             // The cluster has lost a write that succeeded, which proves a rollback.
@@ -225,7 +239,7 @@ impl Link {
                 return self.send_all();
             }
             state.epoch = epoch;
-            state.attached = true;
+            state.is_attached = true;
             if let Some(own_lease) = state.leases.get_mut(&None) {
                 own_lease.attached(requested_at, ttl);
             }
@@ -236,19 +250,19 @@ impl Link {
             if let Some(call) = self.pending.get_mut(&number) {
                 let identities = Identities::none();
                 let attach = Request::Attach { session, secret, epoch, identities };
-                call.what = Operation::Request(attach);
+                call.operation = Operation::Request(attach);
                 self.continue_as_new_holder(number, session, epoch);
             }
-        } else if self.remove(number).is_some() {
+        } else if self.remove_request(number).is_some() {
             // The session is new to this link, and a caller waits for it.
             let state = LinkSession {
                 secret,
                 epoch,
-                attached: true,
+                is_attached: true,
                 applied_seq: last_seq,
                 acked: 0,
                 short_ttl: None,
-                closed_by: None,
+                close_request: None,
                 leases: std::iter::once((None, KeptLease::new(ttl, self.now))).collect_map(),
             };
             let epoch = state.reported_epoch();
@@ -268,7 +282,7 @@ impl Link {
 
     /// Handles a failed open or attach request.
     pub(super) fn attach_failed(&mut self, number: u64, error: Option<RequestError>) {
-        let Some(attempt) = self.attempts.remove(&number) else { return };
+        let Some(attempt) = self.attach_attempts.remove(&number) else { return };
         match (attempt.purpose, error) {
             (Purpose::Open, _) | (_, None) => self.leave("it sent an unexpected response"),
             (Purpose::AttachAgain(session), Some(RequestError::Op(error))) => {
@@ -294,8 +308,8 @@ impl Link {
                     .insert(session, Reattachment { epoch: epoch.max(tried), number });
                 self.attach_again(session);
             }
-            OpError::SessionEnded { .. } => self.session_over(session, Detach::Expired),
-            _ => self.session_over(session, Detach::Moved),
+            OpError::SessionEnded { .. } => self.end_session(session, Detach::Expired),
+            _ => self.end_session(session, Detach::Moved),
         }
     }
 
@@ -306,10 +320,11 @@ impl Link {
             return;
         }
         match error {
+            // This is the expected failure of the check, and shows that no later holder exists.
             OpError::Moved { epoch, .. } if epoch < key_epoch => {
                 self.continue_as_new_holder(number, session, key_epoch);
             }
-            _ => self.fail(number, error.into()),
+            _ => self.fail_request(number, error.into()),
         }
     }
 
@@ -323,16 +338,16 @@ impl Link {
             (Some(tried), &OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
                 // An earlier attempt of this link succeeded, but its response was lost.
                 self.record_takeover(session, epoch.max(tried));
-                self.put_back(number);
+                self.mark_for_resend(number);
                 self.send_request(number);
             }
-            _ => self.fail(number, error.into()),
+            _ => self.fail_request(number, error.into()),
         }
     }
 
     /// Leaves a member that refuses to attach a session again, if `number` is such a request.
     pub(super) fn attach_refused(&mut self, number: u64, error: &SubmitError) {
-        if self.attempts.remove(&number).is_some() {
+        if self.attach_attempts.remove(&number).is_some() {
             self.leave(match error {
                 SubmitError::DiskFull => "its disk is full",
                 _ => "it did not attach a session",
@@ -343,7 +358,7 @@ impl Link {
     /// Records a close request, which stops the session's keep-alives.
     pub(super) fn mark_closing(&mut self, session: SessionId, request: u64) {
         if let Some(state) = self.sessions.get_mut(&session) {
-            state.closed_by.get_or_insert(request);
+            state.close_request.get_or_insert(request);
         }
     }
 
@@ -353,14 +368,14 @@ impl Link {
         match cause {
             // The session still exists, and can be attached to the next member.
             Detach::NodeEnded => self.leave("its node has stopped"),
-            cause if is_newest => self.session_over(session, cause),
+            cause if is_newest => self.end_session(session, cause),
             // The notice is about an attachment that this link has since replaced.
             _ => {}
         }
     }
 
     /// Handles a session that has ended or was taken over.
-    pub(super) fn session_over(&mut self, session: SessionId, cause: Detach) {
+    pub(super) fn end_session(&mut self, session: SessionId, cause: Detach) {
         let Some(state) = self.sessions.remove(&session) else { return };
         self.forget_reattachment(session);
         self.end_requests_of(session, cause);
@@ -368,14 +383,14 @@ impl Link {
             self.emit(Output::WatchEnded { watch: WatchId(watch), cause: WatchEnd::Detached });
         }
         self.emit(Output::Detached { session, epoch: state.reported_epoch(), cause });
-        if state.closed_by.is_some() {
+        if state.close_request.is_some() {
             self.send_attaches_of(session);
         }
     }
 
     /// Sends the requests to attach `session` that have waited for its close.
     fn send_attaches_of(&mut self, session: SessionId) {
-        let attaches = self.pending.iter().filter(|(_, pending)| match pending.what {
+        let attaches = self.pending.iter().filter(|(_, pending)| match pending.operation {
             Operation::Request(Request::Attach { session: own, .. }) => own == session,
             _ => false,
         });
@@ -396,10 +411,11 @@ impl Link {
     /// later handle of that session.
     fn forget_reattachment(&mut self, session: SessionId) {
         if let Some(Reattachment { number, .. }) = self.reattachments.remove(&session) {
-            self.attempts.remove(&number);
+            self.attach_attempts.remove(&number);
         }
     }
 
+    /// Remembers the epoch of the latest attempt to take over `session`.
     fn record_takeover(&mut self, session: SessionId, epoch: u64) {
         self.takeovers.insert(session, Takeover { epoch, tried_at: self.now });
     }
@@ -415,7 +431,7 @@ impl Link {
     pub(super) fn time_out_attempts(&mut self) {
         let timeout = ATTACH_TIMEOUT + self.liveness.slack();
         let is_overdue = self
-            .attempts
+            .attach_attempts
             .values()
             .any(|attempt| self.now.saturating_sub(attempt.requested_at) >= timeout);
         if self.is_up() && is_overdue {

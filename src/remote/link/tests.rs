@@ -684,8 +684,10 @@ fn broken_invariants_are_detected() {
         &[
             ("but 0 wait", |link| link.pending.clear()),
             ("2 responses", |link| link.link_events.push_back(LinkEvent::Withheld(Ticket(1)))),
-            ("not awaited", |link| link.awaited.clear()),
-            ("2 writes are awaited", |link| link.awaited.extend(SessionId::new(8).zip(Some(1)))),
+            ("not awaited", |link| link.awaited_writes.clear()),
+            ("2 writes are awaited", |link| {
+                link.awaited_writes.extend(SessionId::new(8).zip(Some(1)))
+            }),
             ("has outlived", |link| link.sessions.clear()),
             ("the size of the pending requests", |link| link.pending_bytes += 1),
             ("not confirmed, due or in flight", |link| link.connection = ConnectionState::Down),

@@ -5,6 +5,9 @@
 //! without one raises it.
 //!
 //! A refusal costs two round trips in which nothing is accepted, so the pace must provoke few.
+//!
+//! The *backlog* is the session's requests that wait in the link, and the *pace* is the rate at
+//! which they are sent.
 
 use std::time::Duration;
 
@@ -14,10 +17,13 @@ use crate::{id::SessionId, mutant::Mutant, request::SubmitError};
 /// The pace at which a session's waiting requests are sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Throttle {
+    /// The pace, in requests per second.
     per_second: u64,
+    /// The member's rate limit, if a refusal has named one. The pace never exceeds it.
     limit: Option<RateLimit>,
     /// The time at which the next request may be sent, or at which the backlog has ended.
     due_at: Duration,
+    /// The time of the next increase of the pace.
     grows_at: Duration,
     /// The pace is divided by this to get its next increase.
     growth_divisor: u64,
@@ -30,6 +36,7 @@ pub(super) struct Throttle {
 /// The rate limit that a refusal has named.
 #[derive(Clone, Copy, Debug)]
 struct RateLimit {
+    /// The name of the limit, for errors.
     what: &'static str,
     per_second: u64,
 }
@@ -39,8 +46,9 @@ impl Throttle {
     /// was one.
     fn after(error: &SubmitError, earlier: Option<Self>, due_at: Duration) -> Self {
         let (per_second, limit) = match *error {
-            // A small burst can keep the member below its limit, so the limit is only a first try.
             SubmitError::RateLimited { what, max, .. } => {
+                // The member's limit is the first try. If that is refused too, because the member
+                // allows only a small burst, each further refusal takes off an eighth.
                 let per_second = match earlier {
                     Some(Self { per_second, limit: Some(_), .. }) => {
                         (per_second - per_second.div_ceil(8)).min(max)
@@ -49,6 +57,7 @@ impl Throttle {
                 };
                 (per_second, Some(RateLimit { what, per_second: max }))
             }
+            // Any other refusal says nothing about the right pace, so it is halved.
             _ => match earlier {
                 Some(earlier) => (earlier.per_second / 2, earlier.limit),
                 None => (FIRST_RATE, None),
@@ -56,7 +65,7 @@ impl Throttle {
         };
         let per_second = per_second.clamp(1, RATE_MAX);
         // The right pace is probably near a named limit, so growth starts in small steps.
-        let growth_divisor = if limit.is_some() { 128 } else { GROWTH_DIVISOR_MIN };
+        let growth_divisor = if limit.is_some() { GROWTH_DIVISOR_MAX } else { GROWTH_DIVISOR_MIN };
         let grows_at = due_at.saturating_add(growth_interval(limit));
         Self { per_second, limit, due_at, grows_at, growth_divisor, backlog: 0, last_paced: 0 }
     }
@@ -71,6 +80,7 @@ impl Throttle {
         if now >= self.grows_at && !Mutant::PaceStaysLow.active() {
             self.grow(now);
         }
+        // Making up for a long delay would cause another burst.
         self.due_at = self.due_at.max(now.saturating_sub(LAG_MAX));
         let end = now.saturating_add(BATCH_INTERVAL);
         let mut batch = 0;
@@ -111,7 +121,8 @@ impl Link {
     ) {
         let names_limit = matches!(error, SubmitError::RateLimited { .. });
         let throttle = match self.throttles.get(&session).copied() {
-            // The request was sent directly, after the backlog, so the pace is not at fault.
+            // The request was sent directly, after the backlog, so the pace is not at fault. It is
+            // kept, unless it was chosen for the other kind of refusal.
             Some(earlier)
                 if refused > earlier.last_paced && names_limit == earlier.limit.is_some() =>
             {
@@ -127,6 +138,7 @@ impl Link {
     /// request would still be sent, and so make every later one time out too.
     pub(super) fn check_throttle(&self, session: SessionId) -> Result<(), SubmitError> {
         let Some(throttle) = self.throttles.get(&session) else { return Ok(()) };
+        // The last quarter of the timeout is left for the member's response.
         let wait_max = self.options.request_timeout / 4 * 3;
         let retry_after = throttle.time_for(throttle.backlog).saturating_sub(wait_max);
         match throttle.limit {
@@ -182,10 +194,13 @@ impl Link {
 
         let waiting = self.requests_of(session).filter(|(_, pending)| !pending.in_flight);
         let waiting: Vec<u64> = waiting.map(|(number, _)| number).collect();
-        let oldest = self.requests_of(session).find_map(|(_, pending)| pending.what.sequence());
+        // All writes before the oldest pending one have been answered.
+        let oldest =
+            self.requests_of(session).find_map(|(_, pending)| pending.operation.sequence());
         let count = throttle.take_batch(waiting.len(), self.now);
         for &number in &waiting[..count] {
-            // The acknowledgement from the time of the call would not make room in the window.
+            // The member retains only a limited number of unacknowledged replies. With the
+            // acknowledgement from the time of its call, the write could be refused again.
             if let (Some((_, oldest)), Some(seq)) = (oldest, self.seq_mut(number)) {
                 seq.acked = seq.acked.max(oldest.saturating_sub(1));
             }
@@ -197,13 +212,16 @@ impl Link {
     }
 }
 
-/// Returns the time between two increases of the pace. It exceeds the round trip of a refusal.
+/// Returns the time between two increases of the pace. It exceeds the round trip of a refusal, and
+/// is longer near a named limit, where there is little to gain.
 fn growth_interval(limit: Option<RateLimit>) -> Duration {
     Duration::from_millis(if limit.is_some() { 2_000 } else { 500 })
 }
 
 /// The pace grows by at most an eighth at a time.
 const GROWTH_DIVISOR_MIN: u64 = 8;
+/// Near a named limit, the first increase is below one percent. Each further one is twice as large.
+const GROWTH_DIVISOR_MAX: u64 = 128;
 /// The first pace if the refusal has named no rate. It is low, because everything behind the next
 /// refusal is sent in vain.
 const FIRST_RATE: u64 = 1_280;

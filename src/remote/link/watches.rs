@@ -1,4 +1,5 @@
-//! Watches that resume from their last position on each new connection (rule 5).
+//! Watches that resume from their last position, the *cursor*, on each new connection
+//! (docs/design/remote.md, "Rules", rule 5).
 //!
 //! To *arm* a watch is to request it from the member. *Credit* is the number of events that may
 //! still be delivered: the application gives it to the link, which grants it to the member. The
@@ -6,6 +7,10 @@
 //!
 //! After a failover, an established watch *lags* until the new member has replayed the events that
 //! it has missed. No request is sent meanwhile, so that events still precede responses.
+//!
+//! A *follower* keeps a local copy of some znodes. A *progress notification* says that a watch has
+//! delivered all events up to a zxid. It costs one credit, and is also how the link learns that a
+//! replay has ended. Watches are identified by the link's numbers for them.
 
 use std::num::NonZeroU32;
 
@@ -35,10 +40,10 @@ pub(super) struct LinkWatch {
     /// move the follower back in time.
     content_floor: Zxid,
     /// The content received so far.
-    nodes: Vec<ZnodeEntry>,
+    znodes: Vec<ZnodeEntry>,
     /// The events of a transaction whose last part has not arrived.
     first_events: Vec<Event>,
-    /// The data that was delivered last, if the watch takes edits.
+    /// The data that was delivered last, if the member may send the next as edits to it.
     base: Option<Base>,
     /// Whether the watch was requested from the current member.
     pub(super) is_requested: bool,
@@ -54,8 +59,9 @@ pub(super) struct LinkWatch {
     /// The number of consecutive connections that have ended during a replay. A member closes one
     /// whose events are too large for it.
     failed_replays: u32,
-    /// The number of events after which a lagging watch stops holding back requests.
-    replay_credit: u32,
+    /// The number of further events after which a lagging watch stops holding back requests. Under
+    /// a steady load, it might otherwise never catch up.
+    catch_up_events_left: u32,
     /// The zxid up to which the application has requested a progress notification.
     wanted_progress: Option<Zxid>,
 }
@@ -63,6 +69,7 @@ pub(super) struct LinkWatch {
 /// The reason for a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
+    /// The application reads the events.
     Events,
     /// A follower needs the znodes first.
     Content,
@@ -77,6 +84,7 @@ enum Load {
     Pending,
     /// The events from the time of the transfer have not all arrived.
     CatchingUp,
+    /// The follower has caught up once.
     Done,
 }
 
@@ -93,7 +101,7 @@ impl LinkWatch {
 
     /// Returns the credit that the member should have. Responses overtake the events for which the
     /// member has no credit, so it gets all of the application's, except during a replay.
-    fn window(&self) -> u32 {
+    fn target_credit(&self) -> u32 {
         if self.content.is_some() {
             // A follower consumes its events at once.
             return u32::MAX;
@@ -101,8 +109,8 @@ impl LinkWatch {
         if !self.is_replaying {
             return self.watch.credit;
         }
-        // Each failed replay divides the window by 8.
-        self.watch.credit.min(REPLAY_WINDOW >> (3 * self.failed_replays))
+        // Each failed replay divides the credit by 8.
+        self.watch.credit.min(REPLAY_CREDIT_MAX >> (3 * self.failed_replays))
     }
 
     pub(super) fn is_requested(&self) -> bool {
@@ -124,18 +132,22 @@ impl LinkWatch {
     /// Discards incomplete content and events, so that the watch can be requested again.
     pub(super) fn disconnected(&mut self) {
         self.is_requested = false;
-        self.nodes.clear();
+        self.znodes.clear();
         self.first_events = Vec::new();
     }
 
-    /// Marks the watch as requested, and returns the request, which resumes at the cursor.
+    /// Marks the watch as requested, and returns the request, which resumes at the cursor. `seen`
+    /// is the newest zxid that the client has seen.
     fn start_request(&mut self, seen: Zxid) -> ClientPayload {
         self.is_requested = true;
         self.is_unsent = true;
-        let is_large = self.watch.credit > REPLAY_WINDOW;
-        self.is_replaying = self.is_established || (self.watch.from.is_some() && is_large);
-        self.granted = self.window();
-        self.replay_credit = if self.content.is_some() { u32::MAX } else { self.watch.credit };
+        // A new watch that starts in the past replays too. That matters only if its credit exceeds
+        // the limit of a replay.
+        let has_large_credit = self.watch.credit > REPLAY_CREDIT_MAX;
+        self.is_replaying = self.is_established || (self.watch.from.is_some() && has_large_credit);
+        self.granted = self.target_credit();
+        self.catch_up_events_left =
+            if self.content.is_some() { u32::MAX } else { self.watch.credit };
         self.content_floor = seen;
 
         let mut watch = Watch { credit: self.granted, ..self.watch.clone() };
@@ -147,6 +159,7 @@ impl LinkWatch {
                 watch.lineage = Some(lineage);
             }
         }
+        // The member takes the identities from the connection.
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
         }
@@ -181,21 +194,22 @@ impl Link {
             return Err(SubmitError::Overloaded { what: "watches", max: WATCHES_MAX as u64 });
         }
         if let Some(session) = watch.caller.session() {
-            self.check_attached(session, 0)?;
+            // A watch has no epoch to name in the error.
+            self.check_held(session, 0)?;
         }
 
         let number = self.next_number();
         if let Some(session) = watch.caller.session() {
             self.session_watches.insert((session, number));
         }
-        self.arming.insert(number, self.now);
+        self.arming_watches.insert(number, self.now);
         let mut state = LinkWatch {
             watch,
             granted: 0,
             claim: None,
             content: None,
             content_floor: Zxid::ZERO,
-            nodes: Vec::new(),
+            znodes: Vec::new(),
             first_events: Vec::new(),
             base: None,
             is_requested: false,
@@ -204,7 +218,7 @@ impl Link {
             cursor: None,
             is_replaying: false,
             failed_replays: 0,
-            replay_credit: u32::MAX,
+            catch_up_events_left: u32::MAX,
             wanted_progress: None,
         };
         match purpose {
@@ -244,10 +258,12 @@ impl Link {
             }
         }
 
-        // Requests are held back even while the watch waits for its session.
-        let lags = state.is_established && state.window() > 0;
+        // Requests are held back even while the watch waits for its session. A watch without credit
+        // could never catch up, so it holds back nothing.
+        let lags = state.is_established && state.target_credit() > 0;
         if lags {
-            self.lagging.insert(number);
+            self.lagging_watches.insert(number);
+            // This member cannot check the claim. The replay shows whether it was removed.
             if let Some(claim) = &state.claim {
                 self.unchecked_claims.insert((claim.session, number));
             }
@@ -266,10 +282,11 @@ impl Link {
     pub(super) fn watch_sent(&mut self, number: u64) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         watch.is_unsent = false;
+        // The notification follows all replayed events, and so marks the end of the replay.
         if watch.is_replaying || watch.wanted_progress.is_some() {
             self.outbox.push_front(ClientMessage { number, what: ClientPayload::Progress });
         }
-        self.grant(number, u32::MAX);
+        self.top_up_credit(number);
     }
 
     /// Loads a follower's znodes again. New requests wait until that is done.
@@ -277,8 +294,9 @@ impl Link {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         let was_loading = watch.needs_content();
         watch.content = Some(Load::Pending);
+        // In the other cases, the next request or the current transfer brings the content anyway.
         if !was_loading && watch.is_requested {
-            self.lagging.insert(number);
+            self.lagging_watches.insert(number);
             self.reloads.push(number);
             self.start_reloads();
         }
@@ -301,10 +319,10 @@ impl Link {
     /// Fails the new watches that have made no progress within the request timeout.
     pub(super) fn time_out_watches(&mut self) {
         let Some(cutoff) = self.now.checked_sub(self.options.request_timeout) else { return };
-        let late = self.arming.iter().filter(|(_, since)| **since <= cutoff);
+        let late = self.arming_watches.iter().filter(|(_, since)| **since <= cutoff);
         for watch in late.map(|(&number, _)| WatchId(number)).collect::<Vec<_>>() {
             self.end_watch(watch);
-            let tried = self.tried_members.clone();
+            let tried = self.failed_addresses.clone();
             let tried = tried.unwrap_or_else(|| "the watch request timed out".to_owned());
             self.link_events
                 .push_back(LinkEvent::Unarmed(watch, SubmitError::Unreachable { tried }));
@@ -313,13 +331,13 @@ impl Link {
 
     /// Returns whether a watch must catch up before any request is sent.
     pub(super) fn is_catching_up(&self) -> bool {
-        !self.lagging.is_empty() && !Mutant::AnsweredBeforeWatch.active()
+        !self.lagging_watches.is_empty() && !Mutant::AnsweredBeforeWatch.active()
     }
 
     /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
         self.release_renewals(number);
-        if self.lagging.remove(&number) && !self.is_catching_up() {
+        if self.lagging_watches.remove(&number) && !self.is_catching_up() {
             self.send_all();
         }
     }
@@ -348,8 +366,9 @@ impl Link {
 
         // A follower can still time out, until it has its content and has caught up.
         if state.content.is_none() {
-            self.arming.remove(&number);
+            self.arming_watches.remove(&number);
         }
+        // A resumed watch keeps its cursor, because the events up to `zxid` have yet to arrive.
         state.cursor.get_or_insert((state.watch.from.unwrap_or(zxid), lineage));
         if !state.is_established {
             state.is_established = true;
@@ -376,8 +395,8 @@ impl Link {
         if state.takes_edits() && !nodes.is_empty() {
             state.base = Base::of_content(zxid, &nodes);
         }
-        state.nodes.extend(nodes);
-        if let Some(progress_at) = self.arming.get_mut(&number) {
+        state.znodes.extend(nodes);
+        if let Some(progress_at) = self.arming_watches.get_mut(&number) {
             *progress_at = self.now;
         }
         if !last {
@@ -387,7 +406,7 @@ impl Link {
 
         state.content = Some(Load::CatchingUp);
         state.cursor = Some((zxid, lineage));
-        let nodes = std::mem::take(&mut state.nodes);
+        let nodes = std::mem::take(&mut state.znodes);
         self.note_zxid(zxid);
         self.link_events.push_back(LinkEvent::Content { watch: WatchId(number), zxid, nodes });
     }
@@ -429,14 +448,14 @@ impl Link {
         state.watch.credit = state.watch.credit.saturating_sub(count);
         state.granted = state.granted.saturating_sub(count);
         state.advance_cursor(zxid, lineage);
-        state.replay_credit = state.replay_credit.saturating_sub(count);
+        state.catch_up_events_left = state.catch_up_events_left.saturating_sub(count);
         // A watch that has needed its whole buffer may never catch up with the load.
-        let is_full = state.watch.credit == 0 || state.replay_credit == 0;
+        let is_full = state.watch.credit == 0 || state.catch_up_events_left == 0;
         let has_fired = state.watch.once;
 
         self.note_zxid(zxid);
         self.restart_probe_timeout();
-        self.grant(number, u32::MAX);
+        self.top_up_credit(number);
         self.emit(Output::Events { watch: WatchId(number), zxid, events });
         if has_fired {
             // The member reports this too, but the connection may end before that arrives.
@@ -457,7 +476,7 @@ impl Link {
             Some(_) => state.content = Some(Load::Done),
             None => {}
         }
-        self.arming.remove(&number);
+        self.arming_watches.remove(&number);
 
         // The link also asks for notifications of its own, which the application must not see.
         let is_wanted = state.wanted_progress.is_some() || state.watch.progress_ticks.is_some();
@@ -471,7 +490,8 @@ impl Link {
             self.emit(Output::Progress { watch: WatchId(number), zxid });
         }
         self.note_zxid(zxid);
-        self.grant(number, 1);
+        // Replace the notification's credit at once, so that the member can fill the whole buffer.
+        self.grant_if_missing(number, 1);
         self.caught_up(number);
     }
 
@@ -505,7 +525,9 @@ impl Link {
             WatchEnd::Compacted { .. } if watch.content == Some(Load::Done) => {
                 watch.content = Some(Load::Pending);
                 watch.disconnected();
-                if self.lagging.contains(&number) {
+                // While the watch lags, no request is sent. Otherwise responses may already be on
+                // their way, and only leaving the member discards them.
+                if self.lagging_watches.contains(&number) {
                     self.arm(number);
                 } else {
                     self.leave("it has skipped events of a followed path");
@@ -532,11 +554,13 @@ impl Link {
         let Some(state) = self.watches.get_mut(&number) else { return };
         state.is_requested = false;
         match error {
+            // The member has not applied the cursor's zxid yet, but will soon.
             SubmitError::Behind { .. } => self.watches_to_retry.push(number),
             // Another member would limit the rate just as this one does.
             SubmitError::RateLimited { .. } if state.is_established => {
                 self.watches_to_retry.push(number);
-                // Many claims would otherwise wait for longer than their lease.
+                // If this stands for a claim, its session's renewals do not wait for the retry.
+                // With many claims, that could take longer than the lease.
                 self.release_renewals(number);
             }
             SubmitError::Compacted { resume_at, .. } if state.is_established => {
@@ -563,28 +587,35 @@ impl Link {
         }
     }
 
+    /// Adds the credit that the application has returned by reading events.
     pub(super) fn give_credit(&mut self, watch: WatchId, events: u32) {
         if let Some(state) = self.watches.get_mut(&watch.0) {
             state.watch.credit = state.watch.credit.saturating_add(events);
-            self.grant(watch.0, u32::MAX);
+            self.top_up_credit(watch.0);
         }
     }
 
-    /// Tops up the member's credit for a watch, if at least `least` events or half of the window
-    /// are missing. With `u32::MAX`, only the second condition applies.
-    fn grant(&mut self, number: u64, least: u32) {
+    /// Tops up the member's credit for a watch once half of it is used, so that not every event
+    /// causes a message.
+    fn top_up_credit(&mut self, number: u64) {
+        self.grant_if_missing(number, u32::MAX);
+    }
+
+    /// Like [`top_up_credit`](Self::top_up_credit), but already if `least` events are missing.
+    fn grant_if_missing(&mut self, number: u64, least: u32) {
         let Some(state) = self.watches.get_mut(&number) else { return };
         if !state.is_requested || state.is_unsent {
             return;
         }
-        let window = state.window();
-        let missing = window.saturating_sub(state.granted);
-        if missing > 0 && missing >= least.min(window / 2) {
-            state.granted = window;
+        let target = state.target_credit();
+        let missing = target.saturating_sub(state.granted);
+        if missing > 0 && missing >= least.min(target / 2) {
+            state.granted = target;
             self.outbox.push_back(ClientMessage { number, what: ClientPayload::Credit(missing) });
         }
     }
 
+    /// Requests a progress notification for the application, now or once the watch is armed.
     pub(super) fn request_progress(&mut self, watch: WatchId) {
         if let Some(state) = self.watches.get_mut(&watch.0) {
             state.wanted_progress = Some(self.seen_zxid);
@@ -623,7 +654,7 @@ impl Link {
         if let Some(session) = removed.watch.caller.session() {
             self.session_watches.remove(&(session, number));
         }
-        self.arming.remove(&number);
+        self.arming_watches.remove(&number);
         self.caught_up(number);
         Some(removed)
     }
@@ -631,10 +662,11 @@ impl Link {
 
 /// The maximum number of events in flight for a watch that replays history. A member could produce
 /// those faster than the connection carries them.
-const REPLAY_WINDOW: u32 = 1_024;
-/// The number of failed replays at which the window stops shrinking, and a follower is loaded
+const REPLAY_CREDIT_MAX: u32 = 1_024;
+/// The number of failed replays at which the credit stops shrinking, and a follower is loaded
 /// again.
 const FAILED_REPLAYS_MAX: u32 = 2;
+/// The most watches and claims of one client.
 const WATCHES_MAX: usize = 65_536;
-/// The ticks after which an idle watch sends a progress notification.
+/// The number of the member's ticks after which an idle watch sends a progress notification.
 const PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(100);

@@ -2,6 +2,11 @@
 //!
 //! A window limits the bytes in flight. A keep-alive can overtake the requests that wait in the
 //! link, but not the data in the network, so the windows keep that data small.
+//!
+//! A *flow* is one session, all requests without a session, or all requests that open one. Flows
+//! take turns, and one whose next request has no room is *parked* until a response arrives. A
+//! *list* is a request whose response has many znodes. Requests are identified by the link's
+//! numbers for them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -48,6 +53,7 @@ pub(super) struct SendWindow {
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     flow: Flow,
+    /// The size with which the request counts against the window.
     bytes: u64,
     at: Duration,
     is_list: bool,
@@ -56,27 +62,29 @@ struct Sent {
 /// The bytes that the member has sent, and that it may send.
 #[derive(Debug, Default)]
 pub(super) struct ReceiveWindow {
+    /// The total size of the frames of this connection.
     received: u64,
     /// The value of `received` up to which the member may send, or `None` if the member observes no
     /// window.
     end: Option<u64>,
+    /// The rate at which frames arrive, which determines the size of the window.
     throughput: Throughput,
 }
 
 impl SendWindow {
-    /// Takes note of a message from the member.
+    /// Releases the request that a message from the member answers, and measures any list in it.
     pub(super) fn received(&mut self, number: u64, what: &ServerPayload, now: Duration) {
         if what.is_counted_response() {
             self.answered(number, now);
         }
         match what {
             ServerPayload::Reply { result: Ok(Some(listed @ Outcome::Listed(_))), .. } => {
-                self.listed(outcome_bytes(listed));
+                self.record_list_size(outcome_bytes(listed));
             }
             ServerPayload::Content { nodes, .. } => {
                 let sizes =
                     nodes.iter().map(|node| node.path.as_str().len() + node.content.data.len());
-                self.listed(sizes.sum::<usize>() as u64);
+                self.record_list_size(sizes.sum::<usize>() as u64);
             }
             _ => {}
         }
@@ -103,7 +111,7 @@ impl SendWindow {
 
     /// Records the size of a list that has arrived. A larger one raises the expected size at once,
     /// and smaller ones lower it gradually.
-    pub(super) fn listed(&mut self, bytes: u64) {
+    pub(super) fn record_list_size(&mut self, bytes: u64) {
         self.list_bytes = Some(bytes.max(self.expected_list_bytes() / 4 * 3));
     }
 
@@ -128,7 +136,8 @@ impl SendWindow {
         if has_room || Mutant::LinkSendsAll.active() {
             return Admission::Take;
         }
-        // The requests in flight may be waiting for their own flow's backlog at the member.
+        // The requests in flight may be waiting for their own flow's backlog at the member, so a
+        // flow with little in flight may exceed the window.
         let is_light = self.counts.get(&flow).is_none_or(|own| *own < LIGHT_COUNT_MAX);
         if is_light && count < COUNT_MAX && bytes <= LIGHT_BYTES_MAX {
             Admission::Take
@@ -137,6 +146,7 @@ impl SendWindow {
         }
     }
 
+    /// Counts a request against the window until it is answered.
     fn sent(&mut self, number: u64, sent: Sent) {
         let Sent { flow, bytes, at, is_list } = sent;
         // A request that is sent again replaces its earlier entry.
@@ -153,15 +163,16 @@ impl SendWindow {
 impl Link {
     /// Returns the next message to send. Only the requests of the application wait for the window.
     pub(super) fn next_message(&mut self) -> Option<ClientMessage> {
-        self.window.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
-        if self.window.lists == 0 && self.window.waiting.is_empty() {
+        self.send_window.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
+        if self.send_window.lists == 0 && self.send_window.waiting.is_empty() {
             // The next lists may be of other znodes.
-            self.window.list_bytes = None;
+            self.send_window.list_bytes = None;
         }
 
         if let Some(message) = self.next_from_outbox() {
             return Some(message);
         }
+        // The link is leaving its member, so the waiting requests are kept for the next one.
         if !self.has_accepted_member() {
             return None;
         }
@@ -178,24 +189,25 @@ impl Link {
             if message.what.traffic() != Traffic::Windowed {
                 return Some(message);
             }
-            match self.load_of(&message) {
+            match self.flow_and_size(&message) {
+                // The link's own reads test the connection, and must not wait for the window.
                 None if is_barrier(&message.what) => return Some(message),
                 // The request has timed out, or was withheld or cancelled.
                 None => {}
                 Some(_) if starts_on_arrival(&message.what) => {
-                    self.window.new_watches.push_back(message);
+                    self.send_window.new_watches.push_back(message);
                     if let Some(watch) = self.next_new_watch() {
                         return Some(watch);
                     }
                 }
                 Some((flow, bytes))
-                    if self.window.waiting.is_empty()
-                        && self.window.new_watches.is_empty()
-                        && self.window.admission(flow, bytes) == Admission::Take =>
+                    if self.send_window.waiting.is_empty()
+                        && self.send_window.new_watches.is_empty()
+                        && self.send_window.admission(flow, bytes) == Admission::Take =>
                 {
                     return Some(message);
                 }
-                Some((flow, bytes)) => self.window.waiting.push(flow, bytes, message),
+                Some((flow, bytes)) => self.send_window.waiting.push(flow, bytes, message),
             }
         }
         None
@@ -203,26 +215,28 @@ impl Link {
 
     /// Returns the next of the requests that have waited for room, if there is room now.
     fn next_waiting(&mut self) -> Option<ClientMessage> {
-        if self.window.waiting.is_empty() || !self.window.new_watches.is_empty() {
+        // No request may pass a new watch, which would then miss its changes.
+        if self.send_window.waiting.is_empty() || !self.send_window.new_watches.is_empty() {
             return None;
         }
-        let mut waiting = mem::take(&mut self.window.waiting);
-        if mem::take(&mut self.window.has_answers) {
+        // The queue is taken out, because the closure below borrows the link.
+        let mut waiting = mem::take(&mut self.send_window.waiting);
+        if mem::take(&mut self.send_window.has_answers) {
             waiting.unpark();
         }
-        let next = waiting.pop(|_, message| match self.load_of(message) {
-            Some((flow, bytes)) => self.window.admission(flow, bytes),
+        let next = waiting.pop(|_, message| match self.flow_and_size(message) {
+            Some((flow, bytes)) => self.send_window.admission(flow, bytes),
             None => Admission::Discard,
         });
-        self.window.waiting = waiting;
+        self.send_window.waiting = waiting;
         next
     }
 
     /// Returns the first of the new watches, if the member can take another request. Their
     /// responses are small, so the bytes in flight need not hold them up.
     fn next_new_watch(&mut self) -> Option<ClientMessage> {
-        while self.window.in_flight.len() < COUNT_MAX {
-            let message = self.window.new_watches.pop_front()?;
+        while self.send_window.in_flight.len() < COUNT_MAX {
+            let message = self.send_window.new_watches.pop_front()?;
             // The watch may have been cancelled while it waited.
             if self.watches.contains_key(&message.number) {
                 return Some(message);
@@ -235,27 +249,30 @@ impl Link {
     pub(super) fn note_sent(&mut self, message: &ClientMessage) {
         let number = message.number;
         if message.what.traffic() == Traffic::Windowed {
-            if let Some((flow, bytes)) = self.load_of(message) {
+            if let Some((flow, bytes)) = self.flow_and_size(message) {
                 let is_list = is_list(&message.what);
-                self.window.sent(number, Sent { flow, bytes, at: self.now, is_list });
+                self.send_window.sent(number, Sent { flow, bytes, at: self.now, is_list });
             }
         }
         if matches!(message.what, ClientPayload::Watch { .. }) {
             self.watch_sent(number);
         }
+        // The session's TTL and the timeout of the attempt count from now, and not from the wait.
         if let ClientPayload::Request(Request::OpenSession { secret, .. }) = message.what {
             self.begin_opening(number, secret);
         }
         if let Some(pending) = self.pending.get_mut(&number) {
-            debug_assert!(!pending.sent || pending.is_repeatable(), "{pending:?} is resent");
-            pending.sent = true;
+            debug_assert!(!pending.was_sent || pending.is_repeatable(), "{pending:?} is resent");
+            pending.was_sent = true;
         }
     }
 
     /// Starts to limit the data that the member sends, if its version supports a window.
     pub(super) fn open_receive_window(&mut self) {
         if self.member_version >= WINDOW_VERSION {
+            // The dial gives a first estimate of the round trip.
             self.receive_window.throughput.observe(self.liveness.dial_time(), 0);
+            // An end of zero counts as used up, so this sends the first `WindowEnd`.
             self.receive_window.end = Some(0);
             self.note_received(0);
         }
@@ -279,7 +296,7 @@ impl Link {
     /// Returns the flow and the approximate size of a windowed request, or `None` if no caller
     /// waits for it. A list counts with its response, which later responses cannot pass on the
     /// member.
-    fn load_of(&self, message: &ClientMessage) -> Option<(Flow, u64)> {
+    fn flow_and_size(&self, message: &ClientMessage) -> Option<(Flow, u64)> {
         let (flow, bytes) = match &message.what {
             ClientPayload::Watch { watch, .. } => {
                 self.watches.get(&message.number)?;
@@ -291,21 +308,23 @@ impl Link {
             }
             _ => {
                 let pending = self.pending.get(&message.number)?;
-                let flow = match &pending.what {
+                let flow = match &pending.operation {
                     Operation::Request(Request::OpenSession { .. }) => {
                         Flow::Openings(Source::Local)
                     }
-                    what => flow_of(what.session()),
+                    operation => flow_of(operation.session()),
                 };
                 (flow, pending.bytes)
             }
         };
-        let response = if is_list(&message.what) { self.window.expected_list_bytes() } else { 0 };
+        let response =
+            if is_list(&message.what) { self.send_window.expected_list_bytes() } else { 0 };
         Some((flow, bytes as u64 + REQUEST_OVERHEAD + response))
     }
 }
 
-/// Returns the flow of a request with or without a session.
+/// Returns the flow of a request with or without a session. All requests of a link have the same
+/// source, its own process.
 fn flow_of(session: Option<SessionId>) -> Flow {
     match session {
         Some(session) => Flow::Session(session),
@@ -322,12 +341,14 @@ fn is_list(what: &ClientPayload) -> bool {
     )
 }
 
-/// Returns whether this is a watch that has neither a starting zxid nor a snapshot.
+/// Returns whether this is a watch that has neither a starting zxid nor initial content, and so
+/// reports only the changes after the member has received it.
 fn starts_on_arrival(what: &ClientPayload) -> bool {
     matches!(what, ClientPayload::Watch { watch, content: false, .. } if watch.from.is_none())
 }
 
-/// Returns whether this may be a ping or a probe, which are not pending.
+/// Returns whether this may be one of the reads by which the link tests its member. Those have no
+/// entry in `pending`.
 fn is_barrier(what: &ClientPayload) -> bool {
     matches!(what, ClientPayload::Read(read) if read.op == ReadOp::Barrier)
 }

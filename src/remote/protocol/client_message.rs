@@ -1,14 +1,18 @@
-//! Messages from a client to a member, and their conversion to and from an `ClientMessageRecord`.
+//! Messages from a client to a member, and their conversion to and from a `ClientMessageRecord`.
 //!
 //! A function that decodes a record returns `None` if the record is invalid. The member then closes
 //! the connection.
+//!
+//! The records are generated from `proto/quorate.proto`, where a name that ends in `Ask` is that of
+//! a request. A message without content is encoded as a `bool` whose value is ignored. The plain
+//! numbers for consistencies, filters and details are those of that file, and never change.
 
 use std::{num::NonZeroU32, time::Duration};
 
 use bytes::{BufMut, Bytes};
 use prost::Message as _;
 
-use super::{ProtocolError, Records};
+use super::{ProtocolError, Records, codes};
 use crate::{
     command::{
         list_from_record, list_to_record, step_from_record, step_to_record, txn_from_record,
@@ -29,7 +33,8 @@ use crate::{
 /// A request from a client, with a number that the client chose.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct ClientMessage {
-    /// The number that the response carries. It also identifies a watch or a keep-alive.
+    /// The number that the response carries. It also identifies a watch or a keep-alive, and is 0
+    /// for a message that concerns the whole connection.
     pub(crate) number: u64,
     pub(crate) what: ClientPayload,
 }
@@ -37,6 +42,7 @@ pub(crate) struct ClientMessage {
 /// The content of a request. It has no caller, because the connection determines the identities.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ClientPayload {
+    /// A write, a keep-alive, or a request about a session or the membership.
     Request(Request),
     Read(Read),
     Watch {
@@ -45,8 +51,9 @@ pub(crate) enum ClientPayload {
         content: bool,
         /// Whether the client takes the events of a transaction in several messages.
         in_parts: bool,
-        /// Whether the watch guards a claim, so that its messages overtake data. This stands in
-        /// for [`Claim`](Self::Claim) if the client or the member has version 4.
+        /// Whether the watch guards a claim (the znode of a lock), so that its messages overtake
+        /// data. This stands in for [`Claim`](Self::Claim) if the client or the member has version
+        /// 4.
         is_claim: bool,
         /// Whether the client takes new data as edits to that of the previous event.
         takes_edits: bool,
@@ -68,6 +75,7 @@ pub(crate) enum ClientPayload {
     Credit(u32),
     /// Requests a progress notification from the watch.
     Progress,
+    /// Cancels the watch, or stops tracking the claim.
     Unwatch,
     /// Authenticates with ZooKeeper's `digest` scheme. Has no response.
     Login {
@@ -121,10 +129,11 @@ impl ClientPayload {
             }
             Self::Claim(claim) => Record::Claim(proto::ClaimAsk {
                 session: claim.session.as_u64(),
-                path: text(claim.path.as_str()),
+                path: text_to_bytes(claim.path.as_str()),
                 as_of: claim.as_of.as_u64(),
             }),
             Self::WindowEnd(bytes) => Record::WindowEnd(*bytes),
+            // This reuses the record of a keep-alive, which has the same fields.
             Self::Shorten { session, epoch, ttl } => Record::Shorten(proto::KeepAlive {
                 session: session.as_u64(),
                 epoch: *epoch,
@@ -136,15 +145,17 @@ impl ClientPayload {
             Self::Progress => Record::Progress(true),
             Self::Unwatch => Record::Unwatch(true),
             Self::Login { user, password } => Record::Login(proto::LoginAsk {
-                user: text(user),
-                password: text(password.expose()),
+                user: text_to_bytes(user),
+                password: text_to_bytes(password.expose()),
             }),
             Self::Name(name) => Record::Name(name.clone()),
             Self::More => Record::More(true),
-            Self::Admin(AdminRequest::Status) => Record::Inquiry(1),
-            Self::Admin(AdminRequest::Image) => Record::Inquiry(2),
-            Self::Admin(AdminRequest::Loads) => Record::Inquiry(3),
-            Self::Admin(AdminRequest::TransferLeader(to)) => member(*to, 5),
+            Self::Admin(AdminRequest::Status) => Record::Inquiry(codes::ADMIN_STATUS),
+            Self::Admin(AdminRequest::Image) => Record::Inquiry(codes::ADMIN_IMAGE),
+            Self::Admin(AdminRequest::Loads) => Record::Inquiry(codes::ADMIN_LOADS),
+            Self::Admin(AdminRequest::TransferLeader(to)) => {
+                member_record(*to, codes::TRANSFER_LEADER)
+            }
         }
     }
 
@@ -159,7 +170,7 @@ impl ClientPayload {
             }
             Record::Claim(record) => Self::Claim(Claim {
                 session: SessionId::new(record.session)?,
-                path: path(&record.path)?,
+                path: path_from_bytes(&record.path)?,
                 as_of: Zxid::new(record.as_of),
             }),
             Record::WindowEnd(bytes) => Self::WindowEnd(bytes),
@@ -179,10 +190,10 @@ impl ClientPayload {
             Record::Name(name) if name.len() > ClientLoad::NAME_BYTES_MAX => return None,
             Record::Name(name) => Self::Name(name),
             Record::More(_) => Self::More,
-            Record::Inquiry(1) => Self::Admin(AdminRequest::Status),
-            Record::Inquiry(2) => Self::Admin(AdminRequest::Image),
-            Record::Inquiry(3) => Self::Admin(AdminRequest::Loads),
-            Record::Member(proto::MemberAsk { node, change: 5 }) => {
+            Record::Inquiry(codes::ADMIN_STATUS) => Self::Admin(AdminRequest::Status),
+            Record::Inquiry(codes::ADMIN_IMAGE) => Self::Admin(AdminRequest::Image),
+            Record::Inquiry(codes::ADMIN_LOADS) => Self::Admin(AdminRequest::Loads),
+            Record::Member(proto::MemberAsk { node, change: codes::TRANSFER_LEADER }) => {
                 Self::Admin(AdminRequest::TransferLeader(NodeId::new(node)?))
             }
             request => Self::Request(request_from_record(request)?),
@@ -227,10 +238,10 @@ fn request_to_record(request: &Request) -> client_message_record::Kind {
             lease: lease.as_u64(),
             ..proto::KeepAlive::default()
         }),
-        Request::AddLearner(id) => member(*id, 1),
-        Request::Promote(id) => member(*id, 2),
-        Request::Remove(id) => member(*id, 3),
-        Request::ForceRemove(id) => member(*id, 4),
+        Request::AddLearner(id) => member_record(*id, codes::ADD_LEARNER),
+        Request::Promote(id) => member_record(*id, codes::PROMOTE),
+        Request::Remove(id) => member_record(*id, codes::REMOVE),
+        Request::ForceRemove(id) => member_record(*id, codes::FORCE_REMOVE),
         Request::FinishUpgrade => Record::FinishUpgrade(true),
         // `Link` refuses these. Members reject change 0 as malformed.
         Request::SetLimits(_) | Request::Demote(_) => Record::Member(Default::default()),
@@ -239,6 +250,7 @@ fn request_to_record(request: &Request) -> client_message_record::Kind {
 
 fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
     use client_message_record::Kind as Record;
+    // The member replaces these with the identities of the connection.
     let identities = Identities::none();
     Some(match record {
         Record::SessionTxn(request) => Request::SessionTxn {
@@ -247,6 +259,7 @@ fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
         },
         Record::Txn(txn) => Request::Txn { identities, txn: txn_from_record(Some(txn)).ok()? },
         Record::Close(close) => {
+            // A close acknowledges no replies, because it discards all of them.
             Request::CloseSession { seq: seq(close.session, close.epoch, close.seq, 0)? }
         }
         Record::Open(open) => Request::OpenSession {
@@ -264,6 +277,7 @@ fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
             let session = SessionId::new(keep_alive.session)?;
             let epoch = keep_alive.epoch;
             let acked = keep_alive.acked;
+            // No lease has the id 0, so that stands for the session itself.
             match keep_alive.lease {
                 0 => Request::KeepAlive { session, epoch, acked },
                 lease => Request::KeepLeaseAlive { session, epoch, lease: LeaseId::new(lease)? },
@@ -272,10 +286,10 @@ fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
         Record::Member(member) => {
             let id = NodeId::new(member.node)?;
             match member.change {
-                1 => Request::AddLearner(id),
-                2 => Request::Promote(id),
-                3 => Request::Remove(id),
-                4 => Request::ForceRemove(id),
+                codes::ADD_LEARNER => Request::AddLearner(id),
+                codes::PROMOTE => Request::Promote(id),
+                codes::REMOVE => Request::Remove(id),
+                codes::FORCE_REMOVE => Request::ForceRemove(id),
                 _ => return None,
             }
         }
@@ -296,23 +310,24 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         ReadOp::Exists(path) => tree_read(Op::Exists { path }),
         ReadOp::List(list) => tree_read(Op::List(list)),
         ReadOp::GetAcl(path) => tree_read(Op::GetAcl { path }),
-        ReadOp::Quota(path) => Record::Quota(text(path.as_str())),
+        ReadOp::Quota(path) => Record::Quota(text_to_bytes(path.as_str())),
         ReadOp::Lease(lease) => Record::Lease(lease.as_u64()),
         ReadOp::Owned { lease, after } => Record::Owned(proto::OwnedAsk {
             lease: lease.as_u64(),
-            after: after.map(|path| text(path.as_str())),
+            after: after.map(|path| text_to_bytes(path.as_str())),
         }),
         ReadOp::Descendants { path, max } => {
-            Record::Descendants(proto::DescendantsAsk { path: text(path.as_str()), max })
+            Record::Descendants(proto::DescendantsAsk { path: text_to_bytes(path.as_str()), max })
         }
         ReadOp::Scan { list, snapshot } => Record::Scan(proto::ScanAsk {
             list: Some(list_to_record(&list)),
             snapshot: snapshot.map(snapshot_to_record),
         }),
-        // Clients never send `View`: see `Link`.
+        // A view cannot leave the member's process, so `Link` refuses that read.
         ReadOp::View | ReadOp::Barrier => Record::Barrier(true),
     };
-    let contender = read.op.list().and_then(|list| list.range.contender()).map(text);
+    // A waiter for a lock names its own znode, so that the member can shorten the listing.
+    let contender = read.op.list().and_then(|list| list.range.contender()).map(text_to_bytes);
     proto::ReadAsk {
         session: session_number(&read.caller),
         consistency,
@@ -345,17 +360,17 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
             _ => return None,
         },
         Record::Tree(_) => return None,
-        Record::Quota(path) => ReadOp::Quota(self::path(&path)?),
+        Record::Quota(path) => ReadOp::Quota(path_from_bytes(&path)?),
         Record::Lease(lease) => ReadOp::Lease(LeaseId::new(lease)?),
         Record::Owned(owned) => ReadOp::Owned {
             lease: LeaseId::new(owned.lease)?,
             after: match owned.after {
-                Some(after) => Some(self::path(&after)?),
+                Some(after) => Some(path_from_bytes(&after)?),
                 None => None,
             },
         },
         Record::Descendants(descendants) => {
-            ReadOp::Descendants { path: path(&descendants.path)?, max: descendants.max }
+            ReadOp::Descendants { path: path_from_bytes(&descendants.path)?, max: descendants.max }
         }
         Record::Scan(scan) => ReadOp::Scan {
             list: Box::new(list_from_record(scan.list?).ok()?),
@@ -384,7 +399,7 @@ fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
     proto::WatchAsk {
         session: session_number(&watch.caller),
         filter,
-        path: text(path.as_str()),
+        path: text_to_bytes(path.as_str()),
         // Each kind is one bit, beginning with the lowest for code 1.
         kinds: watch.kinds.iter().fold(0, |kinds, kind| kinds | 1 << (kind_code(*kind) - 1)),
         detail: match watch.detail {
@@ -405,13 +420,14 @@ fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
 }
 
 fn watch_from_record(record: proto::WatchAsk) -> Option<Watch> {
-    let path = path(&record.path)?;
+    let path = path_from_bytes(&record.path)?;
     let filter = match record.filter {
         0 => Filter::Node(path),
         1 => Filter::Children(path),
         2 => Filter::Subtree(path),
         _ => return None,
     };
+    // The bits of `record.kinds` stand for the four codes of `kind_code`.
     let kinds = (1..=4).filter(|code| record.kinds & 1 << (code - 1) != 0);
     Some(Watch {
         caller: caller(record.session)?,
@@ -425,13 +441,17 @@ fn watch_from_record(record: proto::WatchAsk) -> Option<Watch> {
         once: record.once,
         progress_ticks: NonZeroU32::new(record.progress_ticks),
         from: record.from.map(Zxid::new),
-        lineage: if record.lineage.is_empty() { None } else { Some(lineage(&record.lineage)?) },
+        lineage: if record.lineage.is_empty() {
+            None
+        } else {
+            Some(lineage_from_bytes(&record.lineage)?)
+        },
         ..Watch::of(filter, record.credit)
     })
 }
 
 /// Encodes a membership change or a leadership transfer. `change` is the wire code of its kind.
-fn member(id: NodeId, change: u32) -> client_message_record::Kind {
+fn member_record(id: NodeId, change: u32) -> client_message_record::Kind {
     client_message_record::Kind::Member(proto::MemberAsk { node: id.as_u64(), change })
 }
 
@@ -444,6 +464,7 @@ fn session_number(caller: &Caller) -> u64 {
     caller.session().map_or(0, SessionId::as_u64)
 }
 
+/// Reverses [`session_number`]. The member adds the connection's identities to a plain caller.
 fn caller(session: u64) -> Option<Caller> {
     match session {
         0 => Some(Caller::world()),
@@ -459,18 +480,20 @@ fn secret_from_bytes(bytes: &[u8]) -> Option<Secret> {
     bytes.try_into().ok().map(Secret::from_bytes)
 }
 
-pub(super) fn lineage(bytes: &[u8]) -> Option<Lineage> {
+pub(super) fn lineage_from_bytes(bytes: &[u8]) -> Option<Lineage> {
     bytes.try_into().ok().map(Lineage::from_bytes)
 }
 
+/// Encodes the identity of the snapshot that a scan reads.
 pub(super) fn snapshot_to_record((lineage, zxid): (Lineage, Zxid)) -> proto::ScanSnapshot {
     proto::ScanSnapshot { lineage: Bytes::copy_from_slice(lineage.as_bytes()), zxid: zxid.as_u64() }
 }
 
 pub(super) fn snapshot_from_record(record: &proto::ScanSnapshot) -> Option<(Lineage, Zxid)> {
-    Some((lineage(&record.lineage)?, Zxid::new(record.zxid)))
+    Some((lineage_from_bytes(&record.lineage)?, Zxid::new(record.zxid)))
 }
 
+/// Returns the number that stands for `kind` in events and in the filters of watches.
 pub(super) fn kind_code(kind: EventKind) -> u32 {
     match kind {
         EventKind::Created => 1,
@@ -490,10 +513,10 @@ pub(super) fn kind_from_code(code: u32) -> Option<EventKind> {
     })
 }
 
-pub(super) fn text(text: &str) -> Bytes {
+pub(super) fn text_to_bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub(super) fn path(bytes: &[u8]) -> Option<Path> {
+pub(super) fn path_from_bytes(bytes: &[u8]) -> Option<Path> {
     Path::from_bytes(bytes).ok()
 }

@@ -1,5 +1,17 @@
-//! The numbers that stand for the variants of enums in a member's messages. They are part of the
-//! protocol, so a number never changes its meaning.
+//! The numbers that stand for the variants of enums in the messages of the remote protocol. They
+//! are part of the protocol, so a number never changes its meaning.
+
+// `AdminRequest`, other than a leadership transfer
+pub(super) const ADMIN_STATUS: u32 = 1;
+pub(super) const ADMIN_IMAGE: u32 = 2;
+pub(super) const ADMIN_LOADS: u32 = 3;
+
+// The requests that name a member
+pub(super) const ADD_LEARNER: u32 = 1;
+pub(super) const PROMOTE: u32 = 2;
+pub(super) const REMOVE: u32 = 3;
+pub(super) const FORCE_REMOVE: u32 = 4;
+pub(super) const TRANSFER_LEADER: u32 = 5;
 
 // `ClaimStatus`
 pub(super) const CLAIM_PRESENT: u32 = 1;

@@ -1,4 +1,5 @@
-//! The wire encoding of rejections and request failures.
+//! The wire encoding of refusals ([`SubmitError`]: the member has not accepted the request) and of
+//! failures ([`RequestError`]: the request was accepted, and has not succeeded).
 //!
 //! Both use a `FailureRecord`. Its `code` names the variant of the error, and its fields `a`, `b`,
 //! `c`, `text` and `nodes` hold that variant's values.
@@ -7,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::client_message::text;
+use super::client_message::text_to_bytes;
 use crate::{
     id::{LeaseId, NodeId, SessionId, Zxid},
     namespace::{limit_name, limit_named},
@@ -69,12 +70,13 @@ pub(super) fn failed_to_record(error: &RequestError) -> FailureRecord {
             };
             record(failed::UNKNOWN, reason, 0, 0)
         }
-        RequestError::Membership(why) => membership(failed::MEMBERSHIP, *why),
+        RequestError::Membership(why) => membership_to_record(failed::MEMBERSHIP, *why),
         RequestError::NoMajorityLeft { silent } => FailureRecord {
             nodes: nodes_to_bytes(silent),
             ..record(failed::NO_MAJORITY_LEFT, 0, 0, 0)
         },
         RequestError::NoLeader => record(failed::NO_LEADER, 0, 0, 0),
+        // `Op` does not get here, and is listed only to make the match complete.
         RequestError::TimedOut | RequestError::Op(_) => record(failed::TIMED_OUT, 0, 0, 0),
     }
 }
@@ -89,7 +91,7 @@ pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError>
             unknown::CONNECTION_LOST => Unknown::ConnectionLost,
             _ => return None,
         }),
-        failed::MEMBERSHIP => RequestError::Membership(membership_from(record)?),
+        failed::MEMBERSHIP => RequestError::Membership(membership_from_record(record)?),
         failed::NO_MAJORITY_LEFT => {
             RequestError::NoMajorityLeft { silent: nodes_from_bytes(&record.nodes)? }
         }
@@ -111,24 +113,25 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
             record(refused::OUT_OF_SEQUENCE, *expected, *actual, 0)
         }
         SubmitError::Limit { limit, value, max } => FailureRecord {
-            text: text(limit_name(*limit)),
+            text: text_to_bytes(limit_name(*limit)),
             ..record(refused::LIMIT, *value, *max, 0)
         },
         SubmitError::Overloaded { what, max } => {
-            FailureRecord { text: text(what), ..record(refused::OVERLOADED, *max, 0, 0) }
+            FailureRecord { text: text_to_bytes(what), ..record(refused::OVERLOADED, *max, 0, 0) }
         }
         SubmitError::RateLimited { session, what, max, retry_after } => FailureRecord {
-            text: text(what),
+            text: text_to_bytes(what),
             ..record(refused::RATE_LIMITED, session.as_u64(), *max, as_micros(*retry_after))
         },
         SubmitError::DiskFull => record(refused::DISK_FULL, 0, 0, 0),
         SubmitError::DiskHangs { waited } => record(refused::DISK_HANGS, as_micros(*waited), 0, 0),
-        // For this code, clients of all releases try another member.
+        // A conflict has no code of its own. Like a quarantine, it concerns only this member, and
+        // this code makes clients of all releases try another.
         SubmitError::Quarantined | SubmitError::Conflict { .. } => {
             record(refused::QUARANTINED, 0, 0, 0)
         }
         SubmitError::NoLeader => record(refused::NO_LEADER, 0, 0, 0),
-        SubmitError::Membership(why) => membership(refused::MEMBERSHIP, *why),
+        SubmitError::Membership(why) => membership_to_record(refused::MEMBERSHIP, *why),
         SubmitError::Behind { from, applied } => {
             record(refused::BEHIND, from.as_u64(), applied.as_u64(), 0)
         }
@@ -140,20 +143,22 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
             ..record(refused::NEEDS_RELEASE, needed.to_u32().into(), 0, 0)
         },
         SubmitError::Ended(why) => {
-            FailureRecord { text: text(why), ..record(refused::ENDED, 0, 0, 0) }
+            FailureRecord { text: text_to_bytes(why), ..record(refused::ENDED, 0, 0, 0) }
         }
         SubmitError::Refused { why } => {
-            FailureRecord { text: text(why), ..record(refused::OTHER, 0, 0, 0) }
+            FailureRecord { text: text_to_bytes(why), ..record(refused::OTHER, 0, 0, 0) }
         }
+        // A client needs no fields of these errors, so their text is enough.
         SubmitError::Path(_)
         | SubmitError::Reserved { .. }
         | SubmitError::Limits(_)
         | SubmitError::NotHere { .. }
         | SubmitError::FoundersVote
         | SubmitError::Unreachable { .. }
-        | SubmitError::Misuse(_) => {
-            FailureRecord { text: text(&error.to_string()), ..record(refused::OTHER, 0, 0, 0) }
-        }
+        | SubmitError::Misuse(_) => FailureRecord {
+            text: text_to_bytes(&error.to_string()),
+            ..record(refused::OTHER, 0, 0, 0)
+        },
     }
 }
 
@@ -181,7 +186,7 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
         refused::DISK_HANGS => SubmitError::DiskHangs { waited: Duration::from_micros(a) },
         refused::QUARANTINED => SubmitError::Quarantined,
         refused::NO_LEADER => SubmitError::NoLeader,
-        refused::MEMBERSHIP => SubmitError::Membership(membership_from(record)?),
+        refused::MEMBERSHIP => SubmitError::Membership(membership_from_record(record)?),
         refused::BEHIND => SubmitError::Behind { from: Zxid::new(a), applied: Zxid::new(b) },
         refused::COMPACTED => {
             SubmitError::Compacted { from: Zxid::new(a), resume_at: Zxid::new(b) }
@@ -190,9 +195,9 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
             needed: Release::from_u32(u32::try_from(a).ok()?)?,
             held_back_by: nodes_from_bytes(&record.nodes)?,
         },
-        refused::ENDED => SubmitError::Ended(message(record)),
+        refused::ENDED => SubmitError::Ended(message_text(record)),
         // `refused::OTHER`, or a code that a later release has added.
-        _ => SubmitError::Refused { why: message(record) },
+        _ => SubmitError::Refused { why: message_text(record) },
     })
 }
 
@@ -201,7 +206,7 @@ fn record(code: u32, a: u64, b: u64, c: u64) -> FailureRecord {
     FailureRecord { code, a, b, c, ..FailureRecord::default() }
 }
 
-fn message(record: &FailureRecord) -> String {
+fn message_text(record: &FailureRecord) -> String {
     String::from_utf8_lossy(&record.text).into_owned()
 }
 
@@ -223,15 +228,17 @@ const LIMITS: [&str; 7] = [
     "operations a second",
 ];
 
-fn membership(code: u32, why: MembershipError) -> FailureRecord {
+/// Encodes a [`MembershipError`], which can be both a refusal and a failure.
+fn membership_to_record(code: u32, why: MembershipError) -> FailureRecord {
     let (reason, a, b) = why.to_numbers();
     FailureRecord { code, a, b, c: reason.into(), ..FailureRecord::default() }
 }
 
-fn membership_from(record: &FailureRecord) -> Option<MembershipError> {
+fn membership_from_record(record: &FailureRecord) -> Option<MembershipError> {
     MembershipError::from_numbers((u32::try_from(record.c).ok()?, record.a, record.b))
 }
 
+/// Encodes member ids as consecutive little-endian numbers of 8 bytes.
 fn nodes_to_bytes(nodes: &BTreeSet<NodeId>) -> Bytes {
     let mut bytes = BytesMut::with_capacity(nodes.len() * 8);
     for node in nodes {

@@ -1,4 +1,7 @@
-//! The encoding of a member's clients and their load.
+//! The encoding of the report that lists a member's clients, each with counts of its requests
+//! (`quorate clients`).
+//!
+//! The numbers that stand for the kinds of clients are part of the protocol, and never change.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -32,6 +35,8 @@ fn to_record(client: &ClientLoad) -> ClientLoadRecord {
             ClientKind::Gateway => 3,
             ClientKind::Closed => 4,
         },
+        // A connection is identified by the queue of its transport, and by its number in that
+        // queue.
         queue: client.connection.0,
         number: client.connection.1,
         address: client.address.clone(),
@@ -45,6 +50,7 @@ fn to_record(client: &ClientLoad) -> ClientLoadRecord {
     }
 }
 
+/// Returns `None` for a kind of client that a later release has added.
 fn from_record(record: ClientLoadRecord) -> Option<ClientLoad> {
     let ClientLoadRecord { reads, writes, written_bytes, read_bytes, events, .. } = record;
     Some(ClientLoad {

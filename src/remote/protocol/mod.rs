@@ -2,6 +2,9 @@
 //!
 //! The messages carry the types of [`request`](crate::request), so a handle works the same with a
 //! local or a remote member.
+//!
+//! A connection carries *frames*. Each frame has one or more length-prefixed records, and each
+//! record is one message.
 
 mod client_message;
 mod codes;
@@ -21,7 +24,7 @@ pub(crate) use self::{
     traffic::Traffic,
 };
 
-/// An error in decoding a protocol message.
+/// An error in decoding a protocol message, with the word for the kind of message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("received an invalid {0}")]
 pub(crate) struct ProtocolError(&'static str);
@@ -29,6 +32,7 @@ pub(crate) struct ProtocolError(&'static str);
 /// An iterator over the records of one frame.
 pub(crate) struct Records<T> {
     rest: Bytes,
+    /// Decodes one record, and advances past it.
     read: fn(&mut Bytes) -> Result<T, ProtocolError>,
 }
 

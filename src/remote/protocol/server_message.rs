@@ -2,6 +2,10 @@
 //!
 //! A function that decodes a record returns `None` if the record is invalid. The client then closes
 //! the connection.
+//!
+//! The records are generated from `proto/quorate.proto`, and some have other names than the
+//! messages: a `Piece` is a chunk, and `Changed` is a reply without an outcome. A message without
+//! content is encoded as a `bool` whose value is ignored.
 
 use std::time::Duration;
 
@@ -11,7 +15,8 @@ use prost::Message as _;
 use super::{
     ProtocolError, Records,
     client_message::{
-        kind_code, kind_from_code, lineage, path, snapshot_from_record, snapshot_to_record, text,
+        kind_code, kind_from_code, lineage_from_bytes, path_from_bytes, snapshot_from_record,
+        snapshot_to_record, text_to_bytes,
     },
     codes,
     failure::{failed_from_record, failed_to_record, refused_from_record, refused_to_record},
@@ -42,13 +47,12 @@ pub(crate) enum ServerPayload {
     /// The response to a transaction, a session close, a membership change or a read.
     Reply {
         zxid: Zxid,
+        /// The outcome is `None` for a request that is not a transaction, such as a membership
+        /// change.
         result: Result<Option<Outcome>, RequestError>,
     },
     /// A read result that has no equivalent among the outcomes of a transaction.
-    Found {
-        zxid: Zxid,
-        outcome: ReadOutcome,
-    },
+    Found { zxid: Zxid, outcome: ReadOutcome },
     /// The session is attached to this member. The client computes the expiry itself.
     Attached(Attachment),
     /// The request was rejected, and has no effect now or later.
@@ -62,25 +66,15 @@ pub(crate) enum ServerPayload {
     ClaimChecked(ClaimStatus),
     /// A claim that was present has been removed. This precedes all later confirmations.
     ClaimRemoved,
-    LeaseEnded {
-        session: SessionId,
-        lease: LeaseId,
-    },
-    Detached {
-        session: SessionId,
-        epoch: u64,
-        cause: Detach,
-    },
-    Events {
-        zxid: Zxid,
-        events: EventList,
-    },
+    /// An additional lease of an attached session has ended.
+    LeaseEnded { session: SessionId, lease: LeaseId },
+    /// The attachment of a session with this epoch has ended.
+    Detached { session: SessionId, epoch: u64, cause: Detach },
+    /// The events of one transaction for a watch, or the last part of them.
+    Events { zxid: Zxid, events: EventList },
     /// Events of a transaction that the next message of the watch continues.
-    FirstEvents {
-        zxid: Zxid,
-        events: EventList,
-    },
-    /// The only event of a transaction, with edits in place of its data.
+    FirstEvents { zxid: Zxid, events: EventList },
+    /// The only event of a transaction, with the changed lines in place of its data (see `edits`).
     EditedEvent {
         /// The zxid of the watch's previous event or content, to whose data the edits apply.
         base: Zxid,
@@ -89,22 +83,13 @@ pub(crate) enum ServerPayload {
     /// The watch has delivered all events up to this zxid.
     Progress(Zxid),
     /// A chunk of an administrative response.
-    Chunk {
-        data: Bytes,
-        last: bool,
-    },
+    Chunk { data: Bytes, last: bool },
+    /// The watch delivers nothing more on this connection.
     WatchEnded(WatchEnd),
     /// The member has registered the watch, in the state with this zxid and lineage.
-    Armed {
-        zxid: Zxid,
-        lineage: Lineage,
-    },
+    Armed { zxid: Zxid, lineage: Lineage },
     /// A chunk of a watch's initial content, which precedes its first event.
-    Content {
-        zxid: Zxid,
-        nodes: Vec<ZnodeEntry>,
-        last: bool,
-    },
+    Content { zxid: Zxid, nodes: Vec<ZnodeEntry>, last: bool },
     /// The first message on a connection. It is repeated when the state changes.
     State(MemberState),
 }
@@ -119,10 +104,13 @@ pub(crate) struct ZnodeEntry {
 /// The state that a member reports to its clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MemberState {
+    /// The last transaction that the member has applied.
     pub(crate) zxid: Zxid,
+    /// The history to which `zxid` belongs, or [`Lineage::NONE`] if the member has no data yet.
     pub(crate) lineage: Lineage,
     /// Whether the member is in contact with a leader.
     pub(crate) has_leader: bool,
+    /// The member's version of this protocol.
     pub(crate) version: u32,
     /// The addresses of the other members.
     pub(crate) addresses: Vec<String>,
@@ -130,7 +118,7 @@ pub(crate) struct MemberState {
     pub(crate) voters: usize,
     /// The id of the cluster. Members before release 0.3 do not report it.
     pub(crate) cluster: Option<ClusterId>,
-    /// The lineages that `lineage` continues.
+    /// The lineages that `lineage` continues, newest first.
     pub(crate) predecessors: Vec<Lineage>,
     /// If the cluster was founded with automatic recovery, the number of leading `predecessors`
     /// whose tree it has inherited.
@@ -229,6 +217,7 @@ impl ServerPayload {
                 WatchEnd::Detached => {
                     proto::WatchEndRecord { cause: codes::WATCH_DETACHED, resume_at: 0 }
                 }
+                // Only a client concludes that there was a rollback.
                 WatchEnd::NodeEnded | WatchEnd::RolledBack => {
                     proto::WatchEndRecord { cause: codes::WATCH_NODE_ENDED, resume_at: 0 }
                 }
@@ -240,7 +229,7 @@ impl ServerPayload {
             Self::Content { zxid, nodes, last } => Record::Content(proto::ContentRecord {
                 zxid: zxid.as_u64(),
                 nodes: delimited(nodes.iter().map(|entry| proto::ZnodeEntryRecord {
-                    path: text(entry.path.as_str()),
+                    path: text_to_bytes(entry.path.as_str()),
                     node: Some(content_to_record(&entry.content)),
                 })),
                 last: *last,
@@ -269,6 +258,7 @@ impl ServerPayload {
                 session: SessionId::new(attached.session)?,
                 epoch: attached.epoch,
                 ttl: Duration::from_micros(attached.ttl_us),
+                // The link fills in the deadline and the lineage from its own state.
                 until: Duration::ZERO,
                 last_seq: attached.last_seq,
                 lineage: Lineage::NONE,
@@ -334,14 +324,15 @@ impl ServerPayload {
                 codes::WATCH_NODE_ENDED => WatchEnd::NodeEnded,
                 _ => return None,
             }),
-            Record::Armed(armed) => {
-                Self::Armed { zxid: Zxid::new(armed.zxid), lineage: lineage(&armed.lineage)? }
-            }
+            Record::Armed(armed) => Self::Armed {
+                zxid: Zxid::new(armed.zxid),
+                lineage: lineage_from_bytes(&armed.lineage)?,
+            },
             Record::Content(content) => Self::Content {
                 zxid: Zxid::new(content.zxid),
                 nodes: decode_delimited(content.nodes, |entry: proto::ZnodeEntryRecord| {
                     Some(ZnodeEntry {
-                        path: path(&entry.path)?,
+                        path: path_from_bytes(&entry.path)?,
                         content: content_from_record(entry.node?)?,
                     })
                 })?,
@@ -358,7 +349,7 @@ fn state_to_record(state: &MemberState) -> proto::MemberState {
         lineage: Bytes::copy_from_slice(state.lineage.as_bytes()),
         led: state.has_leader,
         version: state.version,
-        addresses: text(&state.addresses.join("\n")),
+        addresses: text_to_bytes(&state.addresses.join("\n")),
         voters: u32::try_from(state.voters).unwrap_or(u32::MAX),
         cluster: match state.cluster {
             Some(cluster) => Bytes::copy_from_slice(cluster.as_bytes()),
@@ -366,7 +357,7 @@ fn state_to_record(state: &MemberState) -> proto::MemberState {
         },
         predecessors: Lineage::encode_list(&state.predecessors).into(),
         inherited: state.inherited,
-        refusal: text(state.refusal.as_deref().unwrap_or_default()),
+        refusal: text_to_bytes(state.refusal.as_deref().unwrap_or_default()),
     }
 }
 
@@ -379,7 +370,7 @@ fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
     };
     Some(MemberState {
         zxid: Zxid::new(record.zxid),
-        lineage: lineage(&record.lineage)?,
+        lineage: lineage_from_bytes(&record.lineage)?,
         has_leader: record.led,
         version: record.version,
         addresses: addresses.lines().map(str::to_owned).collect(),
@@ -435,8 +426,9 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
         ReadOutcome::Owned(page) => {
             let paths: Vec<&str> = page.paths.iter().map(Path::as_str).collect();
             Record::Owned(proto::OwnedFound {
-                paths: text(&paths.join("\0")),
-                resume: page.resume.as_ref().map(|path| text(path.as_str())),
+                // No path contains a NUL.
+                paths: text_to_bytes(&paths.join("\0")),
+                resume: page.resume.as_ref().map(|path| text_to_bytes(path.as_str())),
             })
         }
         ReadOutcome::Descendants { nodes, more } => {
@@ -466,9 +458,9 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
         Record::Owned(page) => {
             let paths = page.paths.split(|byte| *byte == 0).filter(|path| !path.is_empty());
             ReadOutcome::Owned(Owned {
-                paths: paths.map(path).collect::<Option<_>>()?,
+                paths: paths.map(path_from_bytes).collect::<Option<_>>()?,
                 resume: match page.resume {
-                    Some(resume) => Some(path(&resume)?),
+                    Some(resume) => Some(path_from_bytes(&resume)?),
                     None => None,
                 },
             })
@@ -487,7 +479,7 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
 fn event_to_record(event: &Event) -> proto::EventRecord {
     proto::EventRecord {
         kind: kind_code(event.kind),
-        path: text(event.path.as_str()),
+        path: text_to_bytes(event.path.as_str()),
         czxid: event.czxid.as_u64(),
         before: event.before.as_deref().map(content_to_record),
         after: event.after.as_deref().map(content_to_record),
@@ -498,7 +490,7 @@ fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
     Some(Event {
         zxid,
         kind: kind_from_code(record.kind)?,
-        path: path(&record.path)?,
+        path: path_from_bytes(&record.path)?,
         czxid: Zxid::new(record.czxid),
         before: match record.before {
             Some(before) => Some(Box::new(content_from_record(before)?)),
@@ -508,6 +500,7 @@ fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
             Some(after) => Some(Box::new(content_from_record(after)?)),
             None => None,
         },
+        // The ACLs only decide on the member which watches may see the event.
         acl: None,
         acl_above: None,
     })

@@ -4,6 +4,9 @@
 //! no keep-alives either. A link's window stays below that number only if both sides count the same
 //! messages, so both ask this module. Its matches have no wildcard arm: a new kind of message does
 //! not compile until it has a class.
+//!
+//! The *window* is the limit on a link's requests in flight. A *claim* is the znode by which a
+//! session holds a lock, and a member checks it before a renewal may extend that lock.
 
 use super::{ClientPayload, ServerPayload};
 use crate::request::Request;
@@ -48,6 +51,7 @@ impl ClientPayload {
             Self::Read(_) | Self::Watch { is_claim: false, .. } | Self::Admin(_) => {
                 Traffic::Windowed
             }
+            // If either side runs release 0.5, such a watch replaces the check of a claim.
             Self::Watch { is_claim: true, .. } => Traffic::Urgent,
             Self::Claim(_) => Traffic::ClaimCheck,
             Self::WindowEnd(_)
@@ -74,6 +78,7 @@ impl ServerPayload {
             | Self::Attached(_)
             | Self::Refused(_)
             | Self::Armed { .. } => true,
+            // An admin request counts until its whole response is sent.
             Self::Chunk { last, .. } => *last,
             Self::Renewed
             | Self::RenewedFor(_)

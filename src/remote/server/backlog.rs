@@ -5,6 +5,10 @@
 //! [`Backlog::push`], and builds its frames with [`Backlog::fill`]. A response waits in one of
 //! three queues, so that the confirmation of a keep-alive never waits behind data, and events and
 //! small responses need not wait behind large values.
+//!
+//! The client's *window* is the total number of bytes that it has allowed the member to send. A
+//! *claim* is the znode by which a session holds a lock. Requests and watches are identified by the
+//! client's numbers for them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -34,7 +38,7 @@ pub(crate) struct Backlog {
     /// The ordinary messages in the member's order, each with its share of `event_bytes`.
     ordered: VecDeque<(ServerMessage, usize)>,
     /// The rest of a message that is being sent in parts. It is sent before anything in `ordered`.
-    rest: Option<Parts>,
+    unsent_parts: Option<Parts>,
     /// The number of messages that have left `ordered`.
     ordered_sent: u64,
     /// Large values, and the later responses of their sessions. The messages in `ordered` may
@@ -42,25 +46,27 @@ pub(crate) struct Backlog {
     values: VecDeque<Value>,
     /// The number of entries in `values` for each session.
     values_of: BTreeMap<SessionId, usize>,
-    /// The value of `sent` from which the next value may be sent although `ordered` has messages.
-    values_due: u64,
+    /// The value of `sent_bytes` from which the next value may be sent although `ordered` has
+    /// messages. Both queues thus get an equal share of the connection.
+    next_value_from: u64,
     /// The session of each unanswered request and of each watch that has one, by number.
     sessions: HashMap<u64, SessionId, FixedState>,
     /// The numbers of the watches by which a client of release 0.5 guards its claims.
-    claims: BTreeSet<u64>,
+    claim_watches: BTreeSet<u64>,
     /// The size of the events in `ordered`.
     event_bytes: usize,
     /// The zxid of the last list of events that several watches share.
     last_shared: Option<Zxid>,
     /// The part of `event_bytes` that is in large messages, by transaction.
-    large: BTreeMap<Zxid, usize>,
+    large_event_bytes: BTreeMap<Zxid, usize>,
     /// Whether the client takes the events of a transaction in several messages.
     takes_parts: bool,
+    /// The state for sending only the changed lines of large values.
     edits: EditEncoder,
     /// The size of all messages that were sent so far.
-    sent: u64,
-    /// The value of `sent` up to which the client takes data. Clients before release 0.5 have no
-    /// window, and get all messages in order.
+    sent_bytes: u64,
+    /// The value of `sent_bytes` up to which the client takes data. Clients before release 0.5 have
+    /// no window, and get all messages in order.
     window_end: Option<u64>,
     /// The number of requests whose response has not been sent.
     unanswered: usize,
@@ -88,7 +94,7 @@ struct Value {
 }
 
 impl Backlog {
-    /// Takes note of a message from the client.
+    /// Counts a request from the client, and records what determines the queue of its responses.
     pub(crate) fn received(&mut self, message: &ClientMessage) {
         match message.what.traffic() {
             Traffic::Windowed | Traffic::Urgent => self.unanswered += 1,
@@ -107,7 +113,7 @@ impl Backlog {
                 }
                 self.takes_parts |= in_parts;
                 if *is_claim {
-                    self.claims.insert(message.number);
+                    self.claim_watches.insert(message.number);
                 }
                 watch.caller.session()
             }
@@ -138,7 +144,7 @@ impl Backlog {
                 | ServerPayload::Attached(_)
                 | ServerPayload::ClaimChecked(_)
                 | ServerPayload::ClaimRemoved
-        ) || self.claims.contains(&message.number);
+        ) || self.claim_watches.contains(&message.number);
         let session = match message.what {
             ServerPayload::Detached { session, .. } | ServerPayload::LeaseEnded { session, .. } => {
                 Some(session)
@@ -184,19 +190,21 @@ impl Backlog {
             let start = frame.len();
             message.put(frame);
             cost::count(Unit::Byte, frame.len() - start);
-            self.sent += (frame.len() - start) as u64;
+            self.sent_bytes += (frame.len() - start) as u64;
         }
     }
 
     /// Returns whether [`fill`](Self::fill) would append anything.
     pub(crate) fn has_sendable(&self) -> bool {
-        let has_data = !self.ordered.is_empty() || self.rest.is_some() || !self.values.is_empty();
+        let has_data =
+            !self.ordered.is_empty() || self.unsent_parts.is_some() || !self.values.is_empty();
         !self.control.is_empty() || (has_data && self.has_room())
     }
 
     /// Returns whether more requests may be read. Waiting events do not count, because keep-alives
     /// arrive behind the requests.
     pub(crate) fn takes_more(&self) -> bool {
+        // Keep-alives are not counted, so the length of `control` limits their confirmations.
         self.unanswered < UNANSWERED_MAX
             && self.unanswered_checks < UNANSWERED_MAX
             && self.control.len() < UNANSWERED_MAX
@@ -206,8 +214,11 @@ impl Backlog {
     /// resumes its watches on a new one.
     pub(crate) fn has_too_many_events(&self) -> bool {
         // One transaction of any size must get through, or its watch could never pass it.
-        let exempt =
-            if self.takes_parts { self.large.values().copied().max().unwrap_or(0) } else { 0 };
+        let exempt = if self.takes_parts {
+            self.large_event_bytes.values().copied().max().unwrap_or(0)
+        } else {
+            0
+        };
         self.event_bytes - exempt > EVENT_BYTES_MAX
     }
 
@@ -220,16 +231,17 @@ impl Backlog {
     fn has_room(&self) -> bool {
         // While unanswered requests stop the reading, the next end of the window is not read
         // either, so their responses would wait for ever.
-        self.window_end.is_none_or(|end| self.sent < end) || self.unanswered >= UNANSWERED_MAX
+        self.window_end.is_none_or(|end| self.sent_bytes < end) || self.unanswered >= UNANSWERED_MAX
     }
 
     /// Forgets a request that was answered, or a watch that has ended.
     fn forget(&mut self, number: u64) {
         self.sessions.remove(&number);
-        self.claims.remove(&number);
+        self.claim_watches.remove(&number);
         self.edits.forget(number);
     }
 
+    /// Queues a message in `values`, behind all events that are queued so far.
     fn push_value(&mut self, message: ServerMessage, session: Option<SessionId>) {
         if let Some(session) = session {
             *self.values_of.entry(session).or_default() += 1;
@@ -256,14 +268,15 @@ impl Backlog {
             is_counted = self.last_shared == Some(zxid);
             self.last_shared = Some(zxid);
         }
-        // A client that takes no parts has no exemption, and must pass any transaction of paths.
-        let other_max = if self.takes_parts { usize::MAX } else { EVENT_BYTES_MAX / 8 };
-        let other_bytes = if is_counted { 0 } else { events.other_bytes().min(other_max) };
-        let bytes = events.data_bytes() + other_bytes;
+        // The memory beyond the data is mostly that of the paths. For a client that takes no parts,
+        // no transaction is exempt, so this share is capped to let a large deletion through.
+        let overhead_max = if self.takes_parts { usize::MAX } else { EVENT_BYTES_MAX / 8 };
+        let overhead = if is_counted { 0 } else { events.other_bytes().min(overhead_max) };
+        let bytes = events.data_bytes() + overhead;
 
         self.event_bytes += bytes;
         if bytes > LARGE_BYTES {
-            *self.large.entry(zxid).or_default() += bytes;
+            *self.large_event_bytes.entry(zxid).or_default() += bytes;
         }
         bytes
     }
@@ -272,9 +285,10 @@ impl Backlog {
     fn discharge(&mut self, zxid: Zxid, bytes: usize) {
         self.event_bytes -= bytes;
         if bytes > LARGE_BYTES {
-            let rest = self.large.remove(&zxid).expect("the message was charged") - bytes;
+            let rest =
+                self.large_event_bytes.remove(&zxid).expect("the message was charged") - bytes;
             if rest > 0 {
-                self.large.insert(zxid, rest);
+                self.large_event_bytes.insert(zxid, rest);
             }
         }
     }
@@ -287,11 +301,14 @@ impl Backlog {
         if !self.has_room() {
             return None;
         }
-        if let Some(parts) = self.rest.take() {
+        if let Some(parts) = self.unsent_parts.take() {
             return Some(self.next_part(parts));
         }
-        let is_due = self.ordered.is_empty() || self.sent >= self.values_due;
-        if is_due && self.values.front().is_some_and(|value| value.after <= self.ordered_sent) {
+        let is_turn_of_values = self.ordered.is_empty() || self.sent_bytes >= self.next_value_from;
+        // A value must not overtake the events that it reflects.
+        if is_turn_of_values
+            && self.values.front().is_some_and(|value| value.after <= self.ordered_sent)
+        {
             return self.next_value();
         }
         self.next_ordered()
@@ -303,7 +320,8 @@ impl Backlog {
         self.ordered_sent += 1;
 
         if let ServerPayload::Events { zxid, events } = &what {
-            // A small message takes several times as long as its events and bytes alone.
+            // Routing and encoding a small message takes several times as long as its events and
+            // bytes, so the budget of the turn is charged for the message too.
             cost::count(Unit::Change, 1);
             self.discharge(*zxid, bytes);
             if let Some(what) = self.edits.encode(number, events) {
@@ -311,7 +329,8 @@ impl Backlog {
             }
         }
         if let ServerPayload::Content { zxid, nodes, .. } = &what {
-            // A large value is followed by an empty last chunk.
+            // The empty last chunk that follows a large value must not replace it as the base of
+            // edits.
             if !nodes.is_empty() {
                 self.edits.replace(number, Base::of_content(*zxid, nodes));
             }
@@ -337,12 +356,12 @@ impl Backlog {
                 self.values_of.insert(session, count);
             }
         }
-        // After this value, the messages in `ordered` get as many bytes before the next one.
-        self.values_due = self.sent + 2 * value_bytes(&message.what) as u64;
+        // The value itself counts once. The messages in `ordered` then get as many bytes.
+        self.next_value_from = self.sent_bytes + 2 * value_bytes(&message.what) as u64;
         Some(message)
     }
 
-    /// Returns a message with the next events of `parts`, and keeps the others in `rest`.
+    /// Returns a message with the next events of `parts`, and keeps the others in `unsent_parts`.
     fn next_part(&mut self, mut parts: Parts) -> ServerMessage {
         let Parts { number, zxid, next: start, .. } = parts;
         let mut bytes = 0;
@@ -365,7 +384,7 @@ impl Backlog {
         if is_last {
             return ServerMessage { number, what: ServerPayload::Events { zxid, events } };
         }
-        self.rest = Some(parts);
+        self.unsent_parts = Some(parts);
         ServerMessage { number, what: ServerPayload::FirstEvents { zxid, events } }
     }
 }
@@ -409,8 +428,8 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 /// The event data above which a message can be exempt from that limit. Tracking every message
 /// would slow down the usual ones.
 const LARGE_BYTES: usize = EVENT_BYTES_MAX / 512;
-/// The size from which a value may be overtaken. All smaller values of a connection take at most 3
-/// s together on the slowest link.
+/// The size from which a value may be overtaken. Even `UNANSWERED_MAX` smaller values take only
+/// about 3 s on the slowest supported link.
 const VALUE_BYTES_MIN: usize = 4 << 10;
 /// The size after which the events of a transaction continue in another message.
 const PART_BYTES: usize = 128 << 10;

@@ -1,4 +1,6 @@
 //! The queue from a host to the code that owns the connections of gateway or remote clients.
+//!
+//! A *gateway* serves the clients of another protocol, such as ZooKeeper's.
 
 use std::{
     mem,
@@ -17,6 +19,7 @@ pub(crate) struct Outgoing<T> {
     messages: Mutex<Vec<T>>,
     messages_max: usize,
     has_ended: AtomicBool,
+    /// The callback that tells the consumer of new messages, and of the end.
     wake: Mutex<Arc<dyn Fn() + Send + Sync>>,
 }
 
@@ -48,6 +51,7 @@ impl<T> Outgoing<T> {
         }
         // If messages are waiting, the consumer has already been woken for them.
         if messages.is_empty() {
+            // Swapping gives the host an empty allocation to reuse.
             mem::swap(&mut *messages, batch);
             drop(messages);
             self.wake();

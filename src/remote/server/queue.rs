@@ -16,9 +16,9 @@ use crate::{
 /// An event on a client's connection.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ConnectionEvent {
-    /// The connection was established with these identities.
+    /// The connection was established, and ACLs are checked against these identities.
     Connected(Identities),
-    /// The address of the client, for the report of the load.
+    /// The address of the client, for the list of a member's clients and their load.
     Address(String),
     /// The client has logged in. These are all of its identities from now on.
     Authenticated(Identities),
@@ -33,7 +33,8 @@ pub(crate) struct RemoteQueue {
     /// The messages to the clients, each with the number of its connection. The queue ends when its
     /// node stops, and the clients must then reconnect.
     pub(crate) outgoing: Outgoing<(u64, ServerMessage)>,
-    /// The address at which the transport dials each peer.
+    /// The address at which the transport dials each peer. The member reports these to its clients,
+    /// so that they can fail over.
     pub(crate) addresses: Mutex<BTreeMap<NodeId, String>>,
 }
 

@@ -257,15 +257,15 @@ fn a_link_is_waited_for_until_each_call_with_a_timeout_has_its_result() {
     for (index, call) in calls.into_iter().enumerate() {
         let (mut link, session) = link_with_session();
         call(&mut link, session);
-        assert!(link.is_waited_for(), "call {index}");
+        assert!(link.has_waiting_caller(), "call {index}");
         run_for(&mut link, REQUEST_TIMEOUT);
-        assert!(!link.is_waited_for(), "call {index}");
+        assert!(!link.has_waiting_caller(), "call {index}");
     }
 
     let (mut link, session) = link_with_session();
     let patient = session_write(&mut link, session, 1);
     link.disable_timeout(session, Ticket(patient));
-    assert!(!link.is_waited_for());
+    assert!(!link.has_waiting_caller());
 }
 
 #[test]

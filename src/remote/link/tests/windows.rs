@@ -384,7 +384,7 @@ fn lists_count_with_their_responses_and_leave_room_for_other_flows() {
     let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
     let lists = Vec::from_iter((0..100).map(|_| link.read(read.clone()).unwrap().0));
     assert_eq!(numbers(&mut link), lists[..16]);
-    link.window.listed(200_000);
+    link.send_window.record_list_size(200_000);
     for number in &lists[..15] {
         let result = Err(RequestError::Op(OpError::NoNode { path: path("/a") }));
         tell(&mut link, *number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
@@ -518,7 +518,7 @@ fn a_request_with_a_response_in_chunks_counts_until_the_last_one() {
     all_sent(&mut link);
     for last in [false, true] {
         tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last });
-        assert_eq!(link.window.has_sent(number), !last);
+        assert_eq!(link.send_window.has_sent(number), !last);
     }
 }
 

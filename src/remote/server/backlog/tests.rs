@@ -308,7 +308,7 @@ fn nothing_is_kept_of_a_request_that_was_answered_or_of_a_watch_that_has_ended()
     }
     receive(&mut backlog, 3, ClientPayload::Unwatch);
     backlog.push(ServerMessage { number: 4, what: ServerPayload::WatchEnded(WatchEnd::Fired) });
-    assert!(backlog.sessions.is_empty() && backlog.claims.is_empty());
+    assert!(backlog.sessions.is_empty() && backlog.claim_watches.is_empty());
 }
 
 /// Sends a change of a value with many lines to the watch `number`. Returns whether it is edited.
@@ -424,7 +424,7 @@ fn the_exemption_of_a_transaction_shrinks_as_its_messages_are_sent() {
     backlog.next_message().unwrap();
     assert!(!backlog.has_too_many_events());
     all_messages(&mut backlog);
-    assert!(backlog.large.is_empty());
+    assert!(backlog.large_event_bytes.is_empty());
     assert!(!backlog.has_too_many_events());
 }
 
@@ -482,6 +482,6 @@ fn a_message_at_the_threshold_of_the_exemption_leaves_nothing_behind() {
     for bytes in LARGE_BYTES - 512..=LARGE_BYTES {
         backlog.push(deletion(1, 1, bytes));
         all_messages(&mut backlog);
-        assert!(backlog.large.is_empty() && backlog.event_bytes == 0, "{bytes}");
+        assert!(backlog.large_event_bytes.is_empty() && backlog.event_bytes == 0, "{bytes}");
     }
 }
