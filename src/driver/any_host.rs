@@ -1,4 +1,5 @@
-//! The calls that the loop of a server and that of a worker have in common.
+//! [`AnyHost`], the calls that the application's loop makes on both a member and a *worker*: a
+//! remote client that runs on that loop and its transport.
 
 use std::time::Duration;
 
@@ -43,10 +44,12 @@ pub trait AnyHost: sealed::Sealed + Send + 'static {
     fn inbox(&self) -> Inbox;
 }
 
+// Only this crate can implement the trait, so a later release can add methods to it.
 mod sealed {
     pub trait Sealed {}
 }
 
+// Each method forwards to the inherent method of the same name.
 macro_rules! impl_any_host {
     ($host:ty) => {
         impl sealed::Sealed for $host {}

@@ -1,4 +1,7 @@
-//! Slow work that a host passes to another thread.
+//! Slow work that a host passes to another thread, so that it does not delay a turn: freeing large
+//! values, and the *chores* of the log, such as deleting old files.
+//!
+//! A turn returns these tasks. Under a [`Driver`](super::Driver), a [`TaskQueue`] runs them.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -62,6 +65,7 @@ impl BackgroundTask {
 #[derive(Debug)]
 pub(super) struct TaskQueue {
     tasks: Sender<BackgroundTask>,
+    /// The results that the host has yet to take.
     done: Arc<Mutex<Vec<BackgroundTaskDone>>>,
 }
 
@@ -82,7 +86,8 @@ impl TaskQueue {
         (Self { tasks, done }, body)
     }
 
-    /// Queues a task. If the queue is full, runs it on this thread and returns its result.
+    /// Queues a task. If the queue is full, runs it on this thread and returns its result, which
+    /// slows the host down to the pace of its tasks.
     pub(super) fn submit(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
         match self.tasks.try_send(task) {
             Ok(()) => None,
@@ -103,7 +108,8 @@ impl TaskQueue {
     }
 }
 
-/// The time to wait for threads that may be blocked on the disk.
+/// The time to wait for threads that may be blocked on the disk. After that, the disk is taken to
+/// hang, and the caller goes on without them.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of outstanding tasks above which the host runs them itself.
 pub(super) const TASKS_MAX: usize = 64;

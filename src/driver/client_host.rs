@@ -1,4 +1,8 @@
-//! A remote client on the application's own loop and transport.
+//! [`ClientHost`], a remote client on the application's own loop and transport. The manual calls it
+//! a *worker*.
+//!
+//! It combines a [`LinkLoop`], which serves the handles through one member at a time, with
+//! [`ClientChannels`], which make reliable connections from the transport's messages.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -44,8 +48,9 @@ use crate::{
 #[doc(alias("worker", "RemoteHost"))]
 pub struct ClientHost {
     settings: Settings,
+    /// The inbox, and the state that the handles share with this host.
     context: HostContext,
-    /// `None` if the clock is simulated.
+    /// The handles' clock, which follows the times passed to `turn`. `None` if it is simulated.
     turn_clock: Option<TurnClock>,
     link_loop: LinkLoop,
     /// The reliable channels that carry the link's frames over the application's transport.
@@ -57,6 +62,7 @@ pub struct ClientHost {
 struct Settings {
     cluster: ClusterId,
     members: Vec<NodeId>,
+    /// The size of the largest message that the transport can carry.
     bytes_max: usize,
     link: LinkOptions,
     logger: Logger,
@@ -132,6 +138,7 @@ impl ClientHost {
         Self::assemble(settings, inbox, clock)
     }
 
+    /// Creates the parts of a client whose handles read `clock`.
     fn assemble(settings: Settings, inbox: Inbox, clock: Clock) -> Self {
         let shared = Shared::remote(Arc::clone(&inbox.mailbox), clock);
         shared.set_logger(settings.logger.clone());
@@ -147,8 +154,8 @@ impl ClientHost {
             settings.bytes_max,
             FRAME_BYTES_MAX,
             settings.logger.clone(),
-            // The hash spreads the values of a simulation's source, which may be a counter.
-            move || random.number().unwrap_or(0).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            // These numbers are only for delays and nonces, so a failure of the source is harmless.
+            move || random.number().unwrap_or(0).wrapping_mul(SPREADING_FACTOR),
         );
         Self { settings, context, turn_clock: None, link_loop, channels }
     }
@@ -161,7 +168,10 @@ impl ClientHost {
     /// Runs one iteration of the loop, like [`Host::turn`](super::Host::turn). It never blocks, and
     /// [`Turn::ended`] is always `None`.
     pub fn turn(&mut self, now: Now) -> Turn {
+        // This lets a handle detect that it would block the very thread that must complete its
+        // call.
         self.context.shared.signal.loop_thread().note_turn();
+        // If the caller's clock has fallen behind the machine's, the turn runs on the machine's.
         let lag = match &mut self.turn_clock {
             Some(clock) => clock.align(now.mono),
             None => Duration::ZERO,
@@ -193,8 +203,10 @@ impl ClientHost {
             messages: messages.into_iter().map(|(to, bytes)| Message::new(to, bytes)).collect(),
             timeout: next.saturating_sub(now).min(HOST_SLEEP_MAX),
             more,
+            // The caller compares this time with its own clock, which is behind by `lag`.
             next_tick: next.saturating_sub(lag),
             housework: Vec::new(),
+            // The link does not track whether it has woken a handle, so any turn may have.
             told: true,
             ended: None,
         }
@@ -202,6 +214,7 @@ impl ClientHost {
 
     /// Waits until the client has work, like [`Host::woken`](super::Host::woken).
     pub fn woken(&self) -> Woken {
+        // A client has no disk to wait for, so it is never blocked, and any input wakes it.
         Woken::new(&self.context.shared.signal, false)
     }
 
@@ -213,6 +226,7 @@ impl ClientHost {
     /// Returns a handle. Its identities are those that the members' application gives this client.
     pub fn client(&self) -> Client {
         let shared = &self.context.shared;
+        // A thread that blocks on this handle before any turn has run gets a diagnosis.
         shared.signal.loop_thread().note_client(&shared.logger());
         self.context.client()
     }
@@ -264,6 +278,9 @@ fn at_least(setting: &'static str, value: usize, min: usize) -> Result<(), Confi
     }
     Err(ConfigError::OutOfRange { setting, value: value as u64, min: min as u64, max: u64::MAX })
 }
+
+/// The multiplier of Fibonacci hashing, which spreads even consecutive numbers over all of `u64`.
+const SPREADING_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,9 @@
 //! [`SystemClock`] reads the system's clocks, and detects pauses of a virtual machine.
 //! [`TurnClock`] gives the handles a clock that agrees with the times that an application passes to
 //! its turns.
+//!
+//! The *caller's clock* is the source of those times. Its *lag* is the time by which it is behind
+//! the machine's monotonic clock, and its *lead* the time that it has gained.
 
 use std::{
     sync::Arc,
@@ -99,6 +102,7 @@ pub(super) struct TurnClock {
     logger: Logger,
     /// The lag in the last warning, or a smaller one that was seen since.
     reported_lag: Duration,
+    /// The earliest time of the next warning about the lag.
     next_report: Duration,
     /// The time that the caller's clock has gained on the machine's, beyond the allowed drift.
     /// `None` until two turns have been compared.
@@ -126,13 +130,15 @@ impl TurnClock {
         let mut clock = self.clock.lock();
         let start = monotonic();
         let lag = clock.and_then(|clock| clock.reading(start).checked_sub(now));
-        // The first reading may be old, as after a long first frame, so its gain does not count.
+        // The reading of the first turn may be old, for example after a slow start of the
+        // application. The second would then seem to have gained, so the lead is counted only from
+        // the third turn on.
         let lead = self.lead;
         if clock.is_some() {
             self.lead.get_or_insert_default();
         }
         if lag.is_none() {
-            // This is the first turn, or the caller's clock is ahead.
+            // This is the first turn, or the caller's clock is ahead: continue from its reading.
             let earlier = clock.replace(SystemClock { start, origin: now });
             if let (Some(earlier), Some(lead)) = (earlier, lead) {
                 let gain = now.saturating_sub(earlier.reading(start));
@@ -151,6 +157,7 @@ impl TurnClock {
     /// Returns whether the caller's clock has gained [`LAG_REPORTED`] since this last returned
     /// `true`.
     pub(super) fn take_is_fast(&mut self) -> bool {
+        // `None` is less than any lead.
         if self.lead < Some(LAG_REPORTED) {
             return false;
         }
@@ -160,6 +167,7 @@ impl TurnClock {
 
     /// Logs a warning if the lag has grown, at most once per [`REPORT_INTERVAL`].
     fn report(&mut self, lag: Duration, now: Duration) {
+        // A lag that has shrunk is reported again when it grows.
         self.reported_lag = self.reported_lag.min(lag);
         if lag - self.reported_lag < LAG_REPORTED || now < self.next_report {
             return;
@@ -237,6 +245,7 @@ impl WallClock {
     fn compare(&mut self, mono: Duration, wall: Duration) {
         let ahead_us = wall.as_micros() as i128 - mono.as_micros() as i128;
         let jump_us = ahead_us - *self.ahead_us.get_or_insert(ahead_us);
+        // The offset is kept, so that several small jumps add up.
         if jump_us.unsigned_abs() < JUMP_MIN.as_micros() {
             return;
         }
@@ -248,6 +257,7 @@ impl WallClock {
     }
 }
 
+/// Returns the time since the Unix epoch.
 #[expect(clippy::disallowed_methods, reason = "the driver is where time comes from")]
 fn wall() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()

@@ -22,12 +22,13 @@ pub(crate) struct HostContext {
     pub(crate) shared: Arc<Shared>,
     /// The system's clock, even in a simulation. The simulated clock is in `shared`.
     pub(crate) clock: SystemClock,
-    /// This process's record of whether it has the cluster's permission to stop, which `may_stop`
-    /// requests.
+    /// This process's record of whether the cluster has permitted it to stop. Only one voter at a
+    /// time has that permission, which a pre-stop probe requests with `may_stop`.
     pub(crate) stop_permission: Arc<Permission>,
 }
 
 impl HostContext {
+    /// Creates a context from its parts, without a permission to stop.
     pub(super) fn of(inbox: Inbox, shared: Shared, clock: SystemClock) -> Self {
         Self { inbox, shared: Arc::new(shared), clock, stop_permission: Arc::default() }
     }
@@ -52,6 +53,8 @@ impl HostContext {
     /// Creates the context of a member in a single-threaded simulation with the given clock.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated(inbox: Inbox, clock: Clock) -> Self {
+        // No other thread could complete a call, so a handle that blocks must panic instead of
+        // hanging.
         inbox.signal().simulate();
         let shared = Shared::new(Arc::clone(&inbox.mailbox), clock);
         Self::of(inbox, shared, SystemClock::start())
@@ -66,6 +69,7 @@ impl HostContext {
         Self::of(inbox, shared, SystemClock::start())
     }
 
+    /// Returns a handle without identities, which has the permissions that ACLs grant to everyone.
     pub(crate) fn client(&self) -> Client {
         Client::new(Arc::clone(&self.shared), Identities::none())
     }

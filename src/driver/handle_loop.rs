@@ -12,6 +12,9 @@
 //! - A `PlaceholderEndpoint` has nowhere to submit requests. It never takes input, so calls stay
 //!   queued until they time out. It answers status requests before it fails overdue writes, whereas
 //!   a blocked `Host` answers them afterwards.
+//!
+//! A *write queue* holds the writes of one `Service`. It *accepts* those made since the last turn,
+//! which fixes their order. A node is *blocked* while it waits for its disk.
 
 use std::sync::Arc;
 
@@ -62,7 +65,8 @@ pub(super) trait HandleLoop {
             let has_writes = !queues.is_empty();
             has_more |= self.submit_calls(has_writes);
             has_more |= self.submit_writes(queues);
-            // A queue may have made calls, for example to open a session.
+            // A queue may have made calls, for example to open a session. `false` says that the
+            // loop is not blocked, so that any call counts as work.
             has_more |= has_writes && self.shared().signal.has_work(false);
         }
 

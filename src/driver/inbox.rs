@@ -1,4 +1,7 @@
 //! The input of a member: the frames from other members, and the mailbox of its handles.
+//!
+//! *Frames* come from members, *packets* from remote clients on the application's transport
+//! (workers), and *calls* from the handles in this process.
 
 use std::{
     collections::VecDeque,
@@ -52,13 +55,16 @@ pub struct Inbox {
 #[derive(Debug)]
 struct FrameQueue {
     arrivals: Arrivals,
-    /// The newest reports of other voters. They are kept apart from the frames, because a host that
-    /// wants to stop needs them even while its disk hangs and it takes no frames.
+    /// The newest responses in which other voters say that they are up, for a host that wants to
+    /// stop. They are kept apart from the frames, because the host needs them even while its disk
+    /// hangs and it takes no frames.
     reports: VecDeque<ReportMessage>,
     /// The total size of `arrivals.frames`.
     bytes: usize,
     /// The total size of `arrivals.packets`.
-    client_bytes: usize,
+    packet_bytes: usize,
+    /// The limits of the number and of the total size. They apply to frames and to packets
+    /// separately.
     frames_max: usize,
     bytes_max: usize,
 }
@@ -71,8 +77,8 @@ pub(super) struct Arrivals {
     pub(super) packets: Vec<ClientPacket>,
     /// The peers whose connections have closed after their last frame.
     pub(super) disconnected: Vec<NodeId>,
-    /// The peers from which a part of a slow frame has arrived.
-    pub(super) sending: Vec<NodeId>,
+    /// The peers from which a part of a slow frame has arrived, which shows that they are alive.
+    pub(super) mid_frame: Vec<NodeId>,
 }
 
 impl Inbox {
@@ -88,7 +94,7 @@ impl Inbox {
             arrivals: Arrivals::default(),
             reports: VecDeque::new(),
             bytes: 0,
-            client_bytes: 0,
+            packet_bytes: 0,
             frames_max,
             bytes_max: frame_bytes_max,
         };
@@ -158,10 +164,10 @@ impl Inbox {
     fn deliver_packet(&self, from: Route, identities: Identities, bytes: Bytes) -> bool {
         let Some(mut queue) = self.lock_if_open() else { return false };
         let waiting = queue.arrivals.packets.len();
-        if !queue.has_room(waiting, queue.client_bytes.saturating_add(bytes.len())) {
+        if !queue.has_room(waiting, queue.packet_bytes.saturating_add(bytes.len())) {
             return false;
         }
-        queue.client_bytes += bytes.len();
+        queue.packet_bytes += bytes.len();
         queue.arrivals.packets.push(ClientPacket { from, identities, bytes });
         self.raise(Work::Frames, queue);
         true
@@ -183,7 +189,7 @@ impl Inbox {
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn partial_frame(&self, peer: NodeId) {
         // The host takes this with its next turn, which is at the latest the one of its next tick.
-        add_peer(&mut self.queue.lock().arrivals.sending, peer);
+        add_peer(&mut self.queue.lock().arrivals.mid_frame, peer);
     }
 
     /// Delivers events from the connections of remote clients.
@@ -216,14 +222,16 @@ impl Inbox {
 
     /// Swaps the arrivals with `empty`, whose allocations are reused.
     pub(super) fn take(&self, empty: &mut Arrivals) {
+        debug_assert!(empty.frames.is_empty(), "older frames would follow newer ones");
         let mut queue = self.queue.lock();
         queue.bytes = 0;
-        queue.client_bytes = 0;
+        queue.packet_bytes = 0;
         mem::swap(&mut queue.arrivals, empty);
         self.signal().clear(Work::Frames);
         self.signal().clear(Work::Disconnects);
     }
 
+    /// Takes the responses of other voters to this host's question whether they are up.
     pub(super) fn take_reports(&self) -> VecDeque<ReportMessage> {
         mem::take(&mut self.queue.lock().reports)
     }
@@ -239,6 +247,7 @@ impl Inbox {
         self.mailbox.signal()
     }
 
+    /// Locks the queue, unless the last host has ended.
     fn lock_if_open(&self) -> Option<MutexGuard<'_, FrameQueue>> {
         let queue = self.queue.lock();
         // Checked under the lock, so that no frame stays behind when the last host empties it.
@@ -272,6 +281,8 @@ impl FrameQueue {
     /// Queues a message from a member. Returns `false` and drops it if there is no room.
     fn push(&mut self, from: NodeId, bytes: Bytes) -> bool {
         if let Some(report) = ReportMessage::decode(&bytes).filter(ReportMessage::is_response) {
+            // One round of requests causes at most one report for each member, so older ones can
+            // go.
             if self.reports.len() == MEMBERS_MAX {
                 self.reports.pop_front();
             }

@@ -2,6 +2,9 @@
 //!
 //! The loop owns no socket. Its owner, `tcp::client` or a `ClientHost`, exchanges frames with the
 //! link between the turns.
+//!
+//! The [`Link`] talks to one member at a time, and fails over. The [`Dispatcher`] is the same as in
+//! a member: it turns the calls of handles into requests, and routes the responses back.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -25,10 +28,12 @@ pub(crate) struct LinkLoop {
     pub(crate) link: Link,
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
+    /// The buffer for the calls of one turn, which is kept for its allocation.
     calls: Calls,
     /// The pending administrative requests, by ticket.
     admin_requests: BTreeMap<Ticket, LocalCall>,
-    /// The pending flushes, which complete when the sessions have no request in flight.
+    /// The waits of a process that is exiting, which complete when its sessions have no request in
+    /// flight.
     flushes: Vec<Promise<()>>,
     next_tick: Duration,
     last_tick: Duration,
@@ -92,22 +97,26 @@ impl LinkLoop {
             self.complete_flushes();
         }
 
+        // A session that is paced after a refusal may have to send before the next tick.
         let next = self.link.throttled_until().unwrap_or(Duration::MAX).min(self.next_tick);
         LinkTurn { more, next: self.shared.timers.next_deadline(next).max(now) }
     }
 
-    /// Returns whether any handle or pending request exists.
+    /// Returns whether any handle, queued call or waiting caller exists. Otherwise the loop can
+    /// end.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn is_wanted(&self) -> bool {
         let signal = &self.shared.signal;
-        self.shared.has_handles() || signal.has_work(false) || self.link.is_waited_for()
+        self.shared.has_handles() || signal.has_work(false) || self.link.has_waiting_caller()
     }
 
     /// Fails all pending calls, and accepts no more.
     pub(crate) fn end(&mut self, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
         for call in mem::take(&mut self.admin_requests).into_values() {
-            call.refuse(gone.error(true));
+            // The request may have reached a member, so its outcome is unknown.
+            let was_submitted = true;
+            call.refuse(gone.error(was_submitted));
         }
         self.dispatcher.end(&gone);
         self.shared.end(why);
@@ -180,12 +189,16 @@ impl HandleLoop for LinkLoop {
             self.link.tick();
             self.link.forget_abandoned_reads(|ticket| self.dispatcher.routes.is_abandoned(ticket));
             self.dispatcher.tick(&mut self.link);
+            // The link fails overdue requests itself, with more exact errors, so this waits a
+            // little longer.
             let timeout = with_margin(self.link.options.request_timeout);
             self.dispatcher.give_up(now.saturating_sub(timeout));
             self.last_tick = now;
         }
 
         if let Some(name) = &*self.shared.name.lock() {
+            // The name appears in the member's list of clients. The link sends it only if it is
+            // new.
             self.link.announce_name(name);
         }
         self.link.send_throttled();
@@ -263,11 +276,13 @@ impl LocalCall {
     }
 }
 
+/// Returns the error for a response that cannot be decoded. Such requests change nothing, so it
+/// does not mark them as submitted.
 fn unexpected_response() -> Error {
     Error::unexpected_response(false)
 }
 
-/// The tick interval of recipes.
+/// The tick interval while a recipe or a follower has put off work until the next tick.
 const TICK: Duration = Duration::from_millis(100);
 /// The maximum number of request and response rounds for recipes in one turn.
 const ROUNDS_PER_TURN: usize = 64;

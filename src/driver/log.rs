@@ -1,4 +1,8 @@
 //! The storage of a host: the write-ahead log, a store of the application, or none.
+//!
+//! [`Storage`] names the place, and [`Log`] is the open storage. A *chore* is slow file work that
+//! the write-ahead log hands out to be done in the background. A log is *poisoned* after a
+//! permanent failure, and then fails every write.
 
 use std::{
     fmt,
@@ -44,6 +48,7 @@ impl Storage {
         let id = config.id();
         Ok(match self.0 {
             Source::Directory(dir) => {
+                // Streaming the entries keeps a restart from loading the whole log into memory.
                 let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
                 let (wal, restored) = Wal::open_with(Arc::new(OsFs), &dir, cluster, id, options)?;
                 (Log::Wal(Box::new(wal)), restored)
@@ -91,8 +96,9 @@ impl fmt::Debug for Storage {
 /// The failure of a write.
 #[derive(Debug)]
 pub(super) enum WriteError {
-    /// The same write must be retried later.
+    /// Disk space or file descriptors are lacking. The same write must be retried later.
     Transient,
+    /// The contents of the disk are unknown, so the node must stop.
     Fatal(DiskError),
 }
 
@@ -145,6 +151,7 @@ impl Log {
                     WriteError::Fatal(error.into())
                 }
             }),
+            // A store is application code. Its panic must stop the node like any failed write.
             Self::Store(log) => match catch_unwind(AssertUnwindSafe(|| log.persist(write))) {
                 Ok(result) => result.map_err(|error| WriteError::Fatal(error.into())),
                 Err(_) => Err(WriteError::Fatal("`Store::commit` panicked".into())),
@@ -194,6 +201,7 @@ impl Log {
         }
     }
 
+    /// Returns the space that the log uses and has left.
     pub(super) fn disk_use(&self) -> DiskUse {
         let status = match self {
             Self::Wal(wal) => wal.status(),
@@ -205,6 +213,7 @@ impl Log {
             snapshot_bytes: status.snapshot_bytes,
             is_full: status.no_space,
             log_room_bytes: if status.no_space { Some(status.room_bytes) } else { None },
+            // The log reports `u64::MAX` if the file system does not tell.
             free_bytes: if status.free_bytes < u64::MAX { Some(status.free_bytes) } else { None },
         }
     }

@@ -29,6 +29,7 @@ pub struct MemoryNetwork {
     links: Arc<Mutex<Links>>,
 }
 
+/// The state that a network shares with its transports.
 #[derive(Debug, Default)]
 struct Links {
     inboxes: SmallMap<NodeId, Inbox>,
@@ -87,6 +88,7 @@ pub struct MemoryTransport {
     from: NodeId,
     inbox: Inbox,
     links: Arc<Mutex<Links>>,
+    /// The messages since the last flush.
     unsent: Vec<Message>,
 }
 
@@ -107,6 +109,7 @@ impl Transport for MemoryTransport {
         }
         // A woken receiver may send immediately, so deliver only after unlocking `links`.
         let links = self.links.lock();
+        // The frames for one receiver are delivered together, so that it is woken only once.
         let mut bundles: Vec<(NodeId, Inbox, Vec<Bytes>)> = Vec::new();
         for Message { to, bytes } in self.unsent.drain(..) {
             if let Some((.., bundle)) = bundles.iter_mut().find(|(receiver, ..)| *receiver == to) {

@@ -21,6 +21,7 @@ mod memory_network;
 mod meter;
 #[cfg(not(feature = "metrics"))]
 mod no_meter;
+// Public only for the command line.
 #[doc(hidden)]
 pub mod numbered;
 #[cfg(feature = "tcp")]
@@ -35,6 +36,8 @@ mod thread;
 mod transport;
 
 pub use any_host::AnyHost;
+// The hidden items are for hosts that are assembled and turned by hand, and for programs of earlier
+// releases.
 #[doc(hidden)]
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use client_host::ClientHost;
@@ -49,6 +52,7 @@ pub(crate) use link_loop::LinkLoop;
 pub use log::Log;
 pub use log::Storage;
 pub use memory_network::{MemoryNetwork, MemoryTransport};
+// `no_meter` has the same types without any effect, so that their users need no `cfg`.
 #[cfg(feature = "metrics")]
 use meter::{DiskTimer, Meter};
 #[cfg(all(feature = "metrics", feature = "tcp"))]

@@ -1,4 +1,7 @@
 //! No-op meters for builds without the `metrics` feature.
+//!
+//! Each type has the methods of its counterpart in `meter`, which documents them. `Meter::drain`
+//! and `DiskTimer::time` would measure their closure, and here only call it.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ impl Meter {
         drain(node)
     }
 
-    pub(super) fn gave_up(&self, _: &SubmitError, _: usize) {}
+    pub(super) fn count_blocked_refusals(&self, _: &SubmitError, _: usize) {}
 
     pub(super) fn publish(&self, _: Duration, _: &Node, _: &dyn Transport, _: &Mailbox) {}
 

@@ -1,5 +1,5 @@
-//! The stand-in for a member that currently has no node. It reports the reason in the status, and
-//! leaves requests queued until there is a node.
+//! The stand-in for a `Member` that currently has no node, for example while it looks for its
+//! cluster. It reports the reason in the status, and leaves requests queued until there is a node.
 //!
 //! It keeps no state for remote clients. They leave a member without a leader once they have its
 //! status, so the next node need not learn of their connections.
@@ -43,6 +43,7 @@ struct PlaceholderLoop<'a> {
 impl PlaceholderEndpoint {
     pub(crate) fn new(joining: Config, why: Arc<Mutex<String>>) -> Result<Self, OpenError> {
         let request_timeout = joining.tick_interval() * joining.limits().request_ticks_max;
+        // No peer ever sees this node, so its store and boot need no identity.
         let store = StoreId::from_bytes([0; 16]);
         let boot = Boot { counter: 1, nonce: 0 };
         let node = Node::open(joining, Restored::new(store, boot))?;
@@ -65,6 +66,8 @@ impl PlaceholderEndpoint {
         context.shared.timers.next_deadline(now.mono + TURN_INTERVAL)
     }
 
+    /// Takes the events of remote clients from the mailbox, and responds to them. Other calls stay
+    /// queued.
     fn answer_remote_clients(&self, shared: &Shared) {
         for (_, call) in shared.mailbox.take_remote() {
             let Call::Remote { remote_queue, connection_events } = call else { continue };
@@ -82,12 +85,15 @@ impl PlaceholderEndpoint {
     fn response_to(&self, event: ConnectionEvent) -> Option<ServerMessage> {
         match event {
             ConnectionEvent::Connected(_) => {
+                // The default has no leader and no lineage, so the client leaves without pinning
+                // anything.
                 let state = MemberState {
                     version: PROTOCOL_VERSION,
                     cluster: Some(self.node.cluster_id()),
                     refusal: Some(self.why.lock().clone()),
                     ..MemberState::default()
                 };
+                // A message that answers no request has the number 0.
                 Some(ServerMessage { number: 0, what: ServerPayload::State(state) })
             }
             ConnectionEvent::Message(message) => {
@@ -123,14 +129,17 @@ impl HandleLoop for PlaceholderLoop<'_> {
         // There is no node to pass the frames to. Their senders retransmit them.
         inbox.take_all();
 
+        // The time that a member takes to start does not count against its first calls.
         let cutoff = shared.start.cutoff(*request_timeout, now);
         let error = shared.start.timeout_error(RequestError::NoLeader);
+        // This fails the calls from before `cutoff`, and returns all requests for the status.
         for promise in shared.mailbox.give_up(&mut Calls::new(), cutoff, &error).status {
             let mut status = node.status();
             status.waiting = Some(Waiting::Cluster(why.lock().clone()));
             promise.fill(Ok(status));
         }
 
+        // The handles read the timeout from here, and no host may have set it yet.
         *shared.request_timeout.lock() = *request_timeout;
         shared.writes.give_up(&error);
         false

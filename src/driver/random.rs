@@ -14,6 +14,7 @@ pub(super) struct RandomSource(Option<Arc<Mutex<Generator>>>);
 type Generator = dyn FnMut() -> [u8; 16] + Send;
 
 impl RandomSource {
+    /// Creates a source from the application's generator, for a simulation.
     pub(super) fn new(mut generate: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
         // The draws are hashed: a counter is a valid source, but some uses take only a part of each
         // draw, and that part must differ too.
@@ -21,6 +22,7 @@ impl RandomSource {
         Self(Some(Arc::new(Mutex::new(mixed))))
     }
 
+    /// Draws 16 bytes. Only the operating system's source can fail.
     pub(super) fn bytes(&self) -> Result<[u8; 16], String> {
         match &self.0 {
             Some(generate) => Ok(generate.lock()()),
@@ -32,7 +34,8 @@ impl RandomSource {
         self.bytes().map(|bytes| u128::from_le_bytes(bytes) as u64)
     }
 
-    /// Returns a seed for the id and the nonce of a store, unless they come from the system.
+    /// Returns a seed for the random id of a new store, and for the nonce that distinguishes this
+    /// opening of it. Returns `None` if the store should draw them from the system.
     pub(super) fn store_seed(&self) -> Option<[u8; 32]> {
         let mut generate = self.0.as_ref()?.lock();
         [generate(), generate()].as_flattened().try_into().ok()

@@ -35,6 +35,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Driver {
     client: Client,
+    /// `None` once the threads have been stopped.
     threads: Option<Threads>,
     /// The flag that keeps the log from starting further jobs after [`stop`](Self::stop). It is
     /// `None` for a sequence of hosts, whose data directory is protected by a lock.
@@ -63,7 +64,8 @@ impl Driver {
         Ok(Self { client, threads: Some(threads), is_closed })
     }
 
-    /// Starts the threads of a member that runs a sequence of hosts, initially without a host.
+    /// Starts the threads of a `Member`, which runs a sequence of hosts. `placeholder` serves the
+    /// handles whenever there is none, as at first.
     #[cfg(feature = "tcp")]
     pub(crate) fn spawn_without_host(
         host_context: &HostContext,
@@ -102,7 +104,8 @@ impl Driver {
 
     /// Stops the member and waits for its threads. A second call does nothing.
     fn join(&mut self) -> Option<Ended> {
-        // Closing the services blocks until the host has served them, which needs another thread.
+        // Closing the services blocks until the host has served them. That would never end on the
+        // loop's own thread, and a simulated handle must not block at all.
         if self.threads.as_ref()?.may_wait() && !self.client.signal().is_simulated() {
             self.client.close_services();
         }

@@ -124,7 +124,8 @@ impl fmt::Debug for NameProbes {
     }
 }
 
-/// The sockets of a transport, which a driver's thread can serve along with its node.
+/// The sockets of a transport, which a driver's thread can serve along with its node. That saves a
+/// thread switch for each message.
 #[derive(Clone)]
 #[expect(clippy::type_complexity, reason = "one function, which several threads may call")]
 pub(crate) struct Sockets(Arc<dyn Fn(&LoopHandle) -> io::Result<()> + Send + Sync>);

@@ -1,12 +1,16 @@
 //! The persistence of a host's writes.
 //!
-//! The host submits each [`Job`] to its [`Disk`], and later takes the [`JobResult`]. A [`Worker`]
-//! owns the log and runs the jobs: within the host's turn, on a driver's disk thread (`queue`), or
-//! in closures that an executor runs (`spawned`).
+//! The host submits each [`Job`] to its [`Disk`], and later takes the [`JobResult`]. A
+//! [`JobRunner`] owns the log and runs the jobs: within the host's turn, on a driver's disk thread
+//! (`queue`), or in closures that an executor runs (`spawned`).
 //!
 //! A write that lacks disk space or file descriptors waits and is retried. The host keeps running
 //! meanwhile, as it does while a disk hangs. On the disk thread, all writes that arrive during one
 //! fsync share the next one (group commit).
+//!
+//! Each write comes with a *token*, by which the host confirms it to the node. A *chore* is slow
+//! file work of the log that runs as a background task. A *scrub* rereads stored data to detect
+//! damage. A *lone* write is a small one of an otherwise idle member.
 //!
 //! Invariants: jobs run, and their results are reported, in the order of submission. No job or
 //! commit starts once the [`ClosedFlag`] is set.
@@ -59,7 +63,8 @@ pub(super) type ClosedFlag = Arc<AtomicBool>;
 /// A log whose jobs run on the thread that turns the host.
 #[derive(Debug)]
 pub(super) struct Inline {
-    worker: Worker,
+    runner: JobRunner,
+    /// The results that the host has yet to take.
     results: VecDeque<JobResult>,
     /// The jobs that wait for [`Disk::resume`], or `None` if jobs run on submission.
     deferred: Option<Vec<Job>>,
@@ -69,7 +74,7 @@ pub(super) struct Inline {
 #[derive(Debug)]
 pub(super) struct Offloaded {
     queue: Arc<Queue>,
-    /// The number of frames and requests since the last job.
+    /// The number of frames and requests since the last job. Few of them indicate an idle member.
     inputs: usize,
 }
 
@@ -86,9 +91,11 @@ pub(super) enum Job {
 /// The result of a job.
 #[derive(Debug)]
 pub(super) enum JobResult {
+    /// The write of this token is on disk.
     Durable(Token),
+    /// The write of this token has failed permanently, which stops the node.
     Failed(Token, DiskError),
-    /// A chore failed and poisoned the log.
+    /// The log is unusable, because a chore has failed or the executor has lost a closure.
     Broken(DiskError),
     /// The next write to complete was persisted without its snapshot.
     SnapshotDropped,
@@ -98,12 +105,15 @@ pub(super) enum JobResult {
 
 /// The owner of the log, which runs its jobs.
 #[derive(Debug)]
-pub(super) struct Worker {
+pub(super) struct JobRunner {
     log: Log,
     member: NodeId,
+    /// Measures the writes for the metrics.
     timer: DiskTimer,
+    /// The space that the log uses and has left, as of the last job.
     disk_use: DiskUse,
-    /// A write that failed transiently and the writes behind it, each with its tokens.
+    /// A write that failed transiently and the writes behind it. Each has the tokens of all the
+    /// writes that were merged into it.
     waiting: VecDeque<(Write, Vec<Token>)>,
     /// The number of scrub jobs so far.
     scrubs: u64,
@@ -115,11 +125,12 @@ pub(super) struct Worker {
 
 impl Disk {
     pub(super) fn new(log: Log, member: NodeId) -> Self {
-        let worker = Worker::new(log, member);
-        Self::Inline(Box::new(Inline { worker, results: VecDeque::new(), deferred: None }))
+        let runner = JobRunner::new(log, member);
+        Self::Inline(Box::new(Inline { runner, results: VecDeque::new(), deferred: None }))
     }
 
-    /// Makes jobs wait for [`resume`](Self::resume).
+    /// Makes the jobs of an inline log wait for [`resume`](Self::resume), so that the application
+    /// can send a turn's messages before the write blocks its thread.
     pub(super) fn defer(&mut self) {
         if let Self::Inline(inline) = self {
             inline.deferred.get_or_insert_default();
@@ -143,32 +154,35 @@ impl Disk {
     /// Moves the jobs to the thread that calls [`Queue::work`]. The loop's thread must call
     /// [`Queue::write_lone`].
     pub(super) fn offload(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
-        let (worker, results) = self.take_worker()?;
+        let (runner, results) = self.take_runner()?;
         let queue = Arc::new(Queue::new(tick_interval));
-        queue.set_worker(worker, results);
+        queue.set_runner(runner, results);
         *self = Self::Offloaded(Offloaded { queue: Arc::clone(&queue), inputs: 0 });
         Some(queue)
     }
 
     /// Moves the jobs to `executor`, unless they already run elsewhere.
     pub(super) fn spawn_on(&mut self, executor: Executor, signal: &Arc<HostSignal>) {
-        if let Some((worker, results)) = self.take_worker() {
-            *self = Self::Spawned(Spawned::new(worker, results, executor, Arc::clone(signal)));
+        if let Some((runner, results)) = self.take_runner() {
+            *self = Self::Spawned(Spawned::new(runner, results, executor, Arc::clone(signal)));
         }
     }
 
-    /// Takes an inline log that does I/O, with its unreported results.
-    fn take_worker(&mut self) -> Option<(Worker, VecDeque<JobResult>)> {
+    /// Takes an inline log with its unreported results. Returns `None` if the log has already been
+    /// moved, or is in memory and so never blocks.
+    fn take_runner(&mut self) -> Option<(JobRunner, VecDeque<JobResult>)> {
         let Self::Inline(inline) = self else { return None };
-        if matches!(inline.worker.log, Log::Memory) {
+        if matches!(inline.runner.log, Log::Memory) {
             return None;
         }
         inline.run_deferred();
-        let unused = Worker::new(Log::Memory, inline.worker.member);
-        Some((mem::replace(&mut inline.worker, unused), mem::take(&mut inline.results)))
+        // The caller replaces `self`, so this stand-in never runs a job.
+        let unused = JobRunner::new(Log::Memory, inline.runner.member);
+        Some((mem::replace(&mut inline.runner, unused), mem::take(&mut inline.results)))
     }
 
-    /// Runs a background task, here or as a job. Returns its result if it ran here.
+    /// Runs a background task here, or on the executor if there is one. Returns its result if it
+    /// ran here.
     pub(super) fn run_task(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
         match self {
             Self::Inline(_) | Self::Offloaded(_) => task.run(),
@@ -176,7 +190,7 @@ impl Disk {
         }
     }
 
-    /// Returns the results of the background tasks that have run as jobs.
+    /// Returns the results of the background tasks that have run on the executor.
     pub(super) fn take_tasks_done(&self) -> Vec<BackgroundTaskDone> {
         match self {
             Self::Inline(_) | Self::Offloaded(_) => Vec::new(),
@@ -189,7 +203,7 @@ impl Disk {
         matches!(self, Self::Spawned(spawned) if spawned.is_busy())
     }
 
-    /// Returns the completion for the closing of the storage, if that happens in a job.
+    /// Returns the completion for the closing of the storage, if that happens on an executor.
     pub(super) fn take_closed(&mut self) -> Option<Completion<()>> {
         let Self::Spawned(spawned) = self else { return None };
         spawned.take_closed()
@@ -198,7 +212,7 @@ impl Disk {
     /// Returns the flag of a log that has not been moved yet.
     pub(super) fn closed_flag(&self) -> Option<ClosedFlag> {
         let Self::Inline(inline) = self else { return None };
-        Some(Arc::clone(&inline.worker.is_closed))
+        Some(Arc::clone(&inline.runner.is_closed))
     }
 
     /// Records that the host has taken `count` frames or requests.
@@ -213,7 +227,7 @@ impl Disk {
         match self {
             Self::Inline(inline) => match &mut inline.deferred {
                 Some(jobs) => jobs.push(job),
-                None => inline.worker.run([job], &mut inline.results),
+                None => inline.runner.run([job], &mut inline.results),
             },
             Self::Offloaded(Offloaded { queue, inputs }) => {
                 // The loop's thread may perform a lone write itself, because no other work waits
@@ -230,8 +244,8 @@ impl Disk {
         match self {
             Self::Inline(inline) => {
                 // No other thread retries the writes of an inline log.
-                if inline.worker.is_waiting() {
-                    inline.worker.run([], &mut inline.results);
+                if inline.runner.is_waiting() {
+                    inline.runner.run([], &mut inline.results);
                 }
                 mem::take(&mut inline.results)
             }
@@ -242,20 +256,21 @@ impl Disk {
 
     pub(super) fn disk_use(&self) -> DiskUse {
         match self {
-            Self::Inline(inline) => inline.worker.disk_use,
+            Self::Inline(inline) => inline.runner.disk_use,
             Self::Offloaded(offloaded) => offloaded.queue.disk_use(),
             Self::Spawned(spawned) => spawned.disk_use(),
         }
     }
 
-    pub(super) fn is_offloaded(&self) -> bool {
+    /// Returns whether the jobs run on another thread than the host's turns.
+    pub(super) fn runs_jobs_elsewhere(&self) -> bool {
         !matches!(self, Self::Inline(_))
     }
 
     #[cfg(test)]
     pub(super) fn log(&self) -> Option<&Log> {
         match self {
-            Self::Inline(inline) => Some(&inline.worker.log),
+            Self::Inline(inline) => Some(&inline.runner.log),
             Self::Offloaded(_) | Self::Spawned(_) => None,
         }
     }
@@ -265,7 +280,7 @@ impl Inline {
     fn run_deferred(&mut self) {
         let Some(jobs) = &mut self.deferred else { return };
         if !jobs.is_empty() {
-            self.worker.run(mem::take(jobs), &mut self.results);
+            self.runner.run(mem::take(jobs), &mut self.results);
         }
     }
 }
@@ -281,11 +296,12 @@ impl Job {
     fn is_small(&self) -> bool {
         let Self::Write(write, _) = self else { return false };
         let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
+        // Any other content, such as a snapshot or a compaction, may touch several files.
         write.only_stages() && write.snapshot.is_empty() && (1..=SMALL_BYTES_MAX).contains(&bytes)
     }
 }
 
-impl Worker {
+impl JobRunner {
     fn new(log: Log, member: NodeId) -> Self {
         // One write can take several commits, so a store checks the flag before each.
         let is_closed = match &log {
@@ -362,6 +378,7 @@ impl Worker {
         }
     }
 
+    /// Runs a scrub job. Most of them only retry failed chores, and read no data.
     fn scrub(&mut self, results: &mut VecDeque<JobResult>) {
         let reads_data = self.scrubs < EAGER_SCRUBS || self.scrubs % SCRUBS_PER_READ == 0;
         self.scrubs += 1;
@@ -427,10 +444,10 @@ mod tests {
         wire::{EntryKind, LogEntry},
     };
 
-    fn worker(fs: &MemoryFs) -> Worker {
+    fn runner(fs: &MemoryFs) -> JobRunner {
         let (cluster, node) = (ClusterId::named("disk"), NodeId::new(1).unwrap());
         let opened = Log::open(Arc::new(fs.clone()), Path::new("/d"), cluster, node);
-        Worker::new(opened.unwrap().0, node)
+        JobRunner::new(opened.unwrap().0, node)
     }
 
     fn job(number: u64, write: Write) -> Job {
@@ -444,8 +461,8 @@ mod tests {
         Write { entries: (from..=to).map(entry).collect(), ..Write::default() }
     }
 
-    fn syncs(worker: &Worker) -> u64 {
-        match &worker.log {
+    fn syncs(runner: &JobRunner) -> u64 {
+        match &runner.log {
             Log::Wal(wal) => wal.status().syncs,
             _ => 0,
         }
@@ -473,42 +490,42 @@ mod tests {
     #[test]
     fn writes_that_follow_each_other_share_an_fsync_and_others_do_not() {
         let fs = MemoryFs::new();
-        let mut worker = worker(&fs);
+        let mut runner = runner(&fs);
         let mut results = VecDeque::new();
         let snapshot = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let step = Write { snapshot, ..Write::default() };
         let local = Write { local: Some("me".into()), ..Write::default() };
         let jobs = [entries(1, 2), entries(3, 3), entries(4, 6), step, local, entries(7, 7)];
         let jobs = jobs.into_iter().zip(1..).map(|(write, number)| job(number, write));
-        worker.run(jobs.collect::<Vec<_>>(), &mut results);
-        assert_eq!(syncs(&worker), 3, "1 to 6; the record; 7");
+        runner.run(jobs.collect::<Vec<_>>(), &mut results);
+        assert_eq!(syncs(&runner), 3, "1 to 6; the record; 7");
         let in_order: Vec<_> = (1..=6).map(|number| format!("durable {number}")).collect();
         assert_eq!(describe(results), in_order);
         // Snapshot data that is only staged does not need an fsync of its own.
         let begin = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let staging = Write { snapshot: begin, ..entries(8, 8) };
         let mut results = VecDeque::new();
-        worker.run([job(9, staging), job(10, entries(9, 9))], &mut results);
-        assert_eq!((syncs(&worker), describe(results).len()), (4, 2));
+        runner.run([job(9, staging), job(10, entries(9, 9))], &mut results);
+        assert_eq!((syncs(&runner), describe(results).len()), (4, 2));
         // A write that overwrites the tail of the log is not merged with the previous one.
         let mut results = VecDeque::new();
-        worker.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut results);
-        assert_eq!((syncs(&worker), describe(results).len()), (6, 2));
+        runner.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut results);
+        assert_eq!((syncs(&runner), describe(results).len()), (6, 2));
     }
 
     #[test]
     fn files_are_read_back_at_once_after_an_opening_and_then_slowly() {
-        let (mut worker, mut results) = (worker(&MemoryFs::new()), VecDeque::new());
+        let (mut runner, mut results) = (runner(&MemoryFs::new()), VecDeque::new());
         let large = LogEntry::new(2, 2, EntryKind::Normal, vec![7; 1 << 20].into());
         let large = Write { entries: vec![large], ..Write::default() };
-        worker.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut results);
+        runner.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut results);
         assert_eq!(describe(results).len(), 2, "the first segment is full");
         let mut reads = Vec::new();
         for scrub in 1..300 {
             let mut results = VecDeque::new();
-            worker.run([Job::Scrub], &mut results);
+            runner.run([Job::Scrub], &mut results);
             if let Some(JobResult::Chore(chore)) = results.pop_front() {
-                worker.run([Job::ChoreDone(chore.run())], &mut results);
+                runner.run([Job::ChoreDone(chore.run())], &mut results);
                 reads.push(scrub);
             }
         }
@@ -518,11 +535,11 @@ mod tests {
     #[test]
     fn a_failed_fsync_fails_all_that_shared_it_and_all_that_follows() {
         let fs = MemoryFs::new();
-        let mut worker = worker(&fs);
+        let mut runner = runner(&fs);
         fs.arm(&[Fault::FailSync(1)]);
         let mut results = VecDeque::new();
-        worker.run([job(1, entries(1, 1)), job(2, entries(2, 2))], &mut results);
-        worker.run([job(3, entries(3, 3))], &mut results);
+        runner.run([job(1, entries(1, 1)), job(2, entries(2, 2))], &mut results);
+        runner.run([job(3, entries(3, 3))], &mut results);
         assert_eq!(describe(results), ["failed 1", "failed 2", "failed 3"]);
     }
 }

@@ -7,6 +7,9 @@
 //! To *stand by* is to leave lone writes to the loop's thread, and to check at short intervals that
 //! none has stalled.
 //!
+//! A write is *lone* if it is small and the member is otherwise idle. The *runner* owns the log,
+//! and is with whichever thread runs jobs.
+//!
 //! Invariant: the loop is parked here only while the other thread stands by or is being woken.
 
 use std::{
@@ -18,13 +21,14 @@ use std::{
 use crossbeam_channel::Receiver;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{Job, JobResult, RETRY_INTERVAL, Worker};
+use super::{Job, JobResult, JobRunner, RETRY_INTERVAL};
 use crate::{driver::run_loop::RunLoop, node::DiskUse, task::HostSignal};
 
 /// The jobs for a log, and their results.
 #[derive(Debug)]
 pub(in crate::driver) struct Queue {
     state: Mutex<State>,
+    /// Wakes the other thread after a change of `state`.
     changed: Condvar,
     /// The polling interval of the standby thread. A write that it sees twice has stalled.
     check_interval: Duration,
@@ -39,7 +43,7 @@ struct State {
     results: VecDeque<JobResult>,
     disk_use: DiskUse,
     /// `None` while a thread is running jobs, or after it has panicked in one.
-    worker: Option<Worker>,
+    runner: Option<JobRunner>,
     /// The run loop, while it is parked.
     run_loop: Option<Box<RunLoop>>,
     /// Whether the disk thread stands by, so that lone writes are left to the loop's thread.
@@ -47,7 +51,7 @@ struct State {
     /// The number of lone writes that the loop's thread has started.
     lone_writes_begun: u64,
     /// Whether the host is gone, so that no more jobs will be submitted.
-    closed: bool,
+    is_host_gone: bool,
 }
 
 impl Queue {
@@ -56,15 +60,16 @@ impl Queue {
         Self { state: Mutex::default(), changed: Condvar::new(), check_interval }
     }
 
-    pub(super) fn set_worker(&self, worker: Worker, results: VecDeque<JobResult>) {
-        self.state.lock().publish_results(worker, results);
+    /// Gives the queue its log, and the results that the host has not taken yet.
+    pub(super) fn set_runner(&self, runner: JobRunner, results: VecDeque<JobResult>) {
+        self.state.lock().publish_results(runner, results);
     }
 
     /// Returns a channel that disconnects when the log is closed. Call this before any job runs.
     pub(in crate::driver) fn log_closed(&self) -> Receiver<()> {
         let (open, closed) = crossbeam_channel::bounded(0);
-        if let Some(worker) = &mut self.state.lock().worker {
-            worker.log_open = Some(open);
+        if let Some(runner) = &mut self.state.lock().runner {
+            runner.log_open = Some(open);
         }
         closed
     }
@@ -88,7 +93,7 @@ impl Queue {
     /// Signals that no more jobs will be submitted.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        state.closed = true;
+        state.is_host_gone = true;
         state.stands_by = false;
         self.changed.notify_one();
     }
@@ -124,14 +129,15 @@ impl Queue {
         state.run_loop.take()
     }
 
-    /// Passes the loop to the other thread if that is idle. Returns `None` in that case, and this
-    /// thread must call [`work`](Self::work).
+    /// Returns the loop to its original thread after a stalled write, if that thread is idle again.
+    /// Returns `None` in that case, and this thread must call [`work`](Self::work).
     pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         // The other thread is still in its stalled write.
-        if state.worker.is_none() {
+        if state.runner.is_none() {
             return Some(run_loop);
         }
+        debug_assert!(state.run_loop.is_none(), "a queue serves only one run loop");
         state.run_loop = Some(run_loop);
         state.stands_by = false;
         self.changed.notify_one();
@@ -158,17 +164,19 @@ impl Queue {
             }
 
             // Jobs submitted before the close still run, because they may record its cause.
-            if state.jobs.is_empty() && state.closed {
+            if state.jobs.is_empty() && state.is_host_gone {
                 // Closing the log may block, so it happens outside the lock.
-                let worker = state.worker.take();
+                let runner = state.runner.take();
                 drop(state);
-                drop(worker);
+                drop(runner);
                 return None;
             }
 
             let is_lone = state.is_lone;
             let was_quick = self.run(&mut state);
-            state.stands_by = is_lone && was_quick && state.jobs.is_empty() && !state.closed;
+            // One quick lone write suggests that the next will be quick too, so leave that to the
+            // loop.
+            state.stands_by = is_lone && was_quick && state.jobs.is_empty() && !state.is_host_gone;
         }
     }
 
@@ -187,7 +195,7 @@ impl Queue {
 
     /// Waits for jobs, for the parked loop, or for the time to retry a write.
     fn await_jobs(&self, state: &mut MutexGuard<'_, State>) {
-        if state.worker.as_ref().is_some_and(Worker::is_waiting) {
+        if state.runner.as_ref().is_some_and(JobRunner::is_waiting) {
             self.changed.wait_while_for(state, |state| state.is_idle(), RETRY_INTERVAL);
         } else {
             self.changed.wait_while(state, |state| state.is_idle());
@@ -199,11 +207,12 @@ impl Queue {
     fn run(&self, state: &mut MutexGuard<'_, State>) -> bool {
         let jobs = mem::take(&mut state.jobs);
         let began = Instant::now();
-        let Some(mut worker) = state.worker.take() else { return false };
+        let Some(mut runner) = state.runner.take() else { return false };
         let mut results = VecDeque::new();
-        MutexGuard::unlocked(state, || worker.run(jobs, &mut results));
-        let is_done = !worker.is_waiting();
-        state.publish_results(worker, results);
+        MutexGuard::unlocked(state, || runner.run(jobs, &mut results));
+        // A write that waits for a retry needs the disk thread, however quickly it has failed.
+        let is_done = !runner.is_waiting();
+        state.publish_results(runner, results);
         is_done && began.elapsed() <= self.check_interval / QUICK_WRITES_PER_CHECK
     }
 }
@@ -211,18 +220,18 @@ impl Queue {
 impl State {
     /// Returns whether the disk thread has nothing to run, to take over or to close.
     fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.run_loop.is_none() && !self.closed
+        self.jobs.is_empty() && self.run_loop.is_none() && !self.is_host_gone
     }
 
     fn has_lone_write(&self) -> bool {
         self.stands_by && !self.jobs.is_empty()
     }
 
-    /// Stores the worker and its results.
-    fn publish_results(&mut self, worker: Worker, mut results: VecDeque<JobResult>) {
+    /// Stores the runner and its results.
+    fn publish_results(&mut self, runner: JobRunner, mut results: VecDeque<JobResult>) {
         self.results.append(&mut results);
-        self.disk_use = worker.disk_use;
-        self.worker = Some(worker);
+        self.disk_use = runner.disk_use;
+        self.runner = Some(runner);
     }
 }
 
@@ -231,39 +240,40 @@ impl State {
 #[derive(Debug)]
 pub(crate) struct Writer {
     queue: std::sync::Arc<Queue>,
-    worker: Worker,
+    runner: JobRunner,
     results: VecDeque<JobResult>,
 }
 
 #[cfg(feature = "sim")]
 impl Writer {
     pub(in crate::driver) fn new(queue: std::sync::Arc<Queue>) -> Option<Self> {
-        let worker = queue.state.lock().worker.take()?;
-        Some(Self { queue, worker, results: VecDeque::new() })
+        let runner = queue.state.lock().runner.take()?;
+        Some(Self { queue, runner, results: VecDeque::new() })
     }
 
     /// Runs the queued jobs. Returns whether there were any.
     pub(crate) fn work(&mut self) -> bool {
         let jobs = mem::take(&mut self.queue.state.lock().jobs);
-        let has_work = !jobs.is_empty() || self.worker.is_waiting();
-        self.worker.run(jobs, &mut self.results);
+        let has_work = !jobs.is_empty() || self.runner.is_waiting();
+        self.runner.run(jobs, &mut self.results);
         has_work
     }
 
     /// Returns the delay before a write that failed transiently is retried.
     pub(crate) fn retry_delay(&self) -> Duration {
-        if self.worker.is_waiting() { RETRY_INTERVAL } else { Duration::ZERO }
+        if self.runner.is_waiting() { RETRY_INTERVAL } else { Duration::ZERO }
     }
 
     /// Makes the results visible to the host.
     pub(crate) fn publish_results(&mut self) {
         let mut state = self.queue.state.lock();
         state.results.append(&mut self.results);
-        state.disk_use = self.worker.disk_use;
+        state.disk_use = self.runner.disk_use;
     }
 }
 
-/// A stalled write blocks the loop for at most two check intervals.
+/// The number of the standby's checks in one tick. A stalled write blocks the loop for at most two
+/// check intervals, which is then a small part of a tick.
 const CHECKS_PER_TICK: u32 = 10;
 /// The longest check interval. It is higher in unit tests, which also use a long tick, so that they
 /// get lone writes even on a busy machine.

@@ -1,11 +1,12 @@
 //! The disk work of a host on the application's loop, when that work must not block the loop.
 //!
 //! The host spawns closures on an [`Executor`], which is either the application's pool
-//! (`HostBuilder::disk_jobs`) or the threads of `Host::with_disk_threads`. These closures are the
-//! *jobs* of this file. One of them runs all the [`Job`]s that are queued for the log.
+//! (`HostBuilder::disk_jobs`) or the threads of `Host::with_disk_threads`. The public API calls
+//! these closures "disk jobs". Here, a *job* is always a [`Job`], an operation on the log. A
+//! closure either runs all queued jobs, and is then the *writer*, or runs one background task.
 //!
-//! Invariants: at most one job has the log. Only the host's thread spawns jobs. The storage closes
-//! when the host is gone and its last job has ended, never on the host's thread.
+//! Invariants: at most one closure has the log. Only the host's thread spawns closures. The storage
+//! closes when the host is gone and its last closure has ended, never on the host's thread.
 
 use std::{
     collections::VecDeque,
@@ -17,7 +18,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{ClosedFlag, Job, JobResult, RETRY_INTERVAL, Worker};
+use super::{ClosedFlag, Job, JobResult, JobRunner, RETRY_INTERVAL};
 use crate::{
     client::{Completion, completion::Promise},
     driver::{
@@ -29,19 +30,21 @@ use crate::{
     task::{HostSignal, block_on, guarded},
 };
 
-/// A function that runs a blocking job elsewhere.
+/// A function that runs a blocking closure elsewhere.
 pub(in crate::driver) type Spawn = Arc<dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync>;
 
-/// The place where the jobs of a host run.
+/// The place where the closures of a host run.
 pub(in crate::driver) struct Executor {
+    /// Runs the writer, and finally closes the storage.
     writes: Spawn,
+    /// Runs the background tasks, which must not delay a write.
     tasks: Spawn,
-    /// Whether the threads belong to this host. A job on shared threads writes only one batch, so
-    /// that a busy host cannot starve the others.
+    /// Whether the threads belong to this host. A writer on shared threads runs only one batch of
+    /// jobs, so that a busy host cannot starve the others.
     is_dedicated: bool,
 }
 
-/// The host's side of the jobs.
+/// The host's side of a log whose jobs run on an executor.
 #[derive(Debug)]
 pub(in crate::driver) struct Spawned {
     /// `None` only while this is being dropped.
@@ -51,12 +54,12 @@ pub(in crate::driver) struct Spawned {
     retry_at: Duration,
     /// Completes when the storage is closed. `None` if the application waits for it.
     closed: Option<Completion<()>>,
-    /// Whether the last job is still running in virtual time.
+    /// Whether the results are hidden, because the simulated disk is still busy in virtual time.
     #[cfg(feature = "sim")]
     pub(in crate::driver) holds_results: bool,
 }
 
-/// The log, as the host shares it with its jobs. The storage closes when this is dropped.
+/// The log, as the host shares it with its closures. The storage closes when this is dropped.
 #[derive(Debug)]
 struct SharedLog {
     state: Mutex<State>,
@@ -68,11 +71,11 @@ struct SharedLog {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` while a job has it.
-    worker: Option<Worker>,
-    /// Whether a job for `jobs` has been spawned and has not ended.
-    is_spawned: bool,
-    /// Whether a job was dropped or has panicked, so that no further result is certain to come.
+    /// `None` while the writer has it.
+    runner: Option<JobRunner>,
+    /// Whether the writer has been spawned and has not ended.
+    is_writer_spawned: bool,
+    /// Whether a closure was dropped or has panicked, so that no further result is certain to come.
     is_broken: bool,
     /// Bounded by the node's writes in flight and the log's outstanding chores.
     jobs: Vec<Job>,
@@ -87,8 +90,9 @@ struct State {
 #[derive(Debug)]
 struct FillOnDrop(Option<Promise<()>>);
 
-/// A guard that stops the member if its job is dropped or panics.
-struct Outstanding {
+/// A guard that stops the member if its closure is dropped or panics. The member would otherwise
+/// wait forever for a write.
+struct ClosureGuard {
     shared: Arc<SharedLog>,
     has_finished: bool,
 }
@@ -108,32 +112,34 @@ impl Executor {
         })
     }
 
-    /// Starts a thread that runs jobs until the returned function is dropped.
+    /// Starts a thread that runs closures until the returned function is dropped.
     fn start_thread(member: NodeId, role: &str) -> io::Result<Spawn> {
-        // The host bounds its outstanding jobs.
-        let (sender, jobs) = crossbeam_channel::unbounded::<Box<dyn FnOnce() + Send>>();
+        // The host bounds its outstanding closures.
+        let (sender, closures) = crossbeam_channel::unbounded::<Box<dyn FnOnce() + Send>>();
         Builder::new().name(format!("quorate-{member}-{role}")).spawn(move || {
-            for job in jobs {
-                job();
+            for closure in closures {
+                closure();
             }
         })?;
-        Ok(Arc::new(move |job| drop(sender.send(job))))
+        Ok(Arc::new(move |closure| drop(sender.send(closure))))
     }
 }
 
 impl Spawned {
     pub(super) fn new(
-        worker: Worker,
+        runner: JobRunner,
         results: VecDeque<JobResult>,
         executor: Executor,
         signal: Arc<HostSignal>,
     ) -> Self {
         let (closed, promise) = Completion::pair();
+        // In a simulation, blocking on this must panic instead of hanging, as for any call of the
+        // host.
         let closed = Some(closed.needing(signal.loop_thread()));
-        let is_closed = Arc::clone(&worker.is_closed);
-        let disk_use = worker.disk_use;
+        let is_closed = Arc::clone(&runner.is_closed);
+        let disk_use = runner.disk_use;
         let state =
-            Mutex::new(State { worker: Some(worker), results, disk_use, ..State::default() });
+            Mutex::new(State { runner: Some(runner), results, disk_use, ..State::default() });
         let shared = SharedLog { state, signal, is_closed, _closed: FillOnDrop(Some(promise)) };
         Self {
             shared: Some(Arc::new(shared)),
@@ -150,18 +156,19 @@ impl Spawned {
         self.spawn_writer();
     }
 
-    /// Spawns a job for the writes that have arrived during the last one, or that are due for a
-    /// retry.
+    /// Spawns the writer for the jobs that have arrived during its last run, or for a write that is
+    /// due for a retry.
     pub(super) fn resume(&mut self, now: Duration) {
         let state = self.state();
         let has_jobs = !state.jobs.is_empty();
-        let retries = now >= self.retry_at && state.worker.as_ref().is_some_and(Worker::is_waiting);
+        let is_retry_due =
+            now >= self.retry_at && state.runner.as_ref().is_some_and(JobRunner::is_waiting);
         drop(state);
 
-        if retries {
+        if is_retry_due {
             self.retry_at = now.saturating_add(RETRY_INTERVAL);
         }
-        if has_jobs || retries {
+        if has_jobs || is_retry_due {
             self.spawn_writer();
         }
     }
@@ -173,6 +180,7 @@ impl Spawned {
         }
         self.state().outstanding_tasks += 1;
         self.spawn(&self.executor.tasks, move |shared| {
+            // No disk work starts once the host has been dropped.
             let done = if shared.is_closed.load(Ordering::Acquire) { None } else { task.run() };
             let needs_turn = done.is_some();
             let mut state = shared.state.lock();
@@ -206,22 +214,22 @@ impl Spawned {
     /// Returns whether a write is queued or running, and can still be expected to complete.
     pub(super) fn is_busy(&self) -> bool {
         let state = self.state();
-        (state.is_spawned || !state.jobs.is_empty()) && !state.is_broken
+        (state.is_writer_spawned || !state.jobs.is_empty()) && !state.is_broken
     }
 
-    /// Spawns the job that writes the log, unless one is outstanding.
+    /// Spawns the writer, unless one is outstanding.
     fn spawn_writer(&self) {
-        let was_spawned = mem::replace(&mut self.state().is_spawned, true);
+        let was_spawned = mem::replace(&mut self.state().is_writer_spawned, true);
         if !was_spawned {
-            let continues = self.executor.is_dedicated;
-            self.spawn(&self.executor.writes, move |shared| shared.write(continues));
+            let is_dedicated = self.executor.is_dedicated;
+            self.spawn(&self.executor.writes, move |shared| shared.write(is_dedicated));
         }
     }
 
     /// Spawns `work`, which returns whether the host needs a turn.
     fn spawn(&self, spawn: &Spawn, work: impl FnOnce(&SharedLog) -> bool + Send + 'static) {
-        let job = Outstanding { shared: Arc::clone(self.shared()), has_finished: false };
-        spawn(Box::new(move || job.run(work)));
+        let guard = ClosureGuard { shared: Arc::clone(self.shared()), has_finished: false };
+        spawn(Box::new(move || guard.run(work)));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -234,32 +242,33 @@ impl Spawned {
 }
 
 impl SharedLog {
-    /// Runs the queued jobs, and also later ones if `continues` is set. Returns whether the host
+    /// Runs the queued jobs, and also later ones if `is_dedicated` is set. Returns whether the host
     /// needs a turn.
-    fn write(&self, continues: bool) -> bool {
+    fn write(&self, is_dedicated: bool) -> bool {
         let mut state = self.state.lock();
-        let mut worker = state.worker.take().expect("only one job is spawned at a time");
+        debug_assert!(state.is_writer_spawned, "the host may spawn a second writer");
+        let mut runner = state.runner.take().expect("only one job is spawned at a time");
         loop {
             let jobs = mem::take(&mut state.jobs);
             let mut results = VecDeque::new();
-            MutexGuard::unlocked(&mut state, || worker.run(jobs, &mut results));
+            MutexGuard::unlocked(&mut state, || runner.run(jobs, &mut results));
             state.results.append(&mut results);
-            state.disk_use = worker.disk_use;
-            if !continues || state.jobs.is_empty() {
+            state.disk_use = runner.disk_use;
+            if !is_dedicated || state.jobs.is_empty() {
                 break;
             }
             // The results of this batch must not wait for the next one.
             MutexGuard::unlocked(&mut state, || self.signal.request_turn());
         }
 
-        state.worker = Some(worker);
-        state.is_spawned = false;
-        // Only the host spawns jobs, so it also needs a turn for the writes that have arrived.
+        state.runner = Some(runner);
+        state.is_writer_spawned = false;
+        // Only the host spawns the writer, so it also needs a turn for the jobs that have arrived.
         !state.results.is_empty() || !state.jobs.is_empty()
     }
 }
 
-impl Outstanding {
+impl ClosureGuard {
     fn run(mut self, work: impl FnOnce(&SharedLog) -> bool) {
         if work(&self.shared) {
             self.shared.signal.request_turn();
@@ -268,7 +277,7 @@ impl Outstanding {
     }
 }
 
-impl Drop for Outstanding {
+impl Drop for ClosureGuard {
     fn drop(&mut self) {
         if !self.has_finished {
             let mut state = self.shared.state.lock();
@@ -284,14 +293,15 @@ impl Drop for Spawned {
     fn drop(&mut self) {
         let Some(shared) = self.shared.take() else { return };
         shared.is_closed.store(true, Ordering::Release);
-        // Closing a store may block. A runtime that has shut down may panic instead of spawning.
+        // Closing a store may block, so a closure drops it. `guarded` catches the panic with which
+        // a runtime that has shut down may refuse to spawn.
         guarded(|| (self.executor.writes)(Box::new(move || drop(shared))));
 
         // Only threads of this host are waited for. With its own pool, the application waits
         // through `Host::close`.
         let Some(closed) = self.closed.take() else { return };
         if self.executor.is_dedicated {
-            // They run even if the host is simulated.
+            // These threads are real even if the host is simulated, so this waits in real time.
             let _ = block_on(None, Some(DISK_TIMEOUT), closed);
         }
     }
@@ -311,6 +321,6 @@ impl fmt::Debug for Executor {
     }
 }
 
-/// The error with which a member stops if the executor does not complete a job.
+/// The error with which a member stops if the executor does not complete a closure.
 pub(in crate::driver) const JOB_LOST: &str =
     "a disk job has panicked, or was dropped without being run";

@@ -47,8 +47,11 @@ use crate::{
 #[must_use = "a builder opens nothing until `open` is called"]
 pub struct HostBuilder {
     config: Config,
+    /// Whether the host is [self-healing](Self::self_healing).
     heals: bool,
+    /// The function of [`disk_jobs`](Self::disk_jobs).
     spawn: Option<Spawn>,
+    /// The simulated clock, or `None` for the system's.
     clock: Option<Clock>,
     random: RandomSource,
     transport: Option<(Box<dyn Transport>, Inbox)>,
@@ -203,6 +206,7 @@ impl HostBuilder {
         if let Some(clock) = clock {
             host.simulate(clock, random);
         }
+        // The node must learn the time of the first turn before it takes any request.
         host.drains_before_first_tick = true;
 
         if let Some(outbox) = outbox {
@@ -241,6 +245,7 @@ impl HostBuilder {
         let result = opened.await;
         // The host now owns the flag, and setting it would stop the host's commits.
         guard.0 = None;
+        // The completion fails only if the job was dropped or has panicked.
         result.unwrap_or_else(|_| Err(StoreError::Load(JOB_LOST.into()).into()))
     }
 }

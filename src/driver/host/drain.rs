@@ -1,4 +1,8 @@
 //! Passes the node's output to the transport, the disk and the waiting handles.
+//!
+//! To *drain* the node is to take its `Ready`s until it has none. To *pump* is to submit the
+//! requests that wait in the host, such as the next request of a recipe that has just had a
+//! response.
 
 use super::Host;
 use crate::{
@@ -34,6 +38,8 @@ impl Host {
             self.deliver_claim_updates();
             self.deliver_late_refusals();
 
+            // A node that waits for its disk takes no requests, and the write's result causes a
+            // turn.
             if self.node.is_blocked() || !self.pump() {
                 return false;
             }
@@ -53,11 +59,13 @@ impl Host {
             // Flush first, so that followers write in parallel.
             self.flush_output();
             self.disk.submit(Job::Write(write, token));
-            self.settle_disk();
+            // A log on this thread has already written it, so the drain can go on with the result.
+            self.handle_disk_results();
         }
 
         if !ready.outputs.is_empty() {
             self.woke_handles = true;
+            // A handle that sees a response must not read an older tree afterwards.
             self.renew_view();
         }
         for output in ready.outputs {
@@ -101,9 +109,9 @@ impl Host {
     /// Gets the next `Ready`. If another thread writes the log, the write and the messages start
     /// before the node applies committed entries, so that all three proceed in parallel.
     fn next_ready(&mut self) -> Option<Ready> {
-        let is_offloaded = self.disk.is_offloaded();
+        let runs_jobs_elsewhere = self.disk.runs_jobs_elsewhere();
         self.meter.drain(&mut self.node, &self.shared.clock, |node| {
-            if is_offloaded {
+            if runs_jobs_elsewhere {
                 node.ready_ahead(Some(&mut |ready| {
                     start_ahead(ready, &mut *self.transport, &mut self.disk);
                 }))
@@ -114,14 +122,17 @@ impl Host {
     }
 
     /// Handles completed disk jobs. Returns whether the node has to be drained.
-    pub(super) fn settle_disk(&mut self) -> bool {
-        let mut settled = false;
+    pub(super) fn handle_disk_results(&mut self) -> bool {
+        let mut has_results = false;
         for result in self.disk.take_results() {
-            settled = true;
+            has_results = true;
             match result {
                 JobResult::Durable(token) => {
+                    // The node refuses a token that is not that of its oldest write, and then
+                    // releases no messages.
                     let Ok(messages) = self.node.confirm_and_take(token) else { continue };
-                    // A withdrawn member may stop at any moment, so no peer may count on it.
+                    // A member that was allowed to stop while its disk hung may do so at any
+                    // moment. It sends no acknowledgement, so that no peer counts on it.
                     if !self.node.is_withdrawn() {
                         self.send(messages);
                     }
@@ -130,12 +141,13 @@ impl Host {
                 JobResult::Broken(why) => self.node.disk_failed(why),
                 JobResult::SnapshotDropped => self.node.snapshot_dropped(),
                 JobResult::Chore(chore) => {
+                    // A chore is slow file work of the log.
                     self.outstanding_log_tasks += 1;
                     self.background_tasks.push(BackgroundTask::log(chore));
                 }
             }
         }
-        settled
+        has_results
     }
 
     fn send(&mut self, messages: Vec<Message>) {
@@ -156,5 +168,5 @@ fn start_ahead(ready: Ready, transport: &mut dyn Transport, disk: &mut Disk) {
     }
 }
 
-/// The maximum number of rounds of responses to recipes per turn.
+/// The most rounds of draining and pumping in one turn, so that busy recipes cannot starve ticks.
 const ROUNDS_PER_TURN: usize = 64;

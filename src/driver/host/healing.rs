@@ -1,6 +1,10 @@
 //! The steps that a self-healing host takes for its supervisor (docs/design/identity.md, "Servers
 //! that lose their store").
 //!
+//! A *server* is a process with a fixed number. If it loses its store, it must join under a new
+//! member id, whose remainder modulo [`MODULUS`] is still that number. The [`Supervisor`] decides
+//! when a server does that, and which membership changes the leader makes for it.
+//!
 //! Invariant: only a node without cluster state and without writes in flight is replaced. Its
 //! successor uses the same open store, whose local record then names the new id.
 
@@ -50,9 +54,12 @@ impl Healing {
             });
         }
 
+        // The transport knows only server numbers, so the node derives each address from the id.
         config.id_modulus = Some(MODULUS);
         config.heals = true;
         config.addresses_by_number = true;
+        // Zero means unknown. A restored cluster needs the number to know when it may serve
+        // clients.
         if config.configured_voters == 0 {
             config.configured_voters = config.configured_members.len();
         }
@@ -82,6 +89,7 @@ impl Healing {
         let mut supervisor = Supervisor::by_number(config.id, joins);
         let id = joined_as.unwrap_or(config.id);
         let store = store_facts(StoreState::of(&restored, id, config.id), id);
+        // No new id is chosen at the start of a process, so the random number is not used.
         let opening = supervisor.open(store, 0).expect("a host can be reached, and has not ended");
 
         // Only a store that has joined is opened as a joiner. Any other one is opened as
@@ -114,6 +122,7 @@ impl Host {
         healing.next_update = now.saturating_add(UPDATE_INTERVAL);
         let peers = Peers {
             connected: self.node.answering(),
+            // These are the silent members whose servers now respond under another id.
             answered_by: self.node.successors(),
             ..Peers::default()
         };
@@ -150,7 +159,8 @@ impl Host {
     pub(super) fn rejoin(&mut self) -> bool {
         let needs_new_id = self.awaits_new_id();
         let Some(healing) = &mut self.healing else { return false };
-        // The node may have adopted a bootstrap while its last write was in flight.
+        // The request to reopen may have lapsed: the node may have adopted a bootstrap while its
+        // last write was in flight, or have ended.
         if self.node.ended().is_some() || self.node.has_state() {
             healing.must_reopen = false;
         }
@@ -161,12 +171,14 @@ impl Host {
         healing.must_reopen = false;
 
         let old = self.node.id();
+        // A founder that only becomes a joiner keeps its id, and needs no random number.
         let mut random = 0;
         if let Some(ended) = self.node.ended() {
             healing.supervisor.member_ended(ended.clone()).expect("it continues after this end");
             // Without randomness, the previous id selects the next one.
             random = self.random.number().unwrap_or(old.as_u64() / MODULUS);
         }
+        // The store is empty, and its member has met the cluster that it must join.
         let opening = healing.supervisor.open(store_facts(StoreState::Expected, old), random);
         let id = opening.expect("an empty store is never kept from joining").id;
         if needs_new_id {
@@ -183,6 +195,8 @@ impl Host {
 
     /// Continues with an empty node that joins, on the same open store.
     fn replace_node(&mut self, config: Config) {
+        debug_assert!(!self.node.has_state(), "a node with cluster state is replaced");
+        debug_assert!(!self.node.is_writing(), "a node with a write in flight is replaced");
         let restored = self.node.restored_as_joiner();
         self.node = Node::open(config, restored).expect("a joining node opens on an empty store");
         self.node.set_hosted();
@@ -191,6 +205,7 @@ impl Host {
         self.dispatcher.end(&NodeGone::Replaced);
         self.server.end(&NodeGone::Replaced, &mut *self.transport);
         self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), self.random.entropy());
+        // Handles must no longer read the old node's tree.
         self.shared.published.publish(None);
 
         // The new node needs its first tick and the state of its peers at once.
@@ -202,7 +217,8 @@ impl Host {
     }
 }
 
-/// Describes the store of a host, which never sets one aside.
+/// Describes the store of a host. Unlike `quorate serve`, a host never moves a store aside after a
+/// removal, and has no ZooKeeper data beside it.
 fn store_facts(state: StoreState, id: NodeId) -> StoreFacts {
     StoreFacts { state, id, was_removed: false, hides_data: false }
 }

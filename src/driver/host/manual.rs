@@ -1,4 +1,5 @@
-//! A host on the application's own loop, which sends and receives the messages itself.
+//! A *manual* host: one without a transport, on the application's own loop. The application sends
+//! and receives the messages itself.
 //!
 //! A write is persisted at the start of the turn after the one that issued it. The application has
 //! sent that turn's messages by then, so the leader and its followers write in parallel.
@@ -115,6 +116,7 @@ impl Host {
 
         let mut turn = self.run_turn(now);
 
+        // There is no driver to run the background tasks.
         for task in mem::take(&mut turn.housework) {
             if let Some(done) = self.disk.run_task(task) {
                 self.background_task_done(done);
@@ -125,12 +127,14 @@ impl Host {
             self.disk.resume(now.mono);
         }
 
+        // The write that this turn has issued needs the next turn at once.
         turn.more |= self.disk.has_deferred();
         turn.timeout = if turn.more {
             // Timers of async runtimes round even a zero timeout up, so `woken` must be ready.
             self.shared.signal.request_turn();
             Duration::ZERO
         } else if self.has_ended {
+            // Nothing is due any more, but a loop that goes on must not spin.
             self.tick_interval
         } else {
             self.sleep_for(turn.next_tick, now.mono)

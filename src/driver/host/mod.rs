@@ -5,6 +5,10 @@
 //! a turn are in `steps` (input and timeouts), `ticks` and `drain` (output), and those of optional
 //! features in `healing`, `stopping` and `manual`. `builder`, `open` and `variants` create hosts.
 //!
+//! A node is *blocked* while it waits for a write that no input may pass. A *view* is an immutable
+//! copy of the tree, which the host *publishes* so that handles can read without a turn. A *scrub*
+//! rereads stored data to detect damage.
+//!
 //! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
 //! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
 
@@ -79,22 +83,28 @@ pub struct Host {
     node: Node,
     disk: Disk,
     transport: Box<dyn Transport>,
+    /// The state that the host shares with its handles.
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
     /// The member's side of remote clients and gateways.
     server: Server,
+    /// The system's clock, even in a simulation. The handles' clock is in `shared`.
     clock: SystemClock,
     /// The handles' clock, while the application supplies the time of each turn.
     turn_clock: Option<TurnClock>,
     tick_interval: Duration,
+    /// The time at which the node's next tick is due. It is zero until the first.
     next_tick: Duration,
     /// The number of ticks that the idle host is sleeping through.
     deferred_ticks: u32,
     request_timeout: Duration,
+    /// The name that the transport has for this member. For a self-healing host, that is the server
+    /// number, which may differ from the node's id.
     id: NodeId,
     inbox: Inbox,
-    /// The input that was taken from the inbox, and exceeded the bound of a turn.
+    /// The frames and packets that were taken from the inbox, and exceeded the bound of a turn.
     arrivals: Arrivals,
+    /// The same for the calls that were taken from the mailbox.
     calls: Calls,
     /// Whether another host may replace this one and take over its handles.
     has_successor: bool,
@@ -109,23 +119,29 @@ pub struct Host {
     next_scrub: Duration,
     /// The time at which the transport is next asked for the reachability of peers.
     next_peers_update: Duration,
+    /// The transport's means to contact every address behind a member's DNS name, by which an empty
+    /// node looks for an existing cluster.
     name_probes: Option<NameProbes>,
     next_name_probes: Duration,
+    /// The metrics.
     meter: Meter,
     /// Whether this turn has notified any handle.
     woke_handles: bool,
     /// Whether the host has failed its pending requests for good. Further turns do nothing.
     has_ended: bool,
-    /// Whether the first turn drains the node, so that it can take its first tick at once.
+    /// Whether the first turn drains the node, so that it can take its first tick at once. Hosts
+    /// from the builder do that even if their clock is simulated.
     drains_before_first_tick: bool,
     random: RandomSource,
     /// `None` unless the host is [self-healing](HostBuilder::self_healing).
     healing: Option<Healing>,
     /// Created on first use, so that a host without probes does not copy its status for them.
     probes: OnceLock<Probes>,
-    /// This process's knowledge of its permission to stop.
-    permission: Arc<Permission>,
-    /// The earliest time at which a stale permission to stop is released again.
+    /// This process's record of whether the cluster has permitted it to stop, which only one voter
+    /// at a time may do.
+    stop_permission: Arc<Permission>,
+    /// The earliest time at which a permission that is left from an earlier request is released
+    /// again.
     next_permission_release: Duration,
     /// The earliest time at which the permission to stop is renewed again.
     next_permission_renewal: Duration,
@@ -175,6 +191,7 @@ impl Host {
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
         if !self.has_ended {
+            // This lets a handle detect that it would block the thread that must complete its call.
             self.shared.signal.loop_thread().note_turn();
         }
         let lag = match &mut self.turn_clock {
@@ -201,6 +218,8 @@ impl Host {
             return self.finish_turn(false, now.mono);
         }
 
+        // Another thread or task of this member has panicked, and the member must not run without
+        // it.
         if self.shared.signal.has_panicked() {
             self.node.end_after_panic();
         }
@@ -209,6 +228,7 @@ impl Host {
         let mut has_more = served.has_more;
 
         let has_client_work = self.server.transmit(&mut *self.transport, now.mono);
+        // A paused host reads no requests, so further turns would only spin.
         has_more |= has_client_work && !self.is_paused();
 
         self.supervise(now.mono);
@@ -252,9 +272,11 @@ impl Host {
     pub fn probes(&self) -> Probes {
         let probes = self.probes.get_or_init(|| {
             let is_simulated = self.shared.signal.is_simulated();
+            // The handles' clock stands still until the first turn, and so could not show a host
+            // that is never turned.
             let clock = if is_simulated { self.shared.clock.clone() } else { self.clock.handle() };
             let is_numbered = self.healing.is_some();
-            let permission = Arc::clone(&self.permission);
+            let permission = Arc::clone(&self.stop_permission);
             Probes::new(self.client(), &self.node, is_numbered, clock, self.sleep_max(), permission)
         });
         // Probes that are created after the end have missed it.
@@ -316,7 +338,8 @@ impl Host {
         if self.has_ended {
             return false;
         }
-        // Each step starts only when the previous one has finished.
+        // Each step starts only when the previous one has finished: the releases of locks and
+        // sessions, the transfer of the leadership, and the move of remote clients.
         self.is_releasing()
             || self.node.hand_over()
             || self.server.dismiss_clients(&mut self.node, self.dispatcher.routes.now)
@@ -362,7 +385,8 @@ impl Host {
         self.disk.closed_flag()
     }
 
-    /// Returns whether the host takes no input until a write completes.
+    /// Returns whether the host takes no input until a write completes: its node is blocked, or is
+    /// about to be replaced.
     pub(super) fn is_paused(&self) -> bool {
         self.node.is_blocked() || self.awaits_new_id()
     }
@@ -384,6 +408,7 @@ impl Host {
     /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
     fn publish_view(&mut self, now: Duration) {
         let published = &self.shared.published;
+        // A handle has read the view, or has asked for one, since the last turn.
         if published.take_wanted() {
             self.publish_until = Some(now.saturating_add(self.tick_interval * PUBLISH_TICKS));
         }
@@ -403,8 +428,8 @@ impl Host {
         !self.node.is_quarantined() && self.node.check_floor().is_ok()
     }
 
-    /// Updates the view before handles are notified, so that they never see an older tree
-    /// afterwards.
+    /// Updates the published view, if there is one. Call this before handles are notified, so that
+    /// they never see an older tree afterwards.
     fn renew_view(&self) {
         if self.shared.published.is_older(self.node.zxid()) && self.may_publish() {
             drop(self.shared.published.publish(Some(self.node.view())));
@@ -462,6 +487,7 @@ impl Host {
         // The next host must not serve reads from a tree that is older than this one.
         *self.shared.read_position.lock() = Some(self.node.read_position());
 
+        // Discard the frames. Their senders retransmit them.
         self.inbox.take_all();
         self.arrivals = Arrivals::default();
         for (_, call) in self.calls.drain(..) {

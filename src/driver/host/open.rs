@@ -65,7 +65,8 @@ impl Host {
         Ok(host)
     }
 
-    /// Creates one of the successive hosts that share `host_context`.
+    /// Creates one of the successive hosts of a `Member`, which share the handles of
+    /// `host_context`.
     #[cfg(feature = "tcp")]
     pub(crate) fn with_context(
         config: Config,
@@ -90,6 +91,7 @@ impl Host {
         let HostContext { inbox, shared, clock, stop_permission } = host_context;
         let shared = Arc::clone(shared);
 
+        // A transport for another member or inbox would lose all messages without an error.
         let made_for = transport.made_for();
         if let Some(mismatch) = made_for.differs(config.id(), config.cluster(), inbox) {
             return Err(mismatch.into());
@@ -97,6 +99,7 @@ impl Host {
         if let Some(bytes) = transport.frame_bytes_max() {
             config.limit_frames(bytes)?;
         }
+        // Two hosts on one inbox would take each other's frames and calls.
         if !inbox.mailbox.occupy() {
             return Err(HostError::InboxTaken);
         }
@@ -110,6 +113,8 @@ impl Host {
         shared.configure(&config);
 
         let id = config.id();
+        // The boot's nonce keeps the tokens of this run's connections apart from those of earlier
+        // runs.
         let server = Server::new(config.frame_bytes_max.unwrap_or(usize::MAX), restored.boot.nonce);
         let (healing, mut node) = if heals {
             let (healing, node) = Healing::open(config, restored)?;
@@ -141,6 +146,7 @@ impl Host {
             inbox: inbox.clone(),
             arrivals: Arrivals::default(),
             calls: Calls::new(),
+            // `standalone` clears this.
             has_successor: true,
             sockets: made_for.sockets,
             background_tasks: Vec::new(),
@@ -157,7 +163,7 @@ impl Host {
             random,
             healing,
             probes: OnceLock::new(),
-            permission: Arc::clone(stop_permission),
+            stop_permission: Arc::clone(stop_permission),
             next_permission_release: Duration::ZERO,
             next_permission_renewal: Duration::ZERO,
             manual: None,
@@ -170,6 +176,7 @@ impl Host {
         let mailbox = Arc::clone(&self.shared.mailbox);
         mailbox.signal().simulate();
         let before = std::mem::replace(&mut self.shared, Arc::new(Shared::new(mailbox, clock)));
+        // Carry over the settings that `assemble` has stored in the old state.
         *self.shared.request_timeout.lock() = self.request_timeout;
         *self.shared.fast_takeover.lock() = *before.fast_takeover.lock();
         self.shared.set_logger(before.logger());
@@ -187,6 +194,8 @@ impl Host {
         self
     }
 
+    /// Replaces the source of randomness, and the dispatcher that draws from it. That must not have
+    /// served any call yet.
     fn set_random(&mut self, random: RandomSource) {
         self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), random.entropy());
         self.random = random;

@@ -1,5 +1,9 @@
 //! The steps in which a host's turn takes input, and serves the handles. [`HandleLoop`] has their
 //! order.
+//!
+//! A node is *blocked* while it waits for its disk, and takes no input meanwhile. An *address* is
+//! the name that the transport has for a peer. With self-healing that is a server number, which can
+//! stand for several member ids.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,13 +32,13 @@ impl HandleLoop for Host {
         #[cfg(test)]
         let disk_use = self.shared.test_hooks.disk_use(disk_use);
         self.node.set_disk(disk_use);
-        self.follow_permission(now.mono);
+        self.sync_stop_permission(now.mono);
 
         // Only a drained node takes a tick. Until its first tick, the node dates requests at zero,
         // which is not the origin of the application's clock.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
-        if self.settle_disk() || awaits_first_tick {
+        if self.handle_disk_results() || awaits_first_tick {
             self.drain();
         }
 
@@ -52,11 +56,15 @@ impl HandleLoop for Host {
         }
 
         let frame_count = self.step_frames();
+        // These are from remote clients on the host's transport. The disk counts all input, to tell
+        // whether the member is otherwise idle.
         let packets = self.arrivals.packets.drain(..);
         self.disk.count_inputs(packets.len());
         self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
 
         let call_count = self.calls.len().min(CALLS_PER_TURN);
+        // Some calls are answered at once, and their handles must not read an older tree
+        // afterwards.
         if call_count > 0 || has_writes {
             self.woke_handles = true;
             self.renew_view();
@@ -65,6 +73,7 @@ impl HandleLoop for Host {
         for (_, call) in self.calls.drain(..call_count) {
             self.disk.count_inputs(call.requests());
             match call {
+                // A call such as that for the status needs only the node.
                 Call::Local(call) => call.answer(&mut self.node),
                 call => {
                     // The server returns the calls that are not its own.
@@ -108,6 +117,7 @@ impl Host {
             return;
         }
 
+        // The time that a member takes to start does not count against its first calls.
         let cutoff = self.shared.start.cutoff(self.request_timeout, now);
         self.dispatcher.give_up(cutoff);
 
@@ -117,7 +127,7 @@ impl Host {
             self.shared.mailbox.give_up(&mut self.calls, cutoff, &error);
         self.woke_handles |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
         let failed_writes = self.shared.writes.give_up(&error);
-        self.meter.gave_up(&refusal, failed + failed_writes);
+        self.meter.count_blocked_refusals(&refusal, failed + failed_writes);
 
         // Status requests are answered even now, because they are how a user learns the cause.
         for promise in status {
@@ -132,7 +142,9 @@ impl Host {
 
     /// Passes a bounded number of frames to the node, and returns that number.
     fn step_frames(&mut self) -> usize {
-        for address in self.arrivals.sending.drain(..) {
+        // A large frame holds up the heartbeats behind it, so the node must know that its sender
+        // lives.
+        for address in self.arrivals.mid_frame.drain(..) {
             for id in self.node.ids_at(address) {
                 self.node.partial_frame(id);
             }
@@ -140,6 +152,8 @@ impl Host {
 
         let count = self.arrivals.frames.len().min(FRAMES_PER_TURN);
         for (from, bytes) in self.arrivals.frames.drain(..count) {
+            // A voter that wants to stop asks the others whether they are up. The host answers that
+            // itself.
             match ReportMessage::decode(&bytes) {
                 Some(request) => {
                     if let Some(response) = reports::respond(&request, &self.node) {
@@ -165,7 +179,7 @@ impl Host {
     }
 }
 
-/// The maximum number of frames per turn.
+/// The most frames in one turn, so that a flood cannot delay ticks.
 const FRAMES_PER_TURN: usize = 4096;
-/// The maximum number of requests per turn.
+/// The most calls of handles in one turn, for the same reason.
 const CALLS_PER_TURN: usize = 8192;

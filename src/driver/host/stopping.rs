@@ -1,4 +1,8 @@
 //! The host's part in the permission to stop (docs/design/instances.md, "Permission to stop").
+//!
+//! A voter asks for that permission in its pre-stop probe. It is a znode that names one voter at a
+//! time, so that a rolling restart never loses the quorum. `probes` has the request. This file has
+//! the upkeep that needs the host's turns.
 
 use std::time::Duration;
 
@@ -10,11 +14,11 @@ impl Host {
     /// stop as soon as the permission is free.
     pub(super) fn release_stale_permission(&mut self, now: Duration) {
         if now >= self.next_permission_release
-            && self.permission.is_stale(&self.node.view(), self.id)
+            && self.stop_permission.is_stale(&self.node.view(), self.id)
             && self.node.status().check_ready().is_ok()
         {
             self.next_permission_release = now.saturating_add(RELEASE_INTERVAL);
-            self.permission.release(&self.client(), self.id);
+            self.stop_permission.release(&self.client(), self.id);
         }
     }
 
@@ -23,18 +27,19 @@ impl Host {
     pub(super) fn renew_permission(&mut self, now: Duration) {
         if now >= self.next_permission_renewal && self.shared.services.is_shutting_down() {
             self.next_permission_renewal = now.saturating_add(RENEWAL_INTERVAL);
-            self.permission.renew(&self.client(), &self.node.view(), self.id);
+            self.stop_permission.renew(&self.client(), &self.node.view(), self.id);
         }
     }
 
     /// Exchanges with the probes the facts that they need while the disk hangs.
     ///
-    /// A member that was allowed to stop because of its disk stays blocked, so that no other voter
-    /// counts on it if the disk recovers. The reports of other voters are taken here, because a
-    /// blocked host takes no other input.
-    pub(super) fn follow_permission(&mut self, now: Duration) {
-        self.node.set_withdrawn(self.permission.withdrawal_left(now).is_some());
-        self.permission.set_disk_hung(self.node.blocked_for() >= self.request_timeout / 2);
+    /// A member that was allowed to stop because of its disk is *withdrawn*: it stays blocked, so
+    /// that no other voter counts on it if the disk recovers. The reports in which other voters say
+    /// that they are up are taken here, because a blocked host takes no other input.
+    pub(super) fn sync_stop_permission(&mut self, now: Duration) {
+        self.node.set_withdrawn(self.stop_permission.withdrawal_left(now).is_some());
+        // After so long, a write of the permission's znode is unlikely to succeed in time.
+        self.stop_permission.set_disk_hung(self.node.blocked_for() >= self.request_timeout / 2);
         if let Some(probes) = self.probes.get() {
             for report in self.inbox.take_reports() {
                 probes.receive(report);

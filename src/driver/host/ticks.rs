@@ -1,5 +1,8 @@
 //! The scheduling of ticks (docs/design/run-loop.md, "Idle members").
 //!
+//! Waking up costs an idle member more than its work does, so it sleeps through ticks that would do
+//! nothing. Those are *deferred*, and run when it wakes.
+//!
 //! Invariants: a late turn takes one tick, with the actual time. Deferred ticks run before any
 //! input that arrived after they were due.
 
@@ -16,6 +19,7 @@ impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
     /// `next_tick` of the last turn, or later if the member is idle.
     pub(crate) fn sleep_until(&mut self, next_tick: Duration) -> Duration {
+        // A recipe or a follower may have put off a retry until the next tick.
         self.deferred_ticks = if self.dispatcher.waits_for_a_tick() {
             0
         } else {
@@ -56,6 +60,8 @@ impl Host {
         // A host that wakes later than it had planned was stalled, and takes only one late tick.
         let was_held_up = now.mono >= self.tick_after(deferred + 1);
         for _ in 0..deferred {
+            // Stop at a tick that is not due yet, or once the node has work and needs the actual
+            // time.
             if was_held_up || now.mono < self.next_tick || self.node.idle_ticks() == 0 {
                 break;
             }
@@ -114,7 +120,9 @@ impl Host {
         self.node.set_certificates(self.shared.mailbox.certificates());
     }
 
-    /// Lets the transport probe the names that are due, and passes its findings to the node.
+    /// Lets the transport contact every address behind the members' DNS names if that is due, and
+    /// passes its findings to the node. An empty node bootstraps only if none of them has a
+    /// cluster.
     fn probe_names(&mut self, now: Duration) {
         let is_due = now >= self.next_name_probes;
         let Some(probes) = self.name_probes.as_ref() else { return };

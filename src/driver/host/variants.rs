@@ -61,6 +61,7 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
+        // The store's id comes from the system, and nothing can cancel this open.
         let (log, restored) = storage.into().open(&config, None, Arc::default())?;
         Self::new(config, log, restored, transport, inbox)
     }
@@ -94,7 +95,7 @@ impl Host {
     ///
     /// Fails if a thread cannot be started.
     pub fn with_disk_threads(mut self) -> io::Result<Self> {
-        if self.is_manual() && !self.disk.is_offloaded() {
+        if self.is_manual() && !self.disk.runs_jobs_elsewhere() {
             self.disk.spawn_on(Executor::threads(self.id)?, &self.shared.signal);
         }
         Ok(self)

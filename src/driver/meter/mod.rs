@@ -1,5 +1,8 @@
 //! The metrics of a host, which are counted as events occur and published once per second.
 //!
+//! A *series* is one metric with one set of labels. A gauge that no longer applies is *retired*: it
+//! gets a value that triggers no alert. docs/observing.md describes the metrics.
+//!
 //! Invariant: a request costs only a few additions here, and a drain of the node two clock reads.
 
 mod peers;
@@ -31,7 +34,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Meter {
     series: Series,
+    /// The time from a leader's write to its commit.
     commit: Histogram,
+    /// The time of a drain that has applied entries.
     apply: Histogram,
     /// The last index and the start time of each uncommitted write of a leader.
     proposed: VecDeque<(u64, Duration)>,
@@ -86,6 +91,7 @@ impl Meter {
         let began = clock.now();
         let applied = node.applied_index();
         let last_index = node.last_index();
+        // Events that several watches share are not in the outputs, so the node counts them.
         self.watch_events += node.take_shared_event_count();
 
         let ready = drain(node);
@@ -136,8 +142,9 @@ impl Meter {
         }
     }
 
-    /// Counts requests that were refused with `error` while the node was blocked.
-    pub(super) fn gave_up(&mut self, error: &SubmitError, requests: usize) {
+    /// Counts requests that the host has refused with `error`, because the node was waiting for its
+    /// disk and never saw them.
+    pub(super) fn count_blocked_refusals(&mut self, error: &SubmitError, requests: usize) {
         let reason = if *error == SubmitError::DiskFull { "disk_full" } else { "disk_hangs" };
         *self.blocked_refusals.entry(reason).or_default() += requests as u64;
     }
@@ -168,6 +175,7 @@ impl Meter {
         let status = Status { role: Role::Follower, ..node.status() };
         self.publish_all(&status, node, transport, mailbox);
         if node.ended().is_some() {
+            // The gauges keep their values, so that the failure stays visible.
             self.publish_role(Some(ENDED));
         } else {
             self.publish_role(None);
@@ -244,6 +252,7 @@ impl Meter {
         series.gauge("quorate_has_leader", &[], status.leader.is_some().into());
         series.gauge("quorate_waiting", &[], status.waiting.is_some().into());
         series.gauge("quorate_members_behind", &[], behind);
+        // A former leader publishes zeros, so that its last values do not linger.
         let lags =
             node.lags().into_iter().map(|(peer, lag)| (peer, if is_leader { lag } else { 0 }));
         peers::publish_lags(series, &status.members, lags);
@@ -360,6 +369,7 @@ impl DiskTimer {
         self.snapshot_time += took;
         for step in steps {
             if matches!(step, SnapshotWrite::Begin { .. }) {
+                // Forget the time of any snapshot that was abandoned.
                 self.snapshot_time = took;
             } else if matches!(step, SnapshotWrite::Install { .. }) {
                 self.series.histogram("quorate_snapshot_seconds").record(self.snapshot_time);

@@ -43,6 +43,8 @@ pub(super) fn publish_links(
             ("quorate_sent_bytes_total", link.sent_bytes, before.sent_bytes),
             ("quorate_dropped_frames_total", link.dropped_frames, before.dropped_frames),
         ] {
+            // Several peers may share a label, so each adds its increase instead of setting a
+            // total.
             series.increment(name, &[("peer", &peer)], total.saturating_sub(before));
         }
         // The transport may still dial a removed member, which is not expected to answer. A node

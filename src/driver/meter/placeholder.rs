@@ -1,4 +1,8 @@
 //! The metrics of a `Member` while it has no node.
+//!
+//! Without these, a member that cannot join its cluster would publish nothing, and trigger no
+//! alert. To *retire* a gauge is to give it a value that triggers none, because a series cannot be
+//! deleted.
 
 use std::time::Duration;
 
@@ -33,6 +37,7 @@ impl PlaceholderMeter {
             return;
         }
         self.next_publication = now.saturating_add(INTERVAL);
+        // The exporter may have been installed since the last publication.
         series::describe();
         self.series.gauge("quorate_has_leader", &[], 0);
         self.series.gauge("quorate_waiting", &[], 1);

@@ -1,4 +1,8 @@
 //! The names, labels and units of the metrics, and their publication to the application's exporter.
+//!
+//! A *series* is one metric with one set of labels. The *facade* is the crate `metrics`, which
+//! passes values on to the exporter. A *publication* is one round in which a host sets all of its
+//! gauges.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,6 +14,7 @@ use metrics::{Histogram, Key, Label, Level, Metadata, Unit, with_recorder};
 /// The series of one member.
 #[derive(Debug)]
 pub(super) struct Series {
+    /// The label that all of its series have.
     member: Label,
     /// The total of each counter at its last publication.
     published: BTreeMap<Key, u64>,
@@ -48,11 +53,13 @@ impl Series {
         }
     }
 
+    /// Registers a histogram with the current exporter, and returns its handle.
     pub(super) fn histogram(&self, name: &'static str) -> Histogram {
         let key = self.key(name, &[]);
         with_recorder(|recorder| recorder.register_histogram(&key, &METADATA))
     }
 
+    /// Sets a gauge as part of the current publication.
     pub(super) fn gauge(
         &mut self,
         name: &'static str,
@@ -188,4 +195,5 @@ const HISTOGRAMS: [(&str, Unit, &str); 5] = [
     ("quorate_apply_seconds", Unit::Seconds, "time to apply entries and build responses"),
 ];
 
+/// The origin of all series, which the facade requires.
 static METADATA: Metadata<'static> = Metadata::new("quorate", Level::INFO, Some(module_path!()));

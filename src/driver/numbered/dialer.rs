@@ -2,6 +2,10 @@
 //!
 //! The addresses come from the configuration and from the replicated state, which also lists the
 //! servers that have since joined or moved.
+//!
+//! A *server* has a fixed number, and takes a new member id whenever it loses its store. The new id
+//! is the *successor* of the old one. A *given* address is from the configuration, and a *recorded*
+//! one from the replicated state.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -35,6 +39,7 @@ pub(super) struct Dialer {
     /// The new id and the address of each server that has answered a dial of its old id, by server
     /// number. An entry is removed when that new id becomes a member.
     successors: SmallMap<u64, (NodeId, String)>,
+    /// The ids that the transport has been told to dial.
     links: SmallMap<NodeId, Link>,
 }
 
@@ -105,11 +110,13 @@ impl Dialer {
         actions: &mut Vec<Action>,
     ) {
         let servers = wanted.iter().chain([&self.id]).map(|member| server(*member)).collect_set();
+        // A server's configured id is its first. It is dialed only until a current one is known.
         wanted.extend(self.given.keys().filter(|id| !servers.contains(&server(**id))));
         wanted.remove(&self.id);
 
         for &id in &wanted {
             let Some(given) = self.fallback_address(id, recorded).cloned() else { continue };
+            // A server may have recorded the address on which it listens, such as `0.0.0.0`.
             let recorded = recorded.get(&id).filter(|address| !is_wildcard(address)).cloned();
             let dialed_at = match self.links.get(&id) {
                 Some(link) if link.recorded == recorded && link.given == given => link.dialed_at,

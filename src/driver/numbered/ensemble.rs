@@ -1,4 +1,8 @@
 //! The configuration of a numbered server, and that of its member.
+//!
+//! A *server* has a fixed number, and takes a new member id whenever it loses its store. *Ensemble*
+//! is ZooKeeper's word for the servers of a cluster, and an *observer* is one that is configured
+//! not to vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,20 +54,25 @@ impl Ensemble {
         };
 
         let mut configured = self.voters.clone();
-        let mut voters = configured.len();
+        let mut voter_count = configured.len();
         if role == Role::Founder && has_state {
-            // A restored store votes whatever its options say, and needs a majority of all who do.
+            // The store may be a restored backup, whose member votes whatever its options say. It
+            // must not serve until it has a majority of all voters, or two restores would cause
+            // split brain. The servers that it was told to join therefore count as voters too.
             configured.extend(self.join.iter().flatten().filter(|id| !self.is_observer(**id)));
             let is_listed = configured.iter().any(|other| is_same_server(*other, id));
-            voters = configured.len();
+            voter_count = configured.len();
+            // This member counts even if it is not listed. If nothing is listed, the count stays 0,
+            // which means unknown.
             if !is_listed && !configured.is_empty() {
-                voters += 1;
+                voter_count += 1;
             }
+            // A list of servers to join need not name the joining server itself.
             if self.join.is_some() && !is_listed {
                 configured.insert(id);
             }
         }
-        configure(config.configured_voters(voters).configured_members(configured))
+        configure(config.configured_voters(voter_count).configured_members(configured))
     }
 
     pub(super) fn is_observer(&self, id: NodeId) -> bool {
@@ -87,6 +96,7 @@ pub fn published_addresses<T: Clone>(
     let mut published = BTreeMap::new();
     for &id in status.members.keys() {
         let mut address = configured.get(&id).or_else(|| of_server(configured, id));
+        // A member that is left out of the result keeps its recorded address.
         if address.is_none() && !recorded.contains_key(&id) {
             address = of_server(recorded, id);
         }

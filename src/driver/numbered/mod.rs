@@ -34,9 +34,9 @@ use crate::{
     node::{Ended, Status, bootstrap_check},
 };
 
-/// The tag of the log record of a bootstrap.
+/// The `slog` tag of the log record of a bootstrap, by which the command line recognizes it.
 pub const BOOTSTRAP_TAG: &str = bootstrap_check::BOOTSTRAP_TAG;
-/// The tag of the log record that gives the cause of an election.
+/// The `slog` tag of the log record that gives the cause of an election.
 pub const ELECTION_TAG: &str = crate::node::ELECTION_TAG;
 
 /// Ids that are equal modulo this number belong to one server.
@@ -72,6 +72,7 @@ pub fn must_join(status: &Status) -> bool {
 /// Returns a new member id for the server of `id`. If it was used before, the peers reject it like
 /// the previous one, and the server draws again.
 pub fn replacement(id: NodeId, random: u64) -> NodeId {
+    // The factors 0 and 1 belong to first ids: no id can be 0, so server 0 starts with `MODULUS`.
     let factor = 2 + random % FACTORS;
     NodeId::new(factor * MODULUS.get() + server(id)).expect("it is between 1 and 2^53")
 }

@@ -3,6 +3,10 @@
 //! It adds observers, replaces the members of servers that have lost their stores, and rebuilds a
 //! cluster that was restored or imported on one server. Each step follows from the current state
 //! alone, so a new leader continues where the previous one stopped.
+//!
+//! A *server* has a fixed number, and takes a new member id whenever it loses its store. An
+//! *observer* is a server that is configured as a learner. An *applicant* is an empty member that
+//! waits to be added, and a *synced* one has caught up with the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -102,6 +106,7 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
         return None;
     }
     for (&old, &new) in &peers.answered_by {
+        // Another server may have taken the address, which replaces nothing.
         if !is_same_server(old, new) {
             continue;
         }
@@ -139,6 +144,7 @@ fn next_replacement_step(
         if !status.synced.contains(&new) {
             return None;
         }
+        // Under these conditions, `next_configured_step` promotes the new member after the removal.
         let is_promoted_later = status.configured.contains(&old)
             && is_replacement(new)
             && !status.added_as_observers.contains(&old);
@@ -169,6 +175,8 @@ fn next_configured_step(status: &Status, peers: &Peers) -> Option<Change> {
 
 /// Returns whether `applicant` belongs to a configured server that has no member yet.
 fn should_add(status: &Status, peers: &Peers, applicant: NodeId) -> bool {
+    // Only a restored cluster adds missing voters. In any other, a configured server without a
+    // member is one that an operator has yet to add.
     let is_restored = !status.predecessors.is_empty();
     let is_configured = (is_restored && has_server(&status.configured, applicant))
         || has_server(&peers.observers, applicant);

@@ -2,6 +2,10 @@
 //!
 //! This only chooses the kind of member. Whether a founder then bootstraps is up to the bootstrap
 //! check of its node.
+//!
+//! A *founder* may bootstrap a new cluster. A *joiner* never does, and waits to be added to an
+//! existing one. A store that has met a cluster must never become a founder's, because it could
+//! then start a second cluster.
 
 use crate::{id::NodeId, node::Restored};
 
@@ -29,7 +33,7 @@ pub enum StartCause {
     ExistingCluster,
     /// The cluster has rejected the member's id.
     Rejected,
-    /// The member has been removed, and a `reconfig` may add its server again.
+    /// The member has been removed, and ZooKeeper's `reconfig` command may add its server again.
     Removed,
 }
 
@@ -87,12 +91,16 @@ pub fn choose_start(store: StoreState, cause: StartCause, deployment: Deployment
         (Joined, _) if has_peer_address => Start::Join,
         // Without peers, the node refuses a store that has joined, and says why.
         (Founded | Joined, _) => Start::Found,
+        // The cluster will never accept this id again.
         (Empty | Waiting | Expected, StartCause::Rejected | StartCause::Removed) => {
             Start::DiscardAndJoin
         }
         (Expected, _) if !has_peer_address => Start::KeepWaitingStore,
+        // A cluster is known to exist, whatever the configuration says.
         (Expected, _) | (Empty | Waiting, StartCause::ExistingCluster) => Start::Join,
         (Empty | Waiting, StartCause::Process) if joins => Start::Join,
+        // The server was once told to join, never met a cluster, and is now configured as a
+        // founder.
         (Waiting, StartCause::Process) => Start::DiscardAndFound,
         (Empty, StartCause::Process) => Start::Found,
     }

@@ -1,4 +1,8 @@
 //! Opening, discarding and setting aside the store in the data directory of a server.
+//!
+//! A *server* has a fixed number, and takes a new member id whenever it loses its store. A store is
+//! *discarded* only if it has no data. That of a removed member is *set aside* in a subdirectory,
+//! where an operator can still recover it.
 
 use std::{
     fmt, io,
@@ -59,6 +63,7 @@ impl StoreDir {
         }
 
         match self.open_as(id) {
+            // The store belongs to a later id of the same server.
             Err(WalError::OtherNode { found, .. }) if is_same_server(found, id) => {
                 self.open_as(found)
             }
@@ -142,10 +147,12 @@ impl StoreDir {
         self.fs.sync_dir(&self.path)
     }
 
-    /// Describes the open store of `server`.
+    /// Describes the open store of `server`. Only the caller can know of other data that a
+    /// bootstrap would hide, so `hides_data` is `false`.
     pub fn facts(&self, store: &OpenStore, server: NodeId) -> StoreFacts {
         // The subdirectory is created before the store is moved, so that no crash leaves an empty
-        // directory in which a founder would bootstrap. A file system in memory has only files.
+        // directory in which a founder would bootstrap. A file system in memory lists no
+        // subdirectories, so the second condition looks for files in it.
         let was_removed = self.names(&self.path).iter().any(|name| name == REMOVED)
             || !self.names(&self.removed_path()).is_empty();
         let state = StoreState::of(&store.restored, store.id, server);
@@ -173,6 +180,7 @@ impl StoreDir {
 
     fn move_store(&self, target: &Path) -> io::Result<()> {
         self.fs.create_dir(target)?;
+        // Only the store of the latest removal is kept.
         self.remove_files(target)?;
         self.change_files(|| {
             for name in self.fs.list(&self.path)?.into_iter().filter(|name| is_store_file(name)) {

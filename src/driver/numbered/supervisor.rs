@@ -4,6 +4,9 @@
 //! The owner opens the store and reports it with [`Supervisor::open`], runs the member, reports its
 //! status regularly, and reports its end. The supervisor answers each report with the next step, so
 //! the owner decides nothing by itself.
+//!
+//! A *server* has a fixed number, and runs one member at a time. If the cluster rejects the id of
+//! an empty member, the server starts another under a new id.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -23,7 +26,7 @@ pub struct Supervisor {
     addressing: Addressing,
     /// The reason for the next start of a member.
     cause: StartCause,
-    /// The end of the last member, if the cluster has rejected it.
+    /// The end of the last member, which is reported if the server turns out to have to stop.
     rejection: Option<Ended>,
     /// Whether the server has ever been removed, and so knows that a cluster exists.
     was_removed: bool,
@@ -128,6 +131,8 @@ impl Supervisor {
 
     /// Creates the supervisor of a server whose transport names server numbers.
     pub(crate) fn by_number(server: NodeId, joins: bool) -> Self {
+        // The application's transport has the addresses, and the node's configuration the voters,
+        // so only the number and whether the server joins are of interest here.
         let ensemble = Ensemble {
             server,
             has_peer_address: true,
@@ -166,6 +171,7 @@ impl Supervisor {
                 || self.was_removed,
         };
 
+        // This is used only if the store is given up.
         let new_id = replacement(server, random);
         let (action, id, role) = match choose_start(store.state, self.cause, deployment) {
             Start::Found => (StoreAction::Keep, store.id, Role::Founder),
@@ -208,6 +214,7 @@ impl Supervisor {
         now: Duration,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
+        // A host that names servers by number calls `decide` instead.
         let Addressing::ByMemberId { dialer: Some(dialer), recorded } = &mut self.addressing else {
             return actions;
         };
@@ -234,6 +241,7 @@ impl Supervisor {
 
     /// Returns the step that follows from the member's status and the answers of its peers.
     pub(crate) fn decide(&mut self, status: &Status, peers: &Peers) -> Option<Action> {
+        // An empty founder that has met a cluster can never bootstrap, and must join that cluster.
         let reason = if let Some(Waiting::RestoredPeer(id)) = status.waiting {
             JoinReason::Restored(id)
         } else if status.is_late_founder {

@@ -1,8 +1,9 @@
 //! The result of the liveness and readiness probes.
 
-use std::time::Duration;
-
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use thiserror::Error;
 
@@ -76,14 +77,18 @@ pub enum Unhealthy {
 }
 
 impl Health {
-    /// `was_ready` records whether any probe of this member has found it ready.
+    /// Derives the results of all probes from `cause`, which is `None` for a ready member.
+    ///
+    /// `was_ready` records whether any probe of this member has found it ready, and is updated
+    /// here.
     pub(crate) fn new(
         cause: Option<Unhealthy>,
         warnings: Vec<String>,
         was_ready: &AtomicBool,
     ) -> Self {
         let has_stopped = matches!(cause, Some(Unhealthy::Stopped(_)));
-        let keeps_passing = was_ready.fetch_or(cause.is_none(), Ordering::SeqCst) && !has_stopped;
+        let was_ready_before = was_ready.fetch_or(cause.is_none(), Ordering::SeqCst);
+        let keeps_passing = was_ready_before && !has_stopped;
         let mut health =
             Self { alive: Ok(()), ready: Ok(()), has_been_ready: Ok(()), warnings, cause };
         health.alive = health.check_alive().map_err(|why| why.to_string());
@@ -120,8 +125,9 @@ impl Health {
 }
 
 impl Unhealthy {
-    /// Applies the node's rule for readiness, and adds what only its owner knows: whether the
-    /// connection to the leader is open at this moment, and the names of the members.
+    /// Applies the node's rule for readiness, and adds two facts that only its owner knows: whether
+    /// the connection to the leader is open at this moment, and the names of the members, with
+    /// which `describe` words a wait.
     pub(crate) fn check(
         status: &Status,
         is_connected: impl Fn(NodeId) -> bool,
@@ -135,6 +141,7 @@ impl Unhealthy {
                 Err(Self::Waiting { message: describe(&cause), cause })
             }
             (Err(NotReady::NoLeader), _) => Err(Self::NoLeader),
+            // This is the likely cause of a lag, so it is reported first.
             (_, Some(leader)) => Err(Self::LeaderUnreachable { leader }),
             (Err(NotReady::Lagging { entries, .. }), None) => Err(Self::Lagging { entries }),
             (Err(cause), None) => Err(Self::NotReady(cause)),

@@ -3,6 +3,10 @@
 //! The host copies its status into [`Probes`] as it turns, so a probe never waits for the host to
 //! answer. A `Member` has probes of its own, and shares the rules in `health`, `stopping` and
 //! `permission` with these.
+//!
+//! A voter may stop only with the cluster's *permission*, which one voter at a time holds. Before
+//! it asks for that, it requests a *report* from each other voter, to learn that they are up. The
+//! leader's report also lists the voters that are *synced*, which means that they have caught up.
 
 mod health;
 mod permission;
@@ -65,12 +69,14 @@ struct Shared {
     permission: Arc<Permission>,
     /// The request for the permission to stop, which concurrent callers share.
     request_to_stop: SharedCheck<Result<(), String>>,
+    /// Whether any probe has found the member ready.
     has_been_ready: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
+    /// The node's status as of a recent turn.
     status: Status,
     /// The time at which `status` was copied, on the handles' clock.
     observed_at: Duration,
@@ -176,6 +182,7 @@ impl Probes {
 
 /// The methods that the host calls.
 impl Probes {
+    /// Creates the probes of `node`. `turn_interval_max` is the longest sleep of its idle host.
     pub(super) fn new(
         client: Client,
         node: &Node,
@@ -257,26 +264,24 @@ impl Voters for Probes {
     /// A voter is up if it has answered, and the leader has reported it as synced. The answer shows
     /// a crash an election timeout before the leader does.
     fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder {
+        // One exchange yields both the leader's report and the signs of life, so it must satisfy
+        // both.
         let since = reported_since.max(probed_since);
         let state = self.shared.state.lock();
         let status = &state.status;
 
-        let remaining;
+        let without_holder;
         let synced = if status.waits_for_disk() {
-            remaining = state.synced_without_holder(since);
-            remaining.as_ref()
+            without_holder = state.synced_without_holder(since);
+            without_holder.as_ref()
         } else {
             state.synced_since(since)
         };
 
         let is_overdue = self.client.now().saturating_sub(since) >= REPORT_TIMEOUT;
-        Remainder::new(
-            status,
-            synced,
-            |id| state.report_since(id, since).is_some(),
-            |id| is_overdue && state.report_since(id, since).is_none(),
-            |ids| self.shared.name(ids),
-        )
+        let has_answered = |id| state.report_since(id, since).is_some();
+        let is_down = |id| is_overdue && !has_answered(id);
+        Remainder::new(status, synced, has_answered, is_down, |ids| self.shared.name(ids))
     }
 
     fn probe(&self) {
@@ -346,7 +351,8 @@ impl Shared {
 
     /// Returns the condition for which the member waits and its remedy, as text.
     fn describe(&self, waiting: &Waiting, mistakes: &[Mistake]) -> String {
-        // The usual text would send the reader to the network and the certificates.
+        // If messages arrive but are rejected, the application's transport is at fault. The usual
+        // text would send the reader to the network and the certificates.
         if let Waiting::Founders(ids) | Waiting::Voters(ids) = waiting {
             for mistake in mistakes {
                 if matches!(mistake, Mistake::MessagesRejected { .. }) {
@@ -375,6 +381,7 @@ impl Shared {
             ));
         }
         let voters = stopping::voters(status).collect_set();
+        // A member that has not joined knows no voters yet, and an empty configuration lists none.
         if status.belongs && !status.configured.is_empty() && voters != status.configured {
             warnings.push(format!(
                 "the voters are {}, but the configuration lists {}: unless a member is being \

@@ -1,6 +1,10 @@
 //! A process's record of its own permission to stop, and the release and renewal of that permission
 //! (docs/design/instances.md, "Permission to stop"). `stopping` has the request for it.
 //!
+//! The permission is the znode [`STOPPING`], whose data is the id of its *holder*. One voter at a
+//! time holds it, so that a rolling restart never loses the quorum. A guard on the znode's creation
+//! zxid limits a write to the permission that was read, and excludes any later one.
+//!
 //! Invariant: no release is in flight while a request is. The release could delete the permission
 //! that the request has just obtained, and two voters would then stop at once.
 
@@ -30,10 +34,12 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Permission {
     state: Mutex<State>,
+    /// Notified when `State::is_releasing` is cleared.
     release_ended: Notify,
     /// Whether the disk has hung for so long that the member is of no use to the quorum.
     is_disk_hung: AtomicBool,
-    /// The time until which the member takes no part, because it may stop without the permission.
+    /// The time until which the member takes no part in the cluster. A member whose disk hangs
+    /// cannot write the znode, and *withdraws* in this way instead.
     withdrawn_until_us: AtomicU64,
 }
 
@@ -43,6 +49,7 @@ struct State {
     requests: usize,
     /// Whether the last request that has tried to acquire the permission was granted.
     is_granted: bool,
+    /// Whether a release is in flight.
     is_releasing: bool,
 }
 
@@ -78,6 +85,7 @@ impl Permission {
                 // A copy that arrives after its timeout must not end a later permission.
                 let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
                 let delete = Op::Delete { path: STOPPING.clone(), version: Some(stat.version) };
+                // If this fails, the host finds the permission stale and releases it again.
                 let _ = znodes.txn(Txn::new(delete).guard(unchanged)).await;
             }
             drop(releasing);
@@ -144,6 +152,7 @@ impl State {
 }
 
 impl RequestGuard<'_> {
+    /// Records whether this request has obtained the permission.
     pub(super) fn set_granted(&self, is_granted: bool) {
         self.0.state.lock().is_granted = is_granted;
     }

@@ -1,5 +1,9 @@
 //! The exchange in which a host that wants to stop asks the other voters whether they are up
 //! (docs/design/frames.md, "Reports"). [`ReportMessage`] has the format.
+//!
+//! A request and its response have the same type. The response repeats the request's `nonce` and
+//! `asked_at`, by which the requester discards responses to an earlier boot or an earlier question.
+//! It adds the sender's id and, from the leader, the voters that have caught up.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,6 +26,7 @@ pub(super) fn requests(node: &Node, status: &Status, now: Duration) -> Vec<Messa
         response: None,
         stopping: None,
     };
+    // With self-healing, an address is a server number, which an earlier id of this server shares.
     voters(status)
         .map(|id| node.address_of(id))
         .filter(|address| *address != node.address_of(status.id))
@@ -40,6 +45,7 @@ pub(in crate::driver) fn respond(request: &ReportMessage, node: &Node) -> Option
         ReportMessage { response: Some((status.id, None)), stopping: None, ..*request };
     if status.role == Role::Leader {
         let synced = synced_voters(&status);
+        // A requester that cannot take the permission itself must not count on its holder.
         response.stopping = status.stopping.filter(|id| synced.contains(id));
         response.response = Some((status.id, Some(synced)));
     }

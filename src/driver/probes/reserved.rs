@@ -1,4 +1,5 @@
-//! Access to the znodes under `/quorate`, which clients cannot change.
+//! Access to the *reserved* znodes under `/quorate`, in which members coordinate among themselves.
+//! Applications cannot change them.
 
 use bytes::Bytes;
 
@@ -17,6 +18,7 @@ impl ReservedZnodes {
         Self(client.with_identities(Identities::superuser()))
     }
 
+    /// Returns the superuser's client, for reads. Its writes cannot change reserved znodes.
     pub(crate) fn client(&self) -> &Client {
         &self.0
     }
@@ -26,12 +28,14 @@ impl ReservedZnodes {
         self.0.txn(txn.internal())
     }
 
+    /// Creates a reserved znode. `path` must be a valid path.
     pub(crate) fn create(&self, path: &str, data: &str, mode: CreateMode) -> Completion<Written> {
         let path = Path::new(path).expect("reserved paths are valid").into();
         let data = Bytes::copy_from_slice(data.as_bytes());
         self.txn(Txn::new(Op::Create { path, data, mode, acl: None }))
     }
 
+    /// Returns whether a create has failed because the znode exists.
     pub(crate) fn already_exists(error: &Error) -> bool {
         matches!(error.op_cause(), Some(OpError::NodeExists { .. }))
     }

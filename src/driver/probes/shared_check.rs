@@ -28,10 +28,11 @@ struct Run<T> {
 struct Unfinished<T>(Arc<Run<T>>);
 
 impl<T: Clone> SharedCheck<T> {
-    /// Calls `start` unless a run is in progress, and returns the result of the run.
+    /// Calls `start` unless a run is in progress, and returns the result of the run. That is `None`
+    /// if its [`Reporter`] was dropped without a report.
     ///
-    /// `start` is called before this returns, and may block. Dropping the future does not end
-    /// the run.
+    /// `start` is called before this returns, and may block. Dropping the future does not end the
+    /// run.
     pub(crate) fn run<F: FnOnce(Reporter<T>)>(
         &self,
         start: F,
@@ -67,6 +68,7 @@ impl<T> Reporter<T> {
 
 impl<T> Unfinished<T> {
     fn finish(&self, result: Option<T>) {
+        // Only the first result counts, so the drop after a report changes nothing.
         if self.0.result.set(result).is_ok() {
             self.0.finished.notify_all();
         }

@@ -6,6 +6,9 @@
 //!
 //! No step has a time limit of its own, because its duration depends on the network and the disks.
 //! All steps share one deadline.
+//!
+//! A voter is *synced* if the leader reports that it has caught up. To *probe* a voter is to ask it
+//! directly whether it is up.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -27,6 +30,7 @@ pub(crate) struct StopRequest<V> {
     client: Client,
     znodes: ReservedZnodes,
     voters: V,
+    /// The request timeout, from which `deadline` follows. It is kept for error messages.
     timeout: Duration,
     deadline: Duration,
 }
@@ -88,6 +92,7 @@ impl<V: Voters> StopRequest<V> {
             return Err(format!(
                 "this member was allowed to stop while its disk hung, and takes no part for {} s \
                  more: retry",
+                // Rounded up.
                 left.as_secs() + 1
             ));
         }
@@ -105,9 +110,11 @@ impl<V: Voters> StopRequest<V> {
         let request = permission.begin_request();
         // A release that is still in flight could delete the znode of this request.
         self.before_deadline(permission.released()).await?;
-        // Waiting for a voter with the permission in hand would keep that voter from stopping.
+        // Waiting for a voter with the permission in hand would keep that voter from stopping. A
+        // report of any age will do here, because the quorum is checked again afterwards.
         self.await_quorum(Duration::ZERO).await?;
 
+        // An earlier grant no longer counts, so that a failure from here on releases the znode.
         request.set_granted(false);
         let result = self.acquire_and_confirm(id).await;
         request.set_granted(result.is_ok());
@@ -127,6 +134,7 @@ impl<V: Voters> StopRequest<V> {
         self.client.status().await.is_ok_and(|status| status.waiting == Some(Waiting::Disk))
     }
 
+    /// Takes the permission, and then checks the quorum again on a new report of the leader.
     async fn acquire_and_confirm(&self, id: NodeId) -> Result<(), String> {
         self.acquire(id).await?;
         // An earlier report could count the previous holder, which has stopped since.
@@ -155,7 +163,8 @@ impl<V: Voters> StopRequest<V> {
             }
         };
 
-        // A client of a 0.2 member could create a znode there that never expires.
+        // Release 0.2 did not reserve the path, so a client may have created a znode there that
+        // never expires. That would keep all voters from stopping.
         if stat.lifetime != Lifetime::Ttl(PERMISSION_TTL) || stat.children > 0 {
             let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
             let delete = Txn::new(Op::DeleteTree { path: STOPPING.clone() }).guard(unchanged);

@@ -106,6 +106,7 @@ impl RunLoop {
     /// none will.
     pub(super) fn await_host(&mut self) -> bool {
         let log_closed = self.running_host.as_mut().and_then(|running| running.log_closed.take());
+        // The old node's gauges keep showing that it has ended, until it is replaced or stopped.
         let gauges = self.running_host.as_mut().map(|running| running.host.take_gauges());
         self.drop_host();
 
@@ -115,9 +116,11 @@ impl RunLoop {
         if let Some(closed) = log_closed {
             // The next host may open the same directory.
             let _ = closed.recv_timeout(DISK_TIMEOUT);
-            // Chores name their files by path, and must not touch those of the next store.
+            // The log's background tasks name their files by path, and must not touch those of the
+            // next store.
             self.tasks.flush();
         }
+        // The owner learns of the end only now, when it is safe to reuse the directory.
         handover.lock().ended.clone_from(&self.loop_status.lock().ended);
         self.notify_observer();
 
@@ -144,6 +147,7 @@ impl RunLoop {
             let next_turn = placeholder.turn(context, self.clock.now());
             let pause = next_turn.saturating_sub(self.clock.now().mono);
             // Queued calls must not end the wait, because the placeholder leaves them queued.
+            // `true` therefore asks only for the work of a blocked host: turn and status requests.
             self.sockets.serve_until(pause, || {
                 handover.lock().running_host.is_some() || signal.has_work(true)
             });

@@ -6,6 +6,9 @@
 //!
 //! The loop is a movable value, so that the disk thread can take it over while the loop's thread is
 //! stalled in a write (docs/design/run-loop.md, "Lone writes").
+//!
+//! A *lone* write is a small one of an otherwise idle member. The loop's thread performs it itself,
+//! to save two thread switches.
 
 #[cfg(feature = "tcp")]
 mod hosts;
@@ -35,6 +38,7 @@ use crate::{
 
 /// A member's run loop, which turns a host and serves sockets between turns.
 pub(super) struct RunLoop {
+    /// `None` while a `Member` has no node.
     running_host: Option<RunningHost>,
     /// Set if the loop runs a sequence of hosts.
     #[cfg(feature = "tcp")]
@@ -42,6 +46,7 @@ pub(super) struct RunLoop {
     clock: SystemClock,
     sockets: EventLoop,
     spawner: Spawner,
+    /// The queue of the thread for background tasks.
     tasks: TaskQueue,
     loop_status: Arc<Mutex<LoopStatus>>,
     /// The sender of [`Threads::loop_alive`]. It is declared last, so that it is dropped after the
@@ -67,6 +72,7 @@ struct RunningHost {
 /// The state needed to start a member's threads.
 #[derive(Clone, Debug)]
 struct Spawner {
+    /// The member's part of the threads' names.
     name: String,
     signal: Arc<HostSignal>,
     sockets: LoopHandle,
@@ -193,6 +199,8 @@ impl RunLoop {
         if self.spawner.signal.poll_stopped()
             && !running_host.prepare_to_stop(self.clock.now().mono)
         {
+            // A requested stop has no cause to report, and that of an earlier host must not pass
+            // for one.
             self.loop_status.lock().ended = None;
             return None;
         }
@@ -230,7 +238,8 @@ impl RunningHost {
     /// Advances a graceful stop. Returns `true` while the host needs further turns for it.
     fn prepare_to_stop(&mut self, now: Duration) -> bool {
         let requested_at = *self.stop_requested_at.get_or_insert(now);
-        // Without a quorum, the releases and the transfer would never finish.
+        // Without a quorum, the releases and the transfer would never finish, so the wait is
+        // limited. It allows for one write and one transfer at the latest measured speed.
         let release_time = self.host.client().shared().write_latency.allowance(1);
         let timeout = SHUTDOWN_TIMEOUT + release_time + self.host.node().transfer_time();
         now.saturating_sub(requested_at) < timeout && self.host.prepare_to_stop()
@@ -263,6 +272,7 @@ impl Spawner {
         let thread = Builder::new().name(format!("quorate-{}{suffix}", self.name));
         let spawned = thread.spawn(move || {
             let _running = running;
+            // A panic on this thread stops the member, which could not work without it.
             let _guard = signal.panic_guard();
             body(&signal);
         });
@@ -298,7 +308,8 @@ impl Threads {
     pub(super) fn join(self) -> Option<Ended> {
         if self.may_wait() {
             let _ = self.loop_alive.recv();
-            // The other threads may be in the middle of writing a file.
+            // The other threads may be in the middle of writing a file, or hang on the disk for
+            // good.
             let _ = self.any_alive.recv_timeout(DISK_TIMEOUT);
         }
         self.loop_status.lock().ended.take()

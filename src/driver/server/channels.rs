@@ -5,6 +5,9 @@
 //! packets into [`ConnectionEvent`]s, and the messages of a [`RemoteQueue`] into packets. The
 //! member gives each connection a *token*, which all of its later packets carry.
 //!
+//! A [`Channel`] retransmits and orders the packets of one connection, and a [`Backlog`] holds the
+//! messages that wait for it. The client's *nonce* identifies its request to open a channel.
+//!
 //! Invariants: a token is never reused, so a delayed packet cannot repeat a request. A connection
 //! that stays silent is closed. No requests are read from a client that does not read its
 //! responses.
@@ -46,9 +49,12 @@ pub(in crate::driver) struct ClientPacket {
 pub(super) struct Channels {
     /// The size limit of the transport.
     bytes_max: usize,
+    /// The token of the next connection. It starts at the random nonce of this boot, so that tokens
+    /// do not repeat after a restart.
     next_token: u64,
     /// The queue of the node's responses. Each node gets a new one.
     queue: Arc<RemoteQueue>,
+    /// The connections, by token.
     connections: BTreeMap<u64, Connection>,
     /// The token of each connection, by its client and nonce.
     tokens: BTreeMap<(ClientName, u64), u64>,
@@ -57,6 +63,7 @@ pub(super) struct Channels {
     /// The token at which the last turn has run out of budget. The next one starts there.
     first_unserved: u64,
     events: Events,
+    /// The packets that the next flush sends.
     outgoing: Vec<(Route, Bytes)>,
     /// The time of the next retransmission.
     deadline: Duration,
@@ -72,6 +79,7 @@ struct Connection {
     /// The route by which the client's latest packet has arrived.
     client: Route,
     nonce: u64,
+    /// The size limit of packets: the lower of the client's and the member's.
     bytes_max: usize,
     last_received: Duration,
     /// `None` until the client has sent the token back. A forged source address therefore receives
@@ -118,6 +126,8 @@ impl Channels {
                     Channel::new(token, connection.bytes_max, silence)
                 });
                 channel.receive(ack, segment, now);
+                // The application may have passed a new callback, for example after a reconnect of
+                // its own.
                 connection.client = from;
                 self.active.insert(token);
             }
@@ -178,6 +188,7 @@ impl Channels {
         for token in Vec::from_iter(tokens.copied()) {
             if began.elapsed() >= work_max {
                 self.first_unserved = token;
+                // The remaining connections need the next turn at once.
                 self.deadline = now;
                 return true;
             }
@@ -202,6 +213,7 @@ impl Channels {
     fn transmit_to(&mut self, token: u64, now: Duration) -> bool {
         let connection = self.connections.get_mut(&token).expect("it is active while open");
         let Connection { client, channel: Some(channel), backlog, .. } = connection else {
+            // The client has not sent the token back, so it gets nothing.
             self.active.remove(&token);
             return false;
         };
@@ -226,7 +238,7 @@ impl Channels {
 
     /// Sends the last responses once, and closes all connections, because the node has stopped.
     pub(super) fn end(&mut self, transport: &mut dyn Transport) {
-        // No retransmission is due at time zero.
+        // No retransmission is due at time zero, so only new packets are queued, without a budget.
         self.queue_packets(Duration::ZERO, Duration::MAX);
         while let Some((&token, _)) = self.connections.first_key_value() {
             self.close(token);
@@ -258,11 +270,13 @@ impl Channels {
             let stalest = own.min_by_key(|token| self.connections[token].last_received);
             self.close(stalest.expect("the client has connections"));
         }
+        // Without a response, the client's dial times out, and it tries another member.
         if self.connections.len() >= CONNECTIONS_MAX {
             return;
         }
 
         let token = self.next_token;
+        debug_assert!(!self.connections.contains_key(&token), "token {token} is reused");
         self.next_token = token.wrapping_add(1);
         self.send(client.clone(), &Packet::Accept { nonce, bytes_max, token });
         let backlog = Backlog::default();
@@ -284,6 +298,7 @@ impl Channels {
         let connection = self.connections.remove(&token)?;
         self.tokens.remove(&(connection.client.name(), connection.nonce));
         self.active.remove(&token);
+        // The node has never heard of a connection whose token has not come back.
         if connection.channel.is_some() {
             self.events.push((token, ConnectionEvent::Disconnected));
         }
@@ -355,10 +370,12 @@ fn new_queue() -> Arc<RemoteQueue> {
     Arc::new(RemoteQueue::new(u64::MAX, || {}))
 }
 
+/// The most connections in all, and from one address or id.
 const CONNECTIONS_MAX: usize = 16_384;
 const CONNECTIONS_PER_CLIENT_MAX: usize = 8;
 /// The size up to which queued responses are batched into one frame.
 const FRAME_BYTES: usize = 16 << 10;
+/// The interval between the checks for dead connections, which visit all of them.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

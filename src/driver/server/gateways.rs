@@ -5,6 +5,11 @@
 //! gets all changes of the tree. While the node is crowded, requests wait here instead of being
 //! refused, and the clients take turns.
 //!
+//! The node is *crowded* while half of its capacity for pending requests is in use. Even then, it
+//! has a *reserve* for the small requests of clients that have nothing in flight. In a
+//! [`ConnectionId`], `queue` is the id of the gateway, and `number` is the gateway's number for its
+//! client. The gateway gets each response as a `GatewayEvent::Guest` with that number.
+//!
 //! Invariant: each request that expects a response gets exactly one, unless its gateway has ended.
 
 use std::{
@@ -41,11 +46,12 @@ use crate::{
 /// The open gateways of a member.
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
+    /// The gateways, by id.
     open: SmallMap<u64, OpenGateway>,
     /// The clients whose requests wait for capacity, in round-robin order.
-    queue: VecDeque<ConnectionId>,
-    /// The clients in `queue` whose last request in flight has just been answered. Their next
-    /// request may fit into the node's reserve.
+    waiting_clients: VecDeque<ConnectionId>,
+    /// The clients in `waiting_clients` whose last request in flight has just been answered. Their
+    /// next request may fit into the node's reserve.
     idle: Vec<ConnectionId>,
     /// The total load of the clients that have left.
     pub(super) closed_load: Load,
@@ -53,6 +59,7 @@ pub(super) struct Gateways {
 
 #[derive(Debug)]
 struct OpenGateway {
+    /// The state that is shared with the gateway, including the queue of its events.
     cell: Arc<GatewayCell>,
     /// A watch on the whole tree.
     watch: WatchId,
@@ -64,12 +71,14 @@ struct OpenGateway {
 /// A client of a gateway.
 #[derive(Debug, Default)]
 struct Client {
+    /// The client's session, while it is attached to this member.
     attachment: Option<Attachment>,
+    /// The IP address, for the report of the load.
     address: String,
     load: Load,
     /// Whether the client is waiting for its first attachment.
     is_opening: bool,
-    /// The last value of [`GatewayAnswer::Replaceable`].
+    /// Whether the client was last told that automatic recovery may replace this cluster.
     is_replaceable: bool,
     /// The attach request in flight, kept for retries.
     attaching: Option<Attaching>,
@@ -80,7 +89,7 @@ struct Client {
     held_refusals: VecDeque<(u64, GatewayAnswer)>,
     /// The requests that wait for capacity.
     waiting: VecDeque<GatewayRequest>,
-    /// Whether the client is in `Gateways::queue`. It is if any request waits.
+    /// Whether the client is in `Gateways::waiting_clients`. It is if any request waits.
     is_queued: bool,
 }
 
@@ -129,8 +138,8 @@ impl Gateways {
             }
         }
 
-        while !self.queue.is_empty() && !node.is_crowded() {
-            let Some(id) = self.queue.pop_front() else {
+        while !self.waiting_clients.is_empty() && !node.is_crowded() {
+            let Some(id) = self.waiting_clients.pop_front() else {
                 break;
             };
             let Some(client) = self.client(id) else {
@@ -139,7 +148,7 @@ impl Gateways {
             let next = client.waiting.pop_front();
             client.is_queued = !client.waiting.is_empty();
             if client.is_queued {
-                self.queue.push_back(id);
+                self.waiting_clients.push_back(id);
             }
             if let Some(request) = next {
                 submitted = true;
@@ -239,12 +248,14 @@ impl Gateways {
             client.answered += 1;
             client.deliver_held_refusals(id.number, &mut gateway.events);
             if client.answered == client.requested && !client.waiting.is_empty() {
+                // With nothing in flight, the client's next request may use the reserve.
                 self.idle.push(id);
             }
         }
     }
 
-    /// Tells a client if automatic recovery was turned on or off since its last renewal.
+    /// Tells a client if automatic recovery was turned on or off since its last renewal. While it
+    /// is on, the gateway must not let the client trust its session beyond the last renewal.
     fn announce_recovery(&mut self, id: ConnectionId, node: &Node) {
         let is_replaceable = node.is_replaceable();
         let Some(client) = self.client(id) else { return };
@@ -288,6 +299,7 @@ impl Gateways {
             }
         }
         for id in overflowed {
+            // The gateway's own queue is full, so there is no capacity of the inbox to name.
             self.end_gateway(id, Error::Full { max: 0 }, node, routes);
         }
     }
@@ -314,12 +326,15 @@ impl Gateways {
 
     /// Ends all gateways, because the node has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
-        self.queue.clear();
+        self.waiting_clients.clear();
         for (_, mut gateway) in mem::take(&mut self.open) {
-            gateway.end(gone.error(true));
+            // The requests of its clients may have been submitted, so their outcomes are unknown.
+            let were_submitted = true;
+            gateway.end(gone.error(were_submitted));
         }
     }
 
+    /// Returns the load of each connected client.
     pub(super) fn loads(&self) -> impl Iterator<Item = ClientLoad> {
         self.open.iter().flat_map(|(&queue, gateway)| {
             gateway.clients.iter().map(move |(&number, client)| ClientLoad {
@@ -334,7 +349,7 @@ impl Gateways {
     }
 
     /// Returns whether the client is still connected.
-    pub(super) fn has(&self, id: ConnectionId) -> bool {
+    pub(super) fn is_connected(&self, id: ConnectionId) -> bool {
         self.open.get(&id.queue).is_some_and(|gateway| gateway.clients.contains_key(&id.number))
     }
 
@@ -347,12 +362,16 @@ impl Gateways {
         if self.open.contains_key(&cell.id) {
             return true;
         }
+        // The gateway serves its clients' watches itself, so it needs all changes, whatever the
+        // ACLs.
         let kinds = vec![EventKind::Created, EventKind::DataChanged, EventKind::Deleted];
         let caller = Caller::Plain(Identities::superuser());
         let filter = Filter::Subtree(Path::root());
         match Endpoint::watch(node, Watch { caller, kinds, ..Watch::of(filter, u32::MAX) }) {
             Ok(watch) => {
                 let id = cell.id;
+                // The watch belongs to the whole gateway, so the numbers of the client and the
+                // request are not used.
                 routes.watch(watch, Watching::Connection(ConnectionId::gateway(id, 0), 0));
                 let clients = HashMap::default();
                 let events = Vec::new();
@@ -374,6 +393,7 @@ impl Gateways {
         request: GatewayRequest,
         node: &Node,
     ) -> Option<GatewayRequest> {
+        // Neither takes any capacity, and a keep-alive that waited could lose the session.
         if matches!(request, GatewayRequest::KeepAlive | GatewayRequest::Leave) {
             return Some(request);
         }
@@ -392,7 +412,7 @@ impl Gateways {
 
         if !client.is_queued {
             client.is_queued = true;
-            self.queue.push_back(id);
+            self.waiting_clients.push_back(id);
         }
         client.waiting.push_back(request);
         None
@@ -427,6 +447,7 @@ impl Gateways {
         }
 
         client.count(&request);
+        // Requests without a session get a fair share for each source, such as this connection.
         node.set_source(id.source());
         let submitted = client.submit(request, node, &mut routes.sessions);
         node.set_source(Source::Local);
@@ -434,8 +455,11 @@ impl Gateways {
         match submitted.map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
+                // Responses are in the order of the requests, so they need no request number.
                 routes.expect(ticket, write, Waiter::Connection(id, 0));
             }
+            // The client has no session here. That is a notice and not a response, so it is neither
+            // counted nor held back.
             Err(over @ GatewayAnswer::Over(_)) => {
                 gateway.events.push(GatewayEvent::Guest(id.number, over));
             }
@@ -505,8 +529,9 @@ impl Client {
             Some(session) => Flow::Session(session),
             None => Flow::Openings(id.source()),
         };
-        // The encoded command is larger than its paths and data.
-        self.answered == self.requested && node.has_reserve_for(flow, 4 * bytes + (1 << 10))
+        // The encoded command is larger than its paths and data, so this is a generous bound.
+        let encoded_bytes_max = 4 * bytes + (1 << 10);
+        self.answered == self.requested && node.has_reserve_for(flow, encoded_bytes_max)
     }
 
     /// Submits a request, or returns its immediate response.
@@ -551,7 +576,8 @@ impl Client {
         }
     }
 
-    /// Submits a request to attach `session`, and keeps it for retries.
+    /// Submits a request to attach `session`, and keeps it for retries. Each attachment of a
+    /// session needs a higher *epoch* than the last.
     fn attach(
         &mut self,
         session: SessionId,

@@ -1,4 +1,5 @@
-//! The report of the load of each client.
+//! The report of the *load* of each client: the counts of its reads, writes, bytes and events,
+//! which `quorate clients` shows.
 
 use std::{cmp::Reverse, mem};
 
@@ -14,7 +15,8 @@ use crate::{
 };
 
 impl Server {
-    /// Answers the remote clients that have asked for the load.
+    /// Answers the remote clients that have asked for the load. `own_name` is the name of this
+    /// process.
     pub(super) fn report_loads(
         &mut self,
         node: &Node,
@@ -38,6 +40,8 @@ impl Server {
         routes: &Routes,
         own_name: &Mutex<Option<String>>,
     ) -> ClientLoads {
+        // The node counts the requests of this process, and the dispatcher counts what they
+        // receive.
         let mut local = node.local_load();
         local += routes.local_load;
         let mut closed = self.remote.closed_load;
@@ -45,6 +49,7 @@ impl Server {
 
         let mut clients: Vec<_> = self.remote.loads().chain(self.gateways.loads()).collect();
         collections::sort_by_key(&mut clients, |client| {
+            // The connection breaks ties, so that the order does not depend on that of a hash map.
             (Reverse(client.load.messages()), client.connection)
         });
         clients.truncate(CLIENTS_MAX);
@@ -75,6 +80,7 @@ impl Load {
 fn summary(kind: ClientKind, load: Load) -> ClientLoad {
     ClientLoad {
         kind,
+        // The ids of a connection's queue and of the connection in it. This row has neither.
         connection: (0, 0),
         address: String::new(),
         name: None,

@@ -3,6 +3,9 @@
 //! Only a member serves clients, so this code works with the node itself. It shares the
 //! dispatcher's routing tables, because a session has one owner, whether a handle or a connection.
 //! The two protocols number writes differently: remote clients number their own.
+//!
+//! A *gateway* is an adapter for another protocol, such as the ZooKeeper listener. A *remote
+//! client* speaks this crate's own protocol, over TCP or over the host's transport.
 
 mod channels;
 mod gateways;
@@ -100,6 +103,8 @@ impl Server {
             if let Routed::Answer(number, Output::Session { result: Ok(attachment), .. }) = &routed
             {
                 let routes = &mut dispatcher.routes;
+                // An open that has repeated a secret may need a second commit before it is
+                // answered.
                 if self.remote.replace_opened(id, *number, attachment, node, routes) {
                     continue;
                 }
@@ -128,7 +133,8 @@ impl Server {
         self.gateways.pump(node, routes)
     }
 
-    /// Passes the queued messages to the gateways and the transport.
+    /// Passes the queued messages to the gateways and the transport. `own_name` is the name of this
+    /// process, for any report of the load.
     pub(super) fn hand_over(
         &mut self,
         node: &mut Node,
@@ -156,8 +162,8 @@ impl Server {
 
     fn is_connected(&self, id: ConnectionId) -> bool {
         match id.protocol {
-            Protocol::Gateway => self.gateways.has(id),
-            Protocol::Remote => self.remote.has(id),
+            Protocol::Gateway => self.gateways.is_connected(id),
+            Protocol::Remote => self.remote.is_connected(id),
         }
     }
 

@@ -1,4 +1,5 @@
-//! How a member identifies and replies to a client that uses the application's transport.
+//! The identification of a remote client that uses the application's transport (a *worker*), and
+//! the means to reply to it.
 
 use std::{fmt, sync::Arc};
 
@@ -6,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{driver::Transport, id::NodeId, node::Message};
 
-/// The application's name for a client.
+/// The application's name for a client. Unlike a [`Route`], it can be compared.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum ClientName {
     Id(NodeId),

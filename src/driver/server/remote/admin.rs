@@ -1,4 +1,8 @@
-//! Admin requests of remote clients, whose responses are sent in chunks on demand.
+//! Admin requests of remote clients: for the member's status, its *image* (a copy of the whole
+//! replicated state), the *load* of its clients, or a leadership transfer.
+//!
+//! A response is sent in chunks, each when the client asks for it. `number` is always the client's
+//! number for its request.
 
 use bytes::Bytes;
 
@@ -30,10 +34,10 @@ impl RemoteServer {
         let is_allowed = match what {
             AdminRequest::Status => true,
             AdminRequest::Loads => {
-                let view = node.view_of(&Caller::Plain(client.who.clone()));
+                let view = node.view_of(&Caller::Plain(client.identities.clone()));
                 view.is_ok_and(|view| view.allows(&Path::root(), Rights::ADMIN))
             }
-            AdminRequest::Image | AdminRequest::TransferLeader(_) => client.who.is_super(),
+            AdminRequest::Image | AdminRequest::TransferLeader(_) => client.identities.is_super(),
         };
         if !is_allowed {
             let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };
@@ -41,7 +45,8 @@ impl RemoteServer {
         }
 
         if what == AdminRequest::Loads {
-            // A client gets one report in a turn, however often it asks.
+            // The report includes the clients of gateways, so `Server` makes it after the turn's
+            // requests. A client gets one report in a turn, however often it asks.
             if let Some(earlier) = self.load_requests.insert(id, number) {
                 let why = "a later request for the load has replaced this one".to_owned();
                 self.send(id, earlier, ServerPayload::Refused(SubmitError::Refused { why }));

@@ -2,6 +2,10 @@
 //!
 //! The node tracks the claims of all clients in the same way. A client of release 0.5 asks for a
 //! watch instead, and gets the messages of a watch.
+//!
+//! A *claim* is the ephemeral znode by which a session holds a lock. The member tells the client of
+//! its removal before any later renewal, so that a renewal never extends a lost lock. `number` is
+//! always the client's number for the claim.
 
 use super::{RemoteClient, RemoteServer};
 use crate::{
@@ -19,6 +23,7 @@ use crate::{
 /// A claim that the node tracks for a client.
 #[derive(Debug)]
 pub(super) struct RemoteClaim {
+    /// The node's id for the claim. Claims and watches share their ids and their routes.
     pub(super) id: WatchId,
     /// Set if the client has asked for a watch, and so expects an event about this claim.
     watched: Option<Claim>,
@@ -54,6 +59,7 @@ impl RemoteServer {
             tracked.watched = Some(claim.clone());
         }
         if status == ClaimStatus::Detached {
+            // A watch has no epoch to name in the error.
             let error = SubmitError::NotAttached { session: claim.session, epoch: 0 };
             return self.send(id, number, ServerPayload::Refused(error));
         }
@@ -104,6 +110,7 @@ impl RemoteServer {
             zxid,
             kind: EventKind::Deleted,
             path: claim.path,
+            // The creation zxid is no longer known, and the client ignores it.
             czxid: claim.as_of,
             before: None,
             after: None,
@@ -132,6 +139,8 @@ impl RemoteClient {
         node: &mut Node,
         routes: &mut Routes,
     ) -> ClaimStatus {
+        // The client names its claims again, under the same numbers, whenever it attaches the
+        // session.
         self.forget_claim(number, node, routes);
         // No ACL applies, so a client must not ask about the znodes of other sessions.
         if !self.sessions.contains_key(&claim.session) {

@@ -3,6 +3,11 @@
 //! The transport (`tcp::remote_connections`) decodes the messages of remote clients and passes them
 //! to the run loop. [`RemoteServer`] submits them to the node in order, and returns the responses
 //! through a [`RemoteQueue`]. A connection can use only the sessions that it has attached.
+//!
+//! A connection is identified by a [`ConnectionId`]: the id of its transport's queue, and its
+//! number there. The parameter `number` is the client's own number for a request, a watch or a
+//! keep-alive, and is 0 in a message that answers none. The *initial content* of a watch is the
+//! znodes that it covers, which a client needs to keep a copy of them.
 
 mod admin;
 mod claims;
@@ -48,6 +53,7 @@ use crate::{
 /// The remote clients of a member, on all transports.
 #[derive(Debug, Default)]
 pub(super) struct RemoteServer {
+    /// The queue of each transport, by its id.
     remote_queues: SmallMap<u64, OpenQueue>,
     clients: HashMap<ConnectionId, RemoteClient, FixedState>,
     announcer: Announcer,
@@ -72,7 +78,10 @@ struct OpenQueue {
 /// The member's state for one connection.
 #[derive(Debug, Default)]
 struct RemoteClient {
-    who: Identities,
+    /// The identities against which ACLs are checked.
+    identities: Identities,
+    /// The address, the name that the client has announced, and the counts of its requests. These
+    /// are only for the report of the load.
     address: String,
     name: Option<String>,
     load: Load,
@@ -98,7 +107,9 @@ struct RemoteClient {
 /// A session that a client has attached.
 #[derive(Debug)]
 struct RemoteSession {
+    /// The epoch of the attachment. Requests with another one belong to an earlier attachment.
     epoch: u64,
+    /// The TTL that the client was told when it attached the session.
     ttl: Duration,
     /// The keep-alives that were submitted and are not confirmed yet.
     renewals: VecDeque<Renewal>,
@@ -111,7 +122,7 @@ struct Renewal {
     /// The lease that is renewed, or `None` for the session itself.
     lease: Option<LeaseId>,
     /// The time at which the node accepted the keep-alive.
-    asked: Duration,
+    accepted_at: Duration,
     /// The deadline that the keep-alive will guarantee.
     until: Duration,
 }
@@ -134,8 +145,8 @@ impl RemoteServer {
         for (connection, connection_event) in connection_events {
             let id = ConnectionId::remote(remote_queue.id, connection);
             match connection_event {
-                ConnectionEvent::Connected(who) => {
-                    self.clients.insert(id, RemoteClient { who, ..RemoteClient::default() });
+                ConnectionEvent::Connected(identities) => {
+                    self.clients.insert(id, RemoteClient { identities, ..RemoteClient::default() });
                     self.greet(id, node);
                 }
                 ConnectionEvent::Address(address) => {
@@ -143,13 +154,15 @@ impl RemoteServer {
                         client.address = address;
                     }
                 }
-                ConnectionEvent::Authenticated(who) => {
+                ConnectionEvent::Authenticated(identities) => {
                     if let Some(client) = self.clients.get_mut(&id) {
-                        client.who = who;
+                        client.identities = identities;
                     }
                 }
                 ConnectionEvent::Message(message) => {
                     let ClientMessage { number, what } = *message;
+                    // Requests without a session get a fair share for each source, such as this
+                    // connection.
                     node.set_source(id.source());
                     self.handle_request(id, number, what, node, routes);
                     node.set_source(Source::Local);
@@ -188,13 +201,15 @@ impl RemoteServer {
             client.load.count_routed(&routed);
         }
         match routed {
-            Routed::Answer(number, output) => self.answer(id, number, output),
+            Routed::Answer(number, output) => self.forward_response(id, number, output),
             Routed::Refused(number, error) => {
                 self.respond(id, number, ServerPayload::Refused(error))
             }
             Routed::Renewed { session, asked, ttl, .. } => {
+                // The renewal of a session names the time up to which it covers keep-alives. That
+                // of an additional lease names only its new deadline.
                 self.renewed(id, session, Some(ttl), |renewal| {
-                    renewal.lease.is_none() && renewal.asked <= asked
+                    renewal.lease.is_none() && renewal.accepted_at <= asked
                 });
             }
             Routed::LeaseRenewed { session, lease, until } => {
@@ -225,14 +240,14 @@ impl RemoteServer {
     }
 
     /// Converts the node's response to a message, and sends it.
-    fn answer(&mut self, id: ConnectionId, number: u64, output: Output) {
+    fn forward_response(&mut self, id: ConnectionId, number: u64, output: Output) {
         let payload = match output {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
             Output::Read { zxid, result: Ok(found), .. } => {
                 if let Some(client) = self.client(id) {
                     client.record_page(&found);
                 }
-                found_at(zxid, found)
+                read_result_payload(zxid, found)
             }
             Output::Read { zxid, result: Err(error), .. } => {
                 ServerPayload::Reply { zxid, result: Err(error) }
@@ -250,7 +265,7 @@ impl RemoteServer {
     }
 
     /// Returns whether a client is still connected.
-    pub(super) fn has(&self, id: ConnectionId) -> bool {
+    pub(super) fn is_connected(&self, id: ConnectionId) -> bool {
         self.clients.contains_key(&id)
     }
 
@@ -344,6 +359,7 @@ impl RemoteServer {
             },
             ClientPayload::Claim(claim) => self.track_claim(id, number, claim, node, routes),
             ClientPayload::More => {
+                // The number is that of an admin request or of a watch.
                 if !self.send_chunk(id, number) {
                     self.send_contents(id, number, node);
                 }
@@ -373,7 +389,7 @@ impl RemoteServer {
                 }
             }
             ClientPayload::Shorten { session, epoch, ttl } => {
-                if client.has(session, epoch) {
+                if client.has_attached(session, epoch) {
                     node.shorten_session(session, ttl);
                 }
             }
@@ -513,13 +529,14 @@ impl RemoteClient {
         request: Request,
         node: &mut Node,
     ) -> Result<Option<Ticket>, SubmitError> {
-        let identities = self.who.clone();
+        let identities = self.identities.clone();
         let request = match request {
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
             Request::OpenSession { secret, ttl, .. } => {
                 let request = Request::OpenSession { secret, ttl, identities };
-                // With no member to move to, a service that has closed its unused session could
-                // not delete anything.
+                // A member with a full disk refuses new sessions, so that clients move. If all
+                // disks are full it accepts them, because a service needs a session to delete
+                // anything.
                 let ticket = if node.others_have_room() {
                     Endpoint::submit(node, request)?
                 } else {
@@ -532,7 +549,7 @@ impl RemoteClient {
                 Request::Attach { session, secret, epoch, identities }
             }
             Request::SessionTxn { seq, .. } | Request::CloseSession { seq }
-                if !self.has(seq.session, seq.epoch) =>
+                if !self.has_attached(seq.session, seq.epoch) =>
             {
                 return Err(not_attached(seq.session, seq.epoch));
             }
@@ -543,7 +560,9 @@ impl RemoteClient {
             Request::KeepLeaseAlive { session, epoch, lease } => {
                 return self.keep_alive(number, (session, epoch), Some(lease), request, node);
             }
-            request if self.who.is_super() => request,
+            // The remaining requests change the cluster, which only a superuser may do.
+            // `record_submission` turns the refusal into a permission error.
+            request if self.identities.is_super() => request,
             _ => return Err(SubmitError::Refused { why: String::new() }),
         };
         Endpoint::submit(node, request).map(Some)
@@ -577,9 +596,9 @@ impl RemoteClient {
         if attached.renewals.len() >= RENEWALS_MAX {
             attached.prune_renewals(lease, node);
         }
-        let asked = node.now();
-        let until = node.earliest_end(asked, ttl);
-        attached.renewals.push_back(Renewal { number, lease, asked, until });
+        let accepted_at = node.now();
+        let until = node.earliest_end(accepted_at, ttl);
+        attached.renewals.push_back(Renewal { number, lease, accepted_at, until });
         Ok(None)
     }
 
@@ -590,20 +609,21 @@ impl RemoteClient {
             return;
         }
         let is_new = self.scanned.insert(*zxid);
+        // The node keeps no more snapshots than this, so the oldest is likely to be gone.
         if is_new && self.scanned.len() > SNAPSHOTS_MAX {
             self.scanned.pop_first();
         }
     }
 
     /// Returns whether the client has attached `session` with this epoch.
-    fn has(&self, session: SessionId, epoch: u64) -> bool {
+    fn has_attached(&self, session: SessionId, epoch: u64) -> bool {
         self.sessions.get(&session).is_some_and(|attached| attached.epoch == epoch)
     }
 
     /// Restricts `caller` to the client's own identities and sessions.
     fn caller(&self, caller: &Caller) -> Result<Caller, SubmitError> {
         match caller {
-            Caller::Plain(_) => Ok(Caller::Plain(self.who.clone())),
+            Caller::Plain(_) => Ok(Caller::Plain(self.identities.clone())),
             Caller::Session(session) if self.sessions.contains_key(session) => Ok(caller.clone()),
             Caller::Session(session) => Err(not_attached(*session, 0)),
         }
@@ -628,7 +648,7 @@ impl RemoteSession {
 }
 
 /// Encodes a read result, as a `Reply` if it is also a possible outcome of an operation.
-fn found_at(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
+fn read_result_payload(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
     let outcome = match found {
         ReadOutcome::Node { data, stat } => Outcome::Node { data, stat },
         ReadOutcome::Exists(stat) => Outcome::Exists(stat),
@@ -644,7 +664,8 @@ fn not_attached(session: SessionId, epoch: u64) -> SubmitError {
 }
 
 /// The number of a session's uncommitted keep-alives from which those of ended leases are
-/// forgotten, and each lease keeps only its newest `LEASE_RENEWALS_MAX`.
+/// forgotten, and each lease keeps only its newest `LEASE_RENEWALS_MAX`. Keep-alives pile up while
+/// there is no quorum.
 const RENEWALS_MAX: usize = 64;
 const LEASE_RENEWALS_MAX: usize = 8;
 /// The size limits of one chunk of initial content.

@@ -1,5 +1,10 @@
 //! Requests to open a session that another client may still use (docs/design/sessions.md,
 //! "A repeated secret").
+//!
+//! An open with the secret of an existing session is taken for a retry, and returns that session.
+//! If two clients shared its attachment, they would use the same sequence numbers. The member then
+//! first attaches the session for a new *holder*, with a higher epoch that ends the earlier
+//! attachment.
 
 use super::RemoteServer;
 use crate::{
@@ -25,12 +30,14 @@ impl RemoteServer {
         routes: &mut Routes,
     ) -> bool {
         let Some(client) = self.client(id) else { return false };
+        // Only an open has an entry, and not an attach.
         let Some(&secret) = client.openings.get(&number) else { return false };
         let Some(epoch) = node.assign_opened(attachment, OpenerKind::Remote) else { return false };
+        // The response to the attach below has the same number, and must not be replaced again.
         client.openings.remove(&number);
 
         let session = attachment.session;
-        let identities = client.who.clone();
+        let identities = client.identities.clone();
         match node.submit(Request::Attach { session, secret, epoch, identities }) {
             Ok(ticket) => routes.expect(ticket, None, Waiter::Connection(id, number)),
             Err(error) => self.respond(id, number, ServerPayload::Refused(error)),

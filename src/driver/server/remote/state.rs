@@ -1,4 +1,7 @@
 //! The state that a member reports to its clients: when they connect, and when it changes.
+//!
+//! A client stays only with a member whose state has a leader and no refusal. Sending any other
+//! state therefore makes it move to another member.
 
 use std::{mem, time::Duration};
 
@@ -14,8 +17,8 @@ use crate::{
 /// The record of which states were sent to the clients, and when.
 #[derive(Debug, Default)]
 pub(super) struct Announcer {
-    /// The last time at which there was a leader, or at which clients were notified of its absence.
-    led_at: Duration,
+    /// The last time at which the member could serve clients, or told them that it cannot.
+    served_or_announced_at: Duration,
     /// Whether the clients have been told that this member has lost its quorum.
     has_announced_isolation: bool,
     /// Whether all watches have been asked for their positions, because this member is stopping.
@@ -32,6 +35,7 @@ pub(super) struct Announcer {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct AddressList {
     addresses: Vec<String>,
+    /// The number of leading `addresses` that belong to voters.
     voters: usize,
 }
 
@@ -49,17 +53,19 @@ impl RemoteServer {
         let announcer = &mut self.announcer;
         let is_isolated = node.has_lost_quorum();
         let was_isolated = mem::replace(&mut announcer.has_announced_isolation, is_isolated);
-        let is_overdue = now.saturating_sub(announcer.led_at) >= LEADERLESS_MAX;
+        let is_overdue = now.saturating_sub(announcer.served_or_announced_at) >= LEADERLESS_MAX;
 
         if node.has_leader() && node.refusal().is_none() {
-            announcer.led_at = now;
+            announcer.served_or_announced_at = now;
             // Addresses are announced only with a leader. A state without one makes clients leave.
             if now >= announcer.next_refresh {
                 announcer.next_refresh = now.saturating_add(REFRESH_INTERVAL);
                 self.announce(node, Announce::IfAddressesChanged);
             }
         } else if is_overdue || (is_isolated && !was_isolated) {
-            announcer.led_at = now;
+            // A usual election ends before it is overdue, and clients gain nothing by moving. A
+            // leader that has lost its quorum is probably partitioned, so it tells them at once.
+            announcer.served_or_announced_at = now;
             self.announce(node, Announce::Always);
         }
     }
@@ -105,18 +111,21 @@ impl RemoteServer {
     pub(super) fn greet(&mut self, id: ConnectionId, node: &Node) {
         let Some(queue) = self.remote_queues.get_mut(&id.queue) else { return };
         let current = AddressList::new(&queue.remote_queue, node);
+        // If this is the only client, all of them have the current list.
         if self.clients.len() == 1 {
             queue.announced = Some(current.clone());
         } else if queue.announced.as_ref() != Some(&current) {
             // The clients now have different lists, so the next refresh goes to all of them.
             queue.announced = None;
         }
+        // A message that answers no request has the number 0.
         self.send(id, 0, self.state(current, node));
     }
 
     /// Sends the state to the clients. Each queue has its own list of addresses.
     fn announce(&mut self, node: &Node, when: Announce) {
         let mut clients: Vec<ConnectionId> = self.clients.keys().copied().collect();
+        // This groups the clients by queue, and makes the order independent of the hash map.
         collections::sort(&mut clients);
         for clients in clients.chunk_by(|one, next| one.queue == next.queue) {
             let Some(queue) = self.remote_queues.get_mut(&clients[0].queue) else {
@@ -133,6 +142,7 @@ impl RemoteServer {
         }
     }
 
+    /// Returns the message with the member's current state.
     fn state(&self, list: AddressList, node: &Node) -> ServerPayload {
         let refusal = if self.announcer.stopping_since.is_some() {
             Some("it is stopping".to_owned())
