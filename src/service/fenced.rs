@@ -1,5 +1,7 @@
 //! The writes of a [`Term`]. Each passes through `writer.rs`, like the same write of a service, and
 //! the write queue adds the term's fence to its transaction.
+//!
+//! The *fence* is a guard that fails once the znode of the term's claim is gone.
 
 use std::time::Duration;
 
@@ -18,9 +20,10 @@ use crate::{
 /// Fenced writes. Each is the call of [`Service`] with the same name, but is applied only if no
 /// other holder has taken over.
 ///
-/// A write is applied at most once, in order with the other writes of the service. It has no
-/// timeout: without a quorum it waits until the lease runs out, which takes at most the session's
-/// TTL. A job can still write while a [shutdown](Service::close) waits for it to end.
+/// Each [starts and is ordered](Service#when-a-call-starts) as that call is, and is applied at most
+/// once. A write has no timeout: without a quorum it waits until the lease runs out, which takes at
+/// most the session's TTL. A job can still write while a [shutdown](Service::close) waits for it to
+/// end.
 ///
 /// # Errors
 ///

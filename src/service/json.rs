@@ -1,4 +1,8 @@
 //! Typed values, stored as JSON. Each call wraps the call of the same name that takes bytes.
+//!
+//! A [`FollowedJson`] keeps the last value that decoded. Decoding is code of the application, and
+//! so must not run on the host. A task there only queues the raw values in [`Unread`], and the
+//! reader decodes them.
 
 use std::{collections::VecDeque, fmt, mem, sync::Arc, time::Duration};
 
@@ -38,7 +42,8 @@ impl Service {
         with_path(path, |path| with_json(&path, value, |data| self.put(&path, data)))
     }
 
-    /// Like [`get`](Self::get), for a value that is stored as JSON.
+    /// Like [`get`](Self::get), for a value that is stored as JSON. Unlike `get`, it
+    /// [starts at its first poll](Self#when-a-call-starts).
     ///
     /// # Errors
     ///
@@ -120,6 +125,7 @@ impl Service {
         self.follow_decoded(path, Some(fallback))
     }
 
+    /// Follows a value. Without a `fallback`, this fails if the first value does not decode.
     fn follow_decoded<T>(
         &self,
         path: impl AsRef<str>,
@@ -252,16 +258,19 @@ impl Registration {
 #[derive(Clone)]
 pub struct FollowedJson<T> {
     client: Client,
+    /// The raw value. It records what this handle has seen, for [`changed`](Self::changed).
     followed: Followed<Option<Bytes>>,
     path: Path,
     unread: Arc<Unread>,
     decoded: Arc<Mutex<Decoded<T>>>,
-    /// Records each new value, so that a good one is kept even if a bad one follows.
+    /// The task that records each new value, so that a good one is kept even if a bad one follows.
+    /// Dropping the last clone cancels it.
     _task: Arc<Mutex<Completion<()>>>,
 }
 
 /// The values that have arrived since the last read.
 struct Unread {
+    /// A clone for the task, whose waits must not mark a value as seen by the application.
     followed: Followed<Option<Bytes>>,
     state: Mutex<UnreadState>,
 }
@@ -362,12 +371,14 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     /// Decodes the unread values, from the newest back to a good one, and calls `read`.
     fn read<R>(&self, read: impl FnOnce(&Decoded<T>) -> R) -> R {
         let mut decoded = self.decoded.lock();
+        // The task may not have seen the newest value yet, and a reader must see its own writes.
         self.unread.record();
         let values = mem::take(&mut self.unread.state.lock().values);
 
-        for (age, data) in values.into_iter().rev().enumerate() {
+        for (index, data) in values.into_iter().rev().enumerate() {
             let result = decode_optional(&self.path, data);
-            if age == 0 {
+            // Only the newest value decides whether there is an error.
+            if index == 0 {
                 decoded.error = result.as_ref().err().cloned();
                 if let Some(error) = &decoded.error {
                     warn_of_decode_error(&self.client, error);

@@ -26,7 +26,8 @@
 //! The [manual](crate::manual::recipes) has a table of all recipes.
 //!
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
-//! [`Completion`].
+//! [`Completion`]. A table shows [when each call starts](Service#when-a-call-starts), and whether
+//! dropping its result cancels it.
 
 // Rustdoc lists the methods of `Service` in the order of these modules, and this file's last.
 // The blank lines keep rustfmt from sorting them.
@@ -87,7 +88,10 @@ use crate::{
 };
 
 pub use candidate::Candidate;
-pub use failure::{FailureCause, FailureCause as PartitionFailureCause, FailurePolicy, JobFailure};
+// An earlier name, which released programs may use.
+#[doc(hidden)]
+pub use failure::FailureCause as PartitionFailureCause;
+pub use failure::{FailureCause, FailurePolicy, JobFailure};
 pub use followed::Followed;
 pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
@@ -156,6 +160,46 @@ pub use crate::recipes::{Layout, State};
 /// | [creating a service](#creating-a-service) | [`new`](Self::new), [`with_ttl`](Self::with_ttl) |
 /// | [startup, shutdown](#startup-and-shutdown) | [`ready`](Self::ready), [`close`](Self::close) |
 ///
+/// # When a call starts
+///
+/// A [`Completion`] is the result of work that the call has already started. An [`Operation`] or a
+/// [`WhileHeld`] does nothing until it is first polled, which `.await` and `.wait()` do.
+///
+/// | calls | result | starts | dropping the result |
+/// |---|---|---|---|
+/// | `put`, `create`, `delete`, `txn` | `Completion` | at the call, in order | does not stop it |
+/// | `delete_tree` | `Completion` | at the call, in order | does not stop it |
+/// | `delete_in_steps` | `Completion` | at the call, in order | cancels its later steps |
+/// | `get`, `list`, `scan` | `Completion` | after the earlier writes | cancels it |
+/// | `follow`, `living`, `ready` | `Completion` | at the call | cancels it |
+/// | `register`, `join_election` | `Completion` | at the call | cancels it, and deletes its znode |
+/// | `grant_lease` | `Completion` | at the call | cancels it; a granted lease expires |
+/// | `Registration::update` and `remove` | `Completion` | at the call | does not stop it |
+/// | `close`, `HeldLock::release`, `resign` | `Completion` | at the call | does not stop it |
+/// | `update`, `Counter::add`, `get_json` | `Operation` | at the first poll | cancels it |
+/// | `Lock::acquire`, `barrier`, `Ids::next` | `Operation` | at the first poll | cancels it |
+/// | `schedule`, `partitions` | `Operation` | at the first poll | cancels it, and its jobs |
+/// | `lead`, `with_lock`, `Lock::run` | `WhileHeld` | at the first poll | cancels it, and its job |
+///
+/// A variant with the same kind of result, such as `put_json`, `follow_tree` or [`Term::put`],
+/// behaves like its row. Every other `Operation` also starts at its first poll, except that the
+/// time of [`sleep`](Self::sleep) counts from the call. A cancelled call releases its locks, but a
+/// write that it has already queued may still be applied.
+///
+/// *In order* means that the writes of a service, its clones and its terms are applied in the order
+/// of the calls, even if you await none of them. If a deletion takes several steps, that holds for
+/// the first. **An `Operation` has no place in that order until it writes**, so await it before you
+/// make a write that must follow it:
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// let update = service.update("/x", |_old| "updated"); // has not started
+/// let put = service.put("/x", "reset"); // is queued now
+/// update.await?; // is applied after the put
+/// put.await
+/// # }
+/// ```
+///
 /// # Paths
 ///
 /// Paths are strings or [`Path`]s. An invalid path is an error of the call, and missing parents are
@@ -172,7 +216,9 @@ pub use crate::recipes::{Layout, State};
 /// exist.
 #[derive(Clone)]
 pub struct Service {
+    /// The state that all clones share. The other fields can differ between clones.
     inner: Arc<Inner>,
+    /// The znode names that locks, semaphores and elections use.
     layout: Layout,
     failure_policy: Option<Arc<FailurePolicy>>,
 }
@@ -299,6 +345,8 @@ impl Service {
         self.client().run_cancellable(async move {
             loop {
                 let attempt = async {
+                    // The session may have been opened before a loss of the quorum, so a read
+                    // checks that too.
                     service.session().await?;
                     service.client.exists(&Path::root(), Consistency::Linearizable).await
                 };
@@ -360,13 +408,14 @@ impl Service {
         &self.inner.client
     }
 
-    /// Returns the supervisor that restarts the failed jobs of a call, or `None` if this handle has
-    /// no failure policy.
+    /// Returns the supervisor that restarts the failed jobs of the call at `path`, or `None` if
+    /// this handle has no failure policy. `recipe` is the label of its metrics.
     fn supervisor(&self, recipe: &'static str, path: &Path) -> Option<Supervisor> {
         let policy = FailurePolicy::clone(self.failure_policy.as_ref()?);
         Some(Supervisor::new(policy, self, recipe, path))
     }
 
+    /// Returns the implementation of the writes, which a service shares with [`Term`].
     fn writer(&self) -> Writer {
         Writer::Service(Arc::clone(&self.inner))
     }
@@ -390,5 +439,5 @@ fn with_path<T>(path: impl AsRef<str>, call: impl FnOnce(Path) -> Completion<T>)
     }
 }
 
-/// The delay before a failed request is retried.
+/// The delay before a request is repeated after a transient error that names no delay of its own.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

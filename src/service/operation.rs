@@ -14,7 +14,8 @@ use crate::client::{Client, Error};
 /// A call that runs on the task that awaits it, or on the thread that [waits](Self::wait) for it.
 ///
 /// Unlike a [`Completion`](crate::client::Completion), it does nothing until then, and dropping it
-/// cancels it. A write that it has already submitted may still be applied.
+/// cancels it. A write that it has already queued may still be applied. See
+/// [When a call starts](super::Service#when-a-call-starts).
 ///
 /// ```no_run
 /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -23,6 +24,9 @@ use crate::client::{Client, Error};
 /// ```
 #[must_use = "it does nothing until it is awaited, spawned or waited for"]
 pub struct Operation<'a, T> {
+    /// This and the last field mark the thread while the fields between them are dropped. The
+    /// future may own the member, whose destructor must then not wait for this call
+    /// (`dropping.rs`).
     _drop_start: DropStart,
     client: Client,
     /// `None` once it has completed.
@@ -64,6 +68,7 @@ impl<T> Future for Operation<'_, T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(future) = &mut self.future else { return Poll::Ready(Err(Error::Taken)) };
         let result = ready!(future.as_mut().poll(cx));
+        // A future must not be polled after its completion. A further poll gets `Error::Taken`.
         self.future = None;
         Poll::Ready(result)
     }

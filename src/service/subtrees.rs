@@ -20,7 +20,8 @@ impl Service {
         self.list_at(path.as_ref())
     }
 
-    /// Is not generic, so that it is not compiled again in the application's crate.
+    /// The body of [`list`](Self::list). It is not generic, so that it is not compiled again in the
+    /// application's crate.
     fn list_at(&self, path: &str) -> Completion<Vec<String>> {
         with_path(path, |path| {
             let scan = self.scan(List::of(path));
@@ -63,7 +64,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails as [`put`](Self::put) does. Steps require the rules of release 0.4.
+    /// Fails as [`put`](Self::put) does.
     #[doc(alias("deleteall", "rmr", "delete_recursive"))]
     pub fn delete_tree(&self, path: impl AsRef<str>) -> Completion<Deletion> {
         self.writer().delete_tree(path.as_ref())
@@ -77,7 +78,8 @@ impl Service {
     /// The first step is ordered as [`put`](Self::put) is. Later calls can come between the steps,
     /// so wait for the result before you use the range again. In a job, use
     /// [`Term::delete_in_steps`](super::Term::delete_in_steps): a step of this call can still be
-    /// applied after another instance has taken over.
+    /// applied after another instance has taken over. Dropping the result cancels the steps that
+    /// have not been queued.
     ///
     /// # Errors
     ///

@@ -20,9 +20,13 @@ impl Service {
     /// The value stays until it is deleted, even if a lock created the znode as its parent. An
     /// existing ephemeral or TTL znode keeps its lifetime.
     ///
-    /// The writes of a service, its clones and its [`Term`](super::Term)s are applied in the order
-    /// of the calls, at most once each. Dropping the result does not cancel the write, and a failed
-    /// write does not affect later ones. Waits for at most the request timeout.
+    /// This call queues the write. The queued writes of a service, its clones and its
+    /// [`Term`](super::Term)s are applied in order, at most once each. Dropping the result does not
+    /// cancel the write, and a failed write does not affect later ones. Waits for at most the
+    /// request timeout.
+    ///
+    /// [`update`](Self::update) and the other calls that return an [`Operation`](super::Operation)
+    /// start later, and a drop cancels them: see [When a call starts](Self#when-a-call-starts).
     ///
     /// # Errors
     ///
@@ -88,7 +92,8 @@ impl Service {
         self.get_at(path.as_ref())
     }
 
-    /// Is not generic, so that it is not compiled again in the application's crate.
+    /// The body of [`get`](Self::get). It is not generic, so that it is not compiled again in the
+    /// application's crate.
     fn get_at(&self, path: &str) -> Completion<Option<Bytes>> {
         with_path(path, |path| {
             let read = self.inner.read(path);
@@ -145,10 +150,13 @@ impl Inner {
     }
 
     /// Makes a read after the earlier writes of this service. One timeout covers both.
+    ///
+    /// The read has no session, so the cluster would not order it behind those writes.
     pub(super) fn after_flush<T: Send, R: FnOnce(&Client) -> Completion<T> + Send>(
         &self,
         read: R,
     ) -> impl Future<Output = Result<T, Error>> + Send + use<T, R> {
+        // This is outside the future, so that the read waits only for the writes before this call.
         let flushed = self.flush();
         let client = self.client.clone();
         async move {
