@@ -3,6 +3,9 @@
 //!
 //! A [`Candidate`] only reads state that its [`Campaign`] publishes. The campaign runs on the host
 //! and makes the same [`Call`] as `Service::lead`, so both wait, retry and release in the same way.
+//!
+//! A *term* is one uninterrupted period of leadership. *Notice* asks a leader to stop, at a
+//! shutdown or when the instance is *unfit*: drained by an operator, or unable to write.
 
 use std::{fmt, mem, sync::Arc};
 
@@ -92,9 +95,10 @@ impl Candidate {
     /// Starts to campaign. The result completes once it is known whether this instance leads.
     pub(super) fn join(mut request: ClaimRequest, path: Path) -> Completion<Self> {
         let client = request.service.client().clone();
-        let is_unfit = request.service.inner.fitness.lost(&path);
-        let is_queued = Latch::new();
-        request.on_blocked = Some(is_queued.clone());
+        let becomes_unfit = request.service.inner.fitness.lost(&path);
+        // The request sets this latch when it finds another candidate ahead of it.
+        let queued_behind_other = Latch::new();
+        request.on_blocked = Some(queued_behind_other.clone());
 
         let shared = Arc::new(Shared {
             path,
@@ -106,10 +110,11 @@ impl Candidate {
         client.spawn(Campaign { shared: Arc::clone(&shared), call }.run());
 
         let candidate = Self(Arc::new(Owner { shared, client: client.clone() }));
+        // The task owns the only handle, so dropping the completion resigns.
         client.run_cancellable(async move {
             // The outcome is known once this instance leads, waits behind another candidate, or
             // stays out because it is drained or cannot write.
-            let does_not_lead = or(is_queued.wait(), is_unfit).map(Ok);
+            let does_not_lead = or(queued_behind_other.wait(), becomes_unfit).map(Ok);
             let leads = candidate.elected().map(|elected| elected.map(drop));
             or(leads, does_not_lead).await?;
             Ok(candidate)
@@ -199,7 +204,8 @@ impl Drop for Owner {
 }
 
 impl Shared {
-    /// Returns the term if this instance leads, or the error that has ended the campaign.
+    /// Returns the term if this instance leads, the error if the campaign has ended, and `None`
+    /// while it waits.
     fn leadership(&self) -> Option<Result<Term, Error>> {
         // Looking at a term can call wakers, which must not happen under the lock.
         let state = self.state.lock().clone();
@@ -262,7 +268,8 @@ impl Campaign {
         self.shared.released.set(check_released(released));
     }
 
-    /// Waits for the leadership, and keeps it until it gets notice, is lost or is resigned.
+    /// Waits for the leadership, and keeps it until it gets notice, is lost or is resigned. Fails
+    /// with an error that must end the campaign.
     async fn serve_term(&mut self) -> Result<(), Error> {
         let Ok(acquired) = self.call.acquire().until(self.shared.ended()).await else {
             return Ok(());
@@ -277,6 +284,8 @@ impl Campaign {
             term.stopping().await;
         }
 
+        // `run` waits for this release through the service's record, and passes its result to
+        // `resign`.
         job.track_release();
         // The job has no output, so only its failure can end the call.
         self.call.end::<()>(job, None)?;

@@ -1,9 +1,12 @@
-//! Follows the markers, the znodes with which `quorate drain` asks this instance to give up its
+//! Follows the *markers*, the znodes with which `quorate drain` asks this instance to give up its
 //! jobs (docs/design/operating.md, "The authority for a drain").
 //!
-//! A job has several possible markers, one for each [`DrainScope`]. It is drained while at least
-//! one exists that only clients with access to the job can have created. `fitness.rs` acts on the
-//! result.
+//! A job, which is identified by its path, has one possible marker for each [`DrainScope`]. A
+//! marker has *authority* over the job if every client that can have created it may also change the
+//! job. Without that check, one tenant could stop the jobs of another. The job is drained while a
+//! marker with authority exists. `fitness.rs` acts on the result.
+//!
+//! A *follower* here is a `Followed`, the local copy of one marker.
 
 use std::{
     convert::Infallible,
@@ -18,7 +21,7 @@ use slog::{info, warn};
 
 use super::{
     Followed,
-    hidden::{REST_INTERVAL, Subject, check, is_denied, recheck},
+    hidden::{CheckedZnode, REST_INTERVAL, check, is_denied, recheck},
     name,
     operating::{DrainScope, acl_in_force, drain_markers},
     registry::{Registered, Registry},
@@ -33,6 +36,7 @@ use crate::{
 /// The markers that the jobs of one service follow. Jobs share those of their common ancestors.
 #[derive(Default)]
 pub(super) struct Markers {
+    /// One follower for each path of a marker.
     followed: Registry<Followed<Option<Bytes>>>,
     /// Whether the log already says that an ACL hides a marker.
     has_warned_of_access: AtomicBool,
@@ -87,6 +91,7 @@ impl Markers {
                 // The followers end only when the member stops, which the job then finds out.
                 let Err(_stopped) = drain.track(self.open(client, job, &name)).await;
                 (drain.report)(false);
+                // New followers would end at once too, so the loop must not go on.
                 pending::<()>().await;
             };
             // The paths of the markers contain the name, so a new name needs new followers.
@@ -99,23 +104,25 @@ impl Markers {
         }
     }
 
-    /// Warns once if an ACL hides a marker, and never completes. Each check covers only the job
-    /// that `next_job` returns, which keeps the cost independent of their number.
+    /// Warns once if an ACL hides a marker, which a follower would take for an absent one. Never
+    /// completes. Each check covers only the job that `next_job` returns, which keeps the cost
+    /// independent of the number of jobs.
     pub(super) async fn check_access(
         &self,
         client: &Client,
         mut next_job: impl FnMut() -> Option<Path>,
     ) {
-        let mut subjects = || {
+        let mut znodes_to_check = || {
             if self.has_warned_of_access.load(Ordering::Relaxed) {
                 return Vec::new();
             }
             let Some(job) = next_job() else { return Vec::new() };
-            // A marker that a plain write creates inherits the ACL of this parent.
+            // A marker that a plain write creates inherits the ACL of this parent, so a denial here
+            // predicts a hidden marker.
             let mut paths = vec![drain_markers()];
             paths.extend(locations(&job, &name::of(client)).map(|(_, path)| path));
-            // The check of a marker's authority already finds a hidden deletion.
-            paths.into_iter().map(|path| Subject { path, shown_by: None }).collect()
+            // No follower needs a reload, because `read_authority` already finds a hidden deletion.
+            paths.into_iter().map(|path| CheckedZnode { path, shown_by: None }).collect()
         };
         let on_denied = |error: &Error| {
             if !self.has_warned_of_access.swap(true, Ordering::Relaxed) {
@@ -123,8 +130,8 @@ impl Markers {
                     drain may not move its jobs: give it the permission to read"; "why" => %error);
             }
         };
-        check(client, subjects(), &on_denied).await;
-        recheck(client, REST_INTERVAL, subjects, on_denied).await
+        check(client, znodes_to_check(), &on_denied).await;
+        recheck(client, REST_INTERVAL, znodes_to_check, on_denied).await
     }
 
     /// Starts to follow all possible markers of `job` for the instance called `name`.
@@ -172,10 +179,12 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
         let mut draining_marker = None;
         for marker in markers {
             if marker.value.get().is_none() {
+                // A marker that is created again gets a new warning.
                 marker.has_warned = false;
                 continue;
             }
-            // No event reports a change of the ACLs on which the authority depends.
+            // No event reports a change of the ACLs on which the authority depends. A shorter delay
+            // from a failed check stays.
             recheck_delay = recheck_delay.or(Some(RECHECK_INTERVAL));
             match self.drains_job(marker).await {
                 Ok(true) => draining_marker = Some(marker.path.clone()),
@@ -204,6 +213,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
             Ok(Authority::Insufficient) => {
                 "a client that may not change the job can have created it".to_owned()
             }
+            // An authority that cannot be checked does not count.
             Err(error) if is_denied(&error) => error.to_string(),
             Err(error) => return Err(error),
         };
@@ -218,6 +228,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
 
     /// Compares the ACL that protects `marker` with the ACL of the job.
     async fn read_authority(&self, marker: &Marker) -> Result<Authority, Error> {
+        // Both reads start now, so that they overlap with the one below.
         let job_read = acl_in_force(self.client, self.job);
         let scope_read = marker.scope.znode().map(|path| acl_in_force(self.client, path));
         // A follower keeps its last value if the marker is hidden and then deleted.

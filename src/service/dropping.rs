@@ -4,6 +4,9 @@
 //! jobs. A type that holds code of the application therefore has a [`DropStart`] as its first field
 //! and a [`DropEnd`] as its last. A `Drop` of the type itself would run before its fields are
 //! dropped, and would restrict what its closure may borrow.
+//!
+//! A *call* here is an `Operation` or a `WhileHeld`. A shutdown that begins on a marked thread
+//! assumes that all async jobs need this thread, and gives up on those that no other thread polls.
 
 use std::cell::Cell;
 

@@ -3,6 +3,9 @@
 //! A term records the [`Failure`] of its job. Without a [`FailurePolicy`], the call then ends with
 //! it. With one, the call passes it to a [`Supervisor`], which reports it as a [`JobFailure`] and
 //! chooses the delay of the restart.
+//!
+//! A *term* is one period in which a job may work. An *attempt* is one run for a due time of a
+//! schedule.
 
 use std::{
     any::Any,
@@ -97,7 +100,9 @@ pub enum FailureCause {
 /// The reason why a term has ended with a failure.
 pub(super) enum Failure {
     Panic(Payload),
+    /// The job has called `Term::fail` with this message.
     Error(String),
+    /// A scheduled run has exceeded the timeout of its policy.
     Timeout,
 }
 
@@ -111,6 +116,7 @@ pub(super) struct Supervisor {
     path: Path,
     meter: Meter,
     logger: Logger,
+    /// The service in which failures are published for `quorate jobs`. The call keeps it alive.
     service: Weak<Inner>,
 }
 
@@ -156,6 +162,7 @@ impl FailurePolicy {
     /// let patient = FailurePolicy::restart(|why| eprintln!("{why}")).delays(minute, 30 * minute);
     /// ```
     pub fn delays(self, first: Duration, longest: Duration) -> Self {
+        // A delay of zero would stay zero when it is doubled, and a failing job would spin.
         let first_delay = first.max(Duration::from_millis(1));
         Self { first_delay, longest_delay: longest.max(first_delay), ..self }
     }
@@ -287,6 +294,7 @@ impl Failure {
 }
 
 impl Supervisor {
+    /// Creates the supervisor of the call at `path`. `recipe` is the label of its metrics.
     pub(super) fn new(
         policy: FailurePolicy,
         service: &Service,
@@ -309,7 +317,7 @@ impl Supervisor {
         streak: &mut Streak,
         ran_for: Duration,
     ) -> Duration {
-        streak.0 = if ran_for >= RECOVERY { 1 } else { streak.0.saturating_add(1) };
+        streak.0 = if ran_for >= STABLE_AFTER { 1 } else { streak.0.saturating_add(1) };
         let delay = self.policy.delay(streak.0);
         self.report(subject, cause, streak.0, delay);
         delay
@@ -346,12 +354,13 @@ impl Supervisor {
         let path = self.path.clone();
         let failure = JobFailure { path, partition, due, cause, failures, delay };
         slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
+        // A panic in the application's callback must not end the call.
         guarded(|| (self.policy.report)(&failure));
     }
 }
 
 /// Returns the default delay after this many consecutive failures.
-pub(super) fn delay(failures: u32) -> Duration {
+pub(super) fn default_delay(failures: u32) -> Duration {
     doubled(DELAY_MIN, failures).min(DELAY_MAX)
 }
 
@@ -362,6 +371,7 @@ fn doubled(first: Duration, failures: u32) -> Duration {
 
 /// Describes a panic by its message.
 pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
+    // `panic!` gives a `&str` for a literal, and a `String` for a formatted message.
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     FailureCause::Panicked { message: text.unwrap_or("a value that is not a string").to_owned() }
@@ -375,5 +385,5 @@ const GIVEN_UP: Metric =
 /// The default range of the delay before a restart.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(30);
-/// A job that has run for this long counts as recovered.
-pub(super) const RECOVERY: Duration = Duration::from_secs(60);
+/// A job that has run for this long counts as healthy, so its next failure begins a new streak.
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(60);

@@ -9,6 +9,10 @@
 //!
 //! This file also has the [`monitor`], a task that runs while the service has jobs or waiting
 //! calls. It checks the member's status, and drives the reports and warnings about those jobs.
+//!
+//! A *marker* is the znode with which an operator drains this instance of a job
+//! (`drain_marker.rs`). A job is identified by its path. The *record* of the session is the znode
+//! in which the service describes its jobs to the operator (`reporter/`).
 
 use std::{
     collections::BTreeMap,
@@ -49,12 +53,13 @@ struct FitnessState {
     /// outlives its last [`JobFitness`] until the next check, so that the next term can use it.
     jobs: BTreeMap<Path, JobState>,
     /// Whether a write was refused for lack of space since the last check.
-    saw_full_disk: bool,
+    was_write_refused: bool,
     /// The number of [`Monitored`] handles.
-    users: usize,
-    /// Whether the monitor has been started. This is set before `monitor` is.
-    is_monitored: bool,
-    /// The task that runs [`monitor`]. It ends when it finds no users.
+    monitored_count: usize,
+    /// Whether the monitor has been started. This is set before `monitor` is, because the task is
+    /// spawned outside the lock.
+    is_monitor_started: bool,
+    /// The task that runs [`monitor`]. It ends when no [`Monitored`] handle is left.
     monitor: Option<Task>,
 }
 
@@ -84,7 +89,9 @@ enum MarkerState {
     Unfollowed,
     /// The first check has not finished. The job must not start yet, because it may be drained.
     Loading,
+    /// No marker drains the job.
     Absent,
+    /// A marker drains the job.
     Present,
 }
 
@@ -99,7 +106,7 @@ struct MarkerFollower {
 pub(super) struct Monitored(Arc<Inner>);
 
 /// The times at which the conditions that the monitor looks for began, or `None` for those that do
-/// not hold.
+/// not hold. Each must last for a while before it has an effect.
 #[derive(Default)]
 struct Symptoms {
     /// The member's disk is full, and the leader's is not.
@@ -114,9 +121,9 @@ impl Inner {
     /// Returns a handle that keeps the monitor running, and starts the monitor if necessary.
     pub(super) fn monitored(self: &Arc<Self>) -> Monitored {
         let mut state = self.fitness.0.state.lock();
-        state.users += 1;
-        if !state.is_monitored {
-            state.is_monitored = true;
+        state.monitored_count += 1;
+        if !state.is_monitor_started {
+            state.is_monitor_started = true;
             // Starting a task calls wakers, and so must not hold the lock.
             drop(state);
             let task = self.client.spawn_cancellable(or(
@@ -151,6 +158,7 @@ impl Monitored {
         let task = self.client.spawn_cancellable(async move {
             let MarkerFollower { fitness, job, client } = &follower;
             let following = fitness.markers.follow(client, job, |drained| follower.report(drained));
+            // The future never completes. Its task is cancelled when the job is no longer followed.
             match following.await {}
         });
         shared.state.lock().job_mut(job).follower = Some(task);
@@ -163,6 +171,8 @@ impl MarkerFollower {
     fn report(&self, is_drained: bool) {
         let mut state = self.fitness.state.lock();
         let Some(entry) = state.jobs.get_mut(&self.job) else { return };
+        // A follower that has just been cancelled must not leave a result that nothing would
+        // update.
         if entry.marker != MarkerState::Unfollowed {
             entry.marker = if is_drained { MarkerState::Present } else { MarkerState::Absent };
         }
@@ -202,8 +212,8 @@ impl FitnessState {
         }
     }
 
-    /// Stops following the markers of the jobs that have ended, or of all jobs. Returns the
-    /// followers, which must not be dropped under the lock.
+    /// Stops following the markers of the jobs that have ended, or of all jobs, and removes the
+    /// entries of the former. Returns the followers, which must not be dropped under the lock.
     fn unfollow(&mut self, all_jobs: bool) -> Vec<Task> {
         let mut followers = Vec::new();
         self.jobs.retain(|_, entry| {
@@ -233,7 +243,7 @@ impl Fitness {
     /// Records that a write was refused for lack of space, which makes a remote client ask for its
     /// member's status.
     pub(super) fn report_full_disk(&self) {
-        self.0.state.lock().saw_full_disk = true;
+        self.0.state.lock().was_write_refused = true;
     }
 
     /// Waits until the instance must give up `job`.
@@ -290,23 +300,26 @@ impl Fitness {
     /// Returns whether there is a sign of a full disk, and clears the record of refused writes.
     fn take_disk_suspicion(&self) -> bool {
         let mut state = self.0.state.lock();
-        let was_refused = mem::take(&mut state.saw_full_disk);
+        let was_refused = mem::take(&mut state.was_write_refused);
         was_refused || state.is_disk_full
     }
 
     /// Returns whether a call runs a job or waits for one.
-    pub(super) fn has_users(&self) -> bool {
-        self.0.state.lock().users > 0
+    pub(super) fn has_job_calls(&self) -> bool {
+        self.0.state.lock().monitored_count > 0
     }
 
     /// Drops the state that no call needs any more. Returns whether that includes the monitor,
     /// which must then end.
     fn retire_unused(&self) -> bool {
         let mut state = self.0.state.lock();
-        let is_unused = state.users == 0 && state.monitor.is_some();
+        // If the monitor's task is not stored yet, it could not be removed here, and a later check
+        // retires it.
+        let is_unused = state.monitored_count == 0 && state.monitor.is_some();
         let mut tasks = state.unfollow(is_unused);
         if is_unused {
             tasks.extend(state.monitor.take());
+            // Without a monitor nothing would clear a full disk, so the next one starts afresh.
             *state = FitnessState { jobs: mem::take(&mut state.jobs), ..FitnessState::default() };
         }
 
@@ -329,7 +342,8 @@ impl SharedFitness {
             let (job, _) = later.next().or(state.jobs.first_key_value())?;
             Some(previous.insert(job.clone()).clone())
         };
-        // The call that has started the monitor has its entry by then.
+        // The call that has started the monitor adds its job only afterwards, so the first check
+        // waits for that.
         client.sleep(CHECK_INTERVAL).await;
         self.markers.check_access(&client, next_job).await;
     }
@@ -357,7 +371,7 @@ impl Deref for Monitored {
 
 impl Drop for Monitored {
     fn drop(&mut self) {
-        self.0.fitness.0.state.lock().users -= 1;
+        self.0.fitness.0.state.lock().monitored_count -= 1;
     }
 }
 
@@ -368,12 +382,13 @@ impl Drop for Monitored {
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut symptoms = Symptoms::default();
 
-    // The record of the session follows its first job promptly, so that the tree is soon at rest.
+    // The first record is written early, so that the writes that a new job causes are soon over.
     client.sleep(FIRST_REPORT_DELAY).await;
     if let Some(service) = weak.upgrade() {
         service.reporter.check(&service);
     }
 
+    // The first regular check still comes one interval after the start.
     let mut delay = CHECK_INTERVAL - FIRST_REPORT_DELAY;
     loop {
         client.sleep(mem::replace(&mut delay, CHECK_INTERVAL)).await;
@@ -421,8 +436,9 @@ impl Symptoms {
         // A leader with a full disk hands over, unless no voter has space.
         let has_writable_leader =
             status.leader.is_some_and(|leader| !status.full_disks.contains(&leader));
-        let is_left_out = status.disk.is_full && has_writable_leader;
-        if track_duration(&mut self.full_since, is_left_out, now) >= FULL_DISK_MIN {
+        // If the whole cluster is full, no other instance could do the work either.
+        let is_only_local = status.disk.is_full && has_writable_leader;
+        if track_duration(&mut self.full_since, is_only_local, now) >= FULL_DISK_MIN {
             service.fitness.set_disk_full(true);
         }
         if track_duration(&mut self.has_space_since, !status.disk.is_full, now) >= FREE_SPACE_MIN {
@@ -436,12 +452,14 @@ impl Symptoms {
         let is_suspended = service.session.is_suspended();
         let is_lagging = match status.check_ready() {
             Err(NotReady::Lagging { .. }) => true,
-            // A member that waits for its disk learns nothing about the cluster.
+            // A member that waits for its disk learns nothing about the cluster, so this check
+            // neither confirms a lag nor resets its time.
             Err(NotReady::Waiting(Waiting::Disk)) if is_suspended => return,
             _ => false,
         };
         let now = service.client.now();
         if track_duration(&mut self.stalled_since, is_suspended && is_lagging, now) >= STALL_MIN {
+            // The keep-alives stop, so the session expires and its places in the queues are freed.
             service.session.abandon();
         }
     }

@@ -4,6 +4,9 @@
 //! This file has the reader's side. The host keeps the watch (`dispatch/follows.rs`), and leaves
 //! snapshots and changes in a [`FollowedCell`]. A handle applies them to its own copy when it is
 //! read.
+//!
+//! A *follower* is such a copy, and not a Raft follower. Its *version* grows with each snapshot and
+//! transaction, and is 0 before the first load.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     Registration, Service,
-    hidden::Subject,
+    hidden::CheckedZnode,
     snapshots::{Snapshots, Znodes},
     with_path,
 };
@@ -72,8 +75,8 @@ pub struct Followed<T> {
     select: fn(&Znodes) -> T,
     /// The newest version that this handle has marked as seen.
     seen: AtomicU64,
-    /// Whether the iterator has returned an error.
-    ended: bool,
+    /// Whether the iterator or stream has returned an error, which is its last item.
+    has_ended: bool,
     /// The task that polls this handle as a stream.
     subscription: Subscription,
 }
@@ -191,7 +194,8 @@ impl Service {
 }
 
 impl Followed<Option<Bytes>> {
-    /// Starts to follow a value. Its first change is the initial load.
+    /// Starts to follow a value for a recipe, which makes its own checks for hidden changes. Its
+    /// first change is the initial load.
     pub(super) fn value(client: &Client, path: Path) -> Self {
         Self::start(client, path, Scope::Value, only_value)
     }
@@ -204,7 +208,8 @@ impl Followed<Option<Bytes>> {
 
 #[cfg(feature = "tcp")]
 impl Followed<Znodes> {
-    /// Starts to follow a subtree of the member's own tree, whether or not that has caught up.
+    /// Starts to follow a subtree of the member's own tree, whether or not that has caught up. This
+    /// works without a leader, so a member can use it to manage its own cluster.
     pub(crate) fn local_tree(client: &Client, path: Path) -> Self {
         Self::new(client, new_cell(client, path, Scope::Subtree, Freshness::Local), Arc::clone)
     }
@@ -221,8 +226,9 @@ impl<T: 'static> Followed<T> {
         Self::start(client, path, scope, select).loaded()
     }
 
-    /// Like [`load`](Self::load), for the application. The host checks for the changes that an ACL
-    /// hides.
+    /// Like [`load`](Self::load), for the application. No event reports that an ACL hides a znode
+    /// or its deletion, so the host checks such a follower periodically (docs/design/service.md,
+    /// "Hidden changes").
     pub(super) fn checked(
         client: &Client,
         path: Path,
@@ -257,7 +263,7 @@ impl<T> Followed<T> {
             source: Arc::new(source),
             select,
             seen: AtomicU64::new(0),
-            ended: false,
+            has_ended: false,
             subscription,
         }
     }
@@ -337,26 +343,27 @@ impl<T> Followed<T> {
 
     /// Polls for the next item of the stream, which ends after its first error.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
-        if self.ended {
+        if self.has_ended {
             return Poll::Ready(None);
         }
+        // Subscribe before looking, or a change in between would be missed.
         self.subscription.set_waker(cx.waker());
         self.subscription.add(&self.source.cell.changed);
         let Some(next) = self.newer_than(self.seen.load(Ordering::Acquire)) else {
             return Poll::Pending;
         };
-        self.ended = next.is_err();
+        self.has_ended = next.is_err();
         Poll::Ready(Some(next))
     }
 
     /// Blocks until the next item of the iterator. Returns `None` on timeout, and after an error
     /// has been returned.
     fn next_within(&mut self, timeout: Option<Duration>) -> Option<Result<T, Error>> {
-        if self.ended {
+        if self.has_ended {
             return None;
         }
         let next = self.source.client.block_on_timeout(timeout, self.changed())?;
-        self.ended = next.is_err();
+        self.has_ended = next.is_err();
         Some(next)
     }
 
@@ -380,10 +387,10 @@ impl<T> Followed<T> {
     }
 
     /// Describes the followed path for a check of the changes that an ACL may hide.
-    pub(super) fn subject(&self) -> Subject {
+    pub(super) fn subject(&self) -> CheckedZnode {
         let cell = &self.source.cell;
         let is_shown = self.apply_changes().0.current().contains_key(&cell.path);
-        Subject { path: cell.path.clone(), shown_by: is_shown.then_some(cell.id) }
+        CheckedZnode { path: cell.path.clone(), shown_by: is_shown.then_some(cell.id) }
     }
 
     /// Brings the copy up to date, and returns it with its version.
@@ -406,7 +413,7 @@ impl<T> Clone for Followed<T> {
         let seen = AtomicU64::new(self.seen.load(Ordering::Acquire));
         let source = Arc::clone(&self.source);
         let subscription = Subscription::default();
-        Self { source, select: self.select, seen, ended: self.ended, subscription }
+        Self { source, select: self.select, seen, has_ended: self.has_ended, subscription }
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! No event reports that a znode has become unreadable, or that an unreadable znode was deleted. A
 //! recipe that depends on a [`Followed`] therefore runs [`recheck`] beside it.
+//!
+//! A *follower* is such a local copy, and not a Raft follower. It *shows* a znode if its copy has
+//! it.
 
 use std::{future::pending, mem, time::Duration};
 
@@ -17,38 +20,39 @@ use crate::{
 };
 
 /// A znode that [`recheck`] looks at. [`Followed::subject`] describes that of a follower.
-pub(super) struct Subject {
+pub(super) struct CheckedZnode {
     pub(super) path: Path,
-    /// The id of a follower whose copy has the znode.
+    /// The id of a follower that shows the znode, and must be loaded again if the znode is gone.
     pub(super) shown_by: Option<u64>,
 }
 
-/// Makes a [`check`] after each `interval`, and never completes.
+/// Makes a [`check`] after each `interval`, and never completes. `T` lets the caller race it
+/// against a future with any output.
 pub(super) async fn recheck<T>(
     client: &Client,
     interval: Duration,
-    mut subjects: impl FnMut() -> Vec<Subject>,
+    mut znodes: impl FnMut() -> Vec<CheckedZnode>,
     on_denied: impl Fn(&Error) + Sync,
 ) -> T {
     // The sleep of a stopped host ends at once. Its followers report the stop.
     while !client.is_stopped() {
         client.sleep(interval).await;
-        check(client, subjects(), &on_denied).await;
+        check(client, znodes(), &on_denied).await;
     }
     pending().await
 }
 
-/// Makes one local read for each of the `subjects`.
+/// Makes one local read for each of the `znodes`.
 ///
 /// If an ACL denies a read, `on_denied` gets the error. If a follower shows a znode that is gone,
 /// the follower is loaded again, and so reports the deletion as an ordinary change.
 pub(super) async fn check(
     client: &Client,
-    subjects: Vec<Subject>,
+    znodes: Vec<CheckedZnode>,
     on_denied: &(dyn Fn(&Error) + Sync),
 ) {
-    for subject in subjects {
-        match (client.exists(&subject.path, Consistency::Local).await, subject.shown_by) {
+    for znode in znodes {
+        match (client.exists(&znode.path, Consistency::Local).await, znode.shown_by) {
             (Ok(None), Some(follower)) => client.call(Call::Reload(follower)),
             (Err(error), _) if is_denied(&error) => on_denied(&error),
             // After any other error, the next check asks again.
@@ -63,15 +67,18 @@ pub(super) async fn check(
 /// the wait, [`recheck`] must run too.
 pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
     let path = followed.subject().path;
-    // An earlier wait may have seen the initial load, after which a hidden znode has no change.
     let (_, version) = followed.read();
-    let mut looks_at_once = version > 0;
-    while mem::take(&mut looks_at_once) || followed.changed().await.is_ok() {
-        // A znode that this service may not read appears as absent, too.
+    // A version above 0 means that the follower is loaded. An earlier wait may have seen that load,
+    // and a hidden znode has no further change, so `changed` could wait forever.
+    let mut skips_first_wait = version > 0;
+    while mem::take(&mut skips_first_wait) || followed.changed().await.is_ok() {
+        // A znode that this service may not read appears as absent too, so only a read can confirm
+        // the deletion.
         while followed.get().is_none() && !client.is_stopped() {
             let delay = match client.exists(&path, Consistency::Linearizable).await {
                 Ok(None) => return,
                 Err(error) if error.is_transient() => RETRY_DELAY,
+                // The znode is hidden, or the follower has not caught up with its creation.
                 Ok(Some(_)) | Err(_) => WAITER_INTERVAL,
             };
             or(client.sleep(delay), async { drop(followed.changed().await) }).await;
@@ -99,7 +106,8 @@ pub(super) fn is_denied(error: &Error) -> bool {
     matches!(error.op(), Some(OpError::NoAuth { .. }))
 }
 
-/// The interval of the checks while a job waits for a deletion.
+/// The interval of the checks while a job waits for a deletion. It is the longest delay that a
+/// hidden deletion adds.
 pub(super) const WAITER_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval of the checks that a recipe makes at rest.
+/// The interval of the checks that a recipe makes while no job waits for their result.
 pub(super) const REST_INTERVAL: Duration = Duration::from_secs(10);

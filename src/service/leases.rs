@@ -1,4 +1,8 @@
 //! Additional leases in the session of a service.
+//!
+//! A lease has its own TTL and ephemeral znodes, and ends at the latest with its session. Its
+//! writes go through the service's queue, so that they stay in order with the service's other
+//! writes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,7 +54,8 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
             let session = service.session().await?;
             let client = &service.client;
             // A grant cannot be withdrawn. Those of an outage would all be applied after it, and
-            // use up the session's leases, so a read must first show that there is a quorum.
+            // use up the session's leases. So unless a write has just succeeded, an empty read must
+            // first show that there is a quorum.
             if !client.shared().write_latency.is_recent(client.now()) {
                 client.read(ReadOp::Barrier, Consistency::Linearizable).await?;
             }
@@ -75,6 +80,7 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
 /// The queue of a service, for writes that are bound to one of its sessions.
 struct ServiceQueue {
     service: Arc<Inner>,
+    /// The lease's session. A write fails with it, instead of continuing in the next one.
     origin: Origin,
 }
 

@@ -1,5 +1,8 @@
 //! The metrics of recipes (docs/observing.md, "Recipes"). Without the feature `metrics`, they do
 //! nothing.
+//!
+//! A *series* is one metric with one set of label values. They go to the recorder that the
+//! application has installed for the `metrics` crate.
 
 #![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_variables, clippy::unused_self))]
 
@@ -17,6 +20,7 @@ use crate::path::Path;
 /// The series of one recipe at one path.
 #[derive(Clone, Debug)]
 pub(super) struct Meter {
+    /// The labels `recipe` and `path`.
     #[cfg(feature = "metrics")]
     labels: [Label; 2],
 }
@@ -111,7 +115,8 @@ impl Drop for Counted {
 }
 
 /// Returns the label of `path`. An application may have a lock for each of its records, and the
-/// facade cannot delete a series, so only the first paths of each recipe get one of their own.
+/// `metrics` crate cannot delete a series, so only the first [`PATHS_MAX`] paths of each recipe get
+/// one of their own. All later ones share the value `other`.
 #[cfg(feature = "metrics")]
 fn path_label(recipe: &'static str, path: &Path) -> Label {
     static LABELLED: Mutex<BTreeMap<&str, BTreeSet<Path>>> = Mutex::new(BTreeMap::new());
@@ -130,5 +135,6 @@ fn path_label(recipe: &'static str, path: &Path) -> Label {
 /// The most values of the label `path` for one kind of recipe.
 const PATHS_MAX: usize = 64;
 
+/// The target and level that the `metrics` crate requires with each registration.
 #[cfg(feature = "metrics")]
 static METADATA: Metadata<'static> = Metadata::new("quorate", Level::INFO, Some(module_path!()));

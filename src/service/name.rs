@@ -1,4 +1,7 @@
 //! The name under which an operator knows an instance.
+//!
+//! It is stored with the client, so all services of one member or remote client share it. An
+//! operator drains an instance by creating a *marker* znode whose path contains the name.
 
 use super::{Service, operating::drain_marker};
 use crate::{
@@ -28,6 +31,8 @@ impl Service {
     pub fn set_name(&self, name: impl Into<String>) -> Result<(), Error> {
         let name = name.into();
         if !is_valid(&name) {
+            // One character beyond the limit shows that the name is too long, and keeps the error
+            // short.
             let quoted: String = name.chars().take(BYTES_MAX + 1).collect();
             let allowed = format!("1 to {BYTES_MAX} bytes, without `/` or control characters");
             return Err(Error::invalid("name", format!("{quoted:?}"), allowed));
@@ -61,7 +66,9 @@ pub(super) fn host(client: &Client) -> String {
 fn is_valid(name: &str) -> bool {
     name.len() <= BYTES_MAX
         && !name.contains(char::is_control)
+        // This rejects an empty name, and one with a `/`, which would add a level to the path.
         && drain_marker(name).is_ok_and(|marker| marker.name() == name)
 }
 
+/// The longest name. A remote client also sends it to its member, which has this limit.
 const BYTES_MAX: usize = ClientLoad::NAME_BYTES_MAX;

@@ -3,6 +3,9 @@
 //! A [`Registration`] only records the data that the application wants. A [`Reconciler`], which is
 //! a task on the host, makes the znode match that. The znode's name contains the session and a
 //! number, so a retry after an unknown outcome cannot create a second znode.
+//!
+//! Each session gets a znode of its own. A *revision* is one version of the data: the first has the
+//! number 0, and each `update` makes the next.
 
 use std::{
     fmt,
@@ -62,14 +65,14 @@ pub struct Registration {
 struct Entry {
     parent: Path,
     /// Distinguishes the znode's name from those of the session's other registrations.
-    number: u64,
+    id: u64,
     state: Mutex<EntryState>,
     changed: Notify,
 }
 
 struct EntryState {
     /// The newest data that the application has asked for.
-    wanted: Revision,
+    requested: Revision,
     /// The newest data that the cluster has accepted.
     written: Option<Revision>,
     /// The newest revision that the cluster has refused.
@@ -80,10 +83,11 @@ struct EntryState {
     is_dropped: bool,
     /// The reason why the first write has failed, or why the service makes no further ones.
     failure: Option<Error>,
-    /// The znodes that may exist, oldest first. One of an earlier session may stay until that
-    /// expires.
+    /// The znodes that may exist, oldest first, for which [`Registration::remove`] waits. One of an
+    /// earlier session may stay until that session expires.
     paths: Vec<Path>,
-    /// The result of the deletion, or the denial after which the reconciler tries again.
+    /// The result of deleting the znode after the handle was dropped. After a denial by an ACL it
+    /// has that error, although the reconciler keeps trying.
     deletion: Option<Result<(), Error>>,
 }
 
@@ -101,10 +105,11 @@ struct Refusal {
 }
 
 impl Registration {
+    /// Starts the reconciler. The result completes once the first revision has been written.
     pub(super) fn create(service: &Arc<Inner>, parent: Path, data: Bytes) -> Completion<Self> {
         let client = &service.client;
         let state = Mutex::new(EntryState {
-            wanted: Revision { number: 0, data },
+            requested: Revision { number: 0, data },
             written: None,
             refused: None,
             session: None,
@@ -113,10 +118,11 @@ impl Registration {
             paths: Vec::new(),
             deletion: None,
         });
-        let number = client.next_id();
-        let entry = Arc::new(Entry { parent, number, state, changed: Notify::default() });
+        let id = client.next_id();
+        let entry = Arc::new(Entry { parent, id, state, changed: Notify::default() });
         let registration = Self { entry: Arc::clone(&entry), service: Arc::clone(service) };
         client.spawn(Reconciler { entry, service: Arc::downgrade(service), znode: None }.run());
+        // The task owns the handle, so dropping the completion cancels the registration.
         client.await_write(async move {
             registration.entry.settled(0).await?;
             Ok(registration)
@@ -137,8 +143,8 @@ impl Registration {
         let data = data.into();
         let entry = Arc::clone(&self.entry);
         let number = entry.change(|state| {
-            state.wanted = Revision { number: state.wanted.number + 1, data };
-            state.wanted.number
+            state.requested = Revision { number: state.requested.number + 1, data };
+            state.requested.number
         });
         self.service.client.await_write(async move { entry.settled(number).await })
     }
@@ -237,13 +243,14 @@ impl EntryState {
     /// Returns the data that the znode should have: the newest that was not refused.
     fn target(&self) -> &Revision {
         match (&self.refused, &self.written) {
-            (Some(refusal), Some(written)) if refusal.number == self.wanted.number => written,
-            _ => &self.wanted,
+            (Some(refusal), Some(written)) if refusal.number == self.requested.number => written,
+            _ => &self.requested,
         }
     }
 
     /// Returns the result of the call that has asked for the revision `number`, once there is one.
     fn result_of(&self, number: u64) -> Option<Result<(), Error>> {
+        // Once the handle is dropped, no data needs to be written any more.
         if self.is_written(number) || self.is_dropped {
             return Some(Ok(()));
         }
@@ -264,7 +271,8 @@ impl EntryState {
         self.paths.push(path.clone());
     }
 
-    /// Returns whether the revision `number` was accepted before, so that no call waits for it.
+    /// Returns whether the cluster has accepted the revision `number` or a later one, so that no
+    /// call waits for it.
     fn is_written(&self, number: u64) -> bool {
         self.written.as_ref().is_some_and(|written| written.number >= number)
     }
@@ -283,6 +291,7 @@ impl EntryState {
 impl Observable for Arc<Entry> {
     fn state(&self, client: &Client) -> LeaseState {
         let state = self.state.lock();
+        // A lost session only suspends a registration, because the next one creates it again.
         match state.session.as_ref().map(|session| session.state(client)) {
             _ if state.is_dropped || state.failure.is_some() => LeaseState::Lost,
             Some(held @ LeaseState::Held { .. }) => held,
@@ -312,7 +321,8 @@ struct Reconciler {
 struct Znode {
     path: Path,
     session: Arc<SessionCell>,
-    /// Present while the znode is known to exist.
+    /// The follower that reports the deletion of the znode. It is present while the znode is known
+    /// to exist.
     followed: Option<Followed<Option<Bytes>>>,
     /// The write whose result has not been taken yet.
     writing: Option<Completion<Written>>,
@@ -341,6 +351,7 @@ impl Reconciler {
             // The write has been withdrawn. Only its effect on `may_exist` matters.
             let _ = znode.finish_write().await;
         }
+        // The braces move the whole value, so that its follower is dropped now.
         let Znode { path, session, may_exist, .. } = { znode };
         // The calls that are cancelled during an outage must not each leave a deletion behind.
         if !may_exist {
@@ -348,14 +359,17 @@ impl Reconciler {
         }
         // The queue orders this after any create that is still in flight.
         while let Some(service) = self.service.upgrade() {
+            // The znode ends with its session.
             if session.over().is_some() {
                 break;
             }
             let delete = Op::Delete { path: path.clone(), version: None };
             let deleted = service.txn(Origin::Session(Arc::clone(&session)), delete.into()).await;
             match deleted {
+                // The shutdown closes the session, which deletes the znode.
                 Err(Error::ServiceClosed) => break,
-                // After a drop, nobody would learn that the instance is still listed.
+                // After a drop there is no caller to tell that the instance is still listed, so
+                // warn and keep trying.
                 Err(error) if is_denied(&error) => {
                     let client = service.client.clone();
                     drop(service);
@@ -366,6 +380,7 @@ impl Reconciler {
                     client.sleep(DELETION_INTERVAL).await;
                 }
                 Err(error) if !error.is_no_node() => service.back_off(error).await?,
+                // The znode is deleted, or was already gone.
                 Ok(_) | Err(_) => {
                     self.entry.state.lock().paths.retain(|other| *other != path);
                     break;
@@ -394,6 +409,8 @@ impl Reconciler {
                     or(retrier.retry(error), updated.map(Ok)).await?;
                     continue;
                 }
+                // A call still waits for this revision. `back_off` returns the error if it is
+                // permanent.
                 Err(error) => {
                     let may_be_applied = error.outcome_unknown();
                     let Err(mut error) = service.back_off(error).await else { continue };
@@ -421,8 +438,10 @@ impl Reconciler {
     /// Creates the znode in the current session, or sets its data.
     async fn write(&mut self, service: &Arc<Inner>, revision: Revision) -> Result<(), Error> {
         let session = Arc::clone(service.session().await?.cell());
-        // Names sort by the age of the session.
-        let name = format!("{:014x}-{}", session.id.as_u64(), self.entry.number);
+        // A session id has 56 bits, or 14 hex digits. With a fixed width, names sort by the age of
+        // the session.
+        let name = format!("{:014x}-{}", session.id.as_u64(), self.entry.id);
+        // Only the root ends with a slash.
         let parent = self.entry.parent.as_str().trim_end_matches('/');
         let path = parse_path(format!("{parent}/{name}"))?;
         self.entry.state.lock().add_path(&path);
@@ -436,7 +455,7 @@ impl Reconciler {
             followed: None,
             writing: None,
             may_exist: false,
-            predecessor: earlier.and_then(Znode::into_remainder),
+            predecessor: earlier.and_then(Znode::into_leftover),
         });
         znode.create_or_set(service, &revision.data).await?;
 
@@ -526,14 +545,18 @@ impl Znode {
     /// Makes a write in the znode's session, and withdraws it if this is cancelled.
     async fn submit(&mut self, service: &Arc<Inner>, plan: Plan) -> Result<(), Error> {
         let origin = Origin::Session(Arc::clone(&self.session));
+        // If this future is dropped, so is `_withdrawal`, which takes the write out of the queue.
+        // Its result stays in `writing`, where `delete` finds it.
         let (writing, _withdrawal) = service.submit_withdrawable(origin, plan);
         self.writing = Some(writing);
         self.finish_write().await
     }
 
-    /// Returns the znode that may remain after the service has gone on to another session.
-    fn into_remainder(self) -> Option<Path> {
+    /// Returns the znode that may remain after the service has gone on to another session. The next
+    /// one replaces it, so that the instance is not listed twice.
+    fn into_leftover(self) -> Option<Path> {
         match self.session.over() {
+            // This znode was never created, so it has not replaced its own predecessor.
             _ if !self.may_exist => self.predecessor,
             Some(Detach::Closed | Detach::Expired | Detach::RolledBack) => None,
             // The cluster keeps a session that the service has given up, until it expires.
@@ -546,6 +569,7 @@ impl Znode {
         let Some(writing) = &mut self.writing else { return Ok(()) };
         let result = writing.await.map(drop);
         self.writing = None;
+        // Only an error with a known outcome proves that the write has created nothing.
         self.may_exist |= result.as_ref().err().is_none_or(Error::outcome_unknown);
         result
     }

@@ -1,4 +1,7 @@
 //! State that the concurrent calls of a service share for one path.
+//!
+//! For example, all updates of one znode share a queue. An application may use any number of paths,
+//! so the state must not outlive its calls.
 
 use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
@@ -11,6 +14,7 @@ pub(super) struct Registry<T>(Arc<Mutex<BTreeMap<Path, Entry<T>>>>);
 
 struct Entry<T> {
     value: Arc<T>,
+    /// The number of [`Registered`] handles of the value.
     users: usize,
 }
 
@@ -23,7 +27,8 @@ pub(super) struct Registered<T> {
 }
 
 impl<T> Registry<T> {
-    /// Returns the value of `path`, which `create` makes if there is none.
+    /// Returns the value of `path`, which `create` makes if there is none. `create` runs under the
+    /// registry's lock.
     pub(super) fn get_or_create(&self, path: &Path, create: impl FnOnce() -> T) -> Registered<T> {
         let mut entries = self.0.lock();
         let entry = entries

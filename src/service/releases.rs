@@ -2,6 +2,9 @@
 //!
 //! A call that fails or is cancelled ends before its znodes are deleted. A later call with a
 //! timeout waits for that, because it would otherwise give up on a lock that is free.
+//!
+//! A *release* is the deletion of a call's znodes in the queue of a lock, whether the call held the
+//! lock or still waited. A *claim* is the set of znodes that a holder has.
 
 use std::{
     collections::BTreeSet,
@@ -34,9 +37,11 @@ struct PathReleases {
 /// forgotten at once, even if an earlier one waits for the end of an outage.
 #[derive(Default)]
 struct Progress {
+    /// The numbers of the releases in progress.
     unfinished: BTreeSet<u64>,
+    /// The number of the release that has started last.
     last_number: u64,
-    /// The latest release that has failed, with its error.
+    /// The highest number of a release that has failed, with its error.
     failure: Option<(u64, Error)>,
 }
 
@@ -74,13 +79,18 @@ impl Releases {
             if was_oldest {
                 releases.advanced.notify_all();
             }
+            // Remove the record first, so that a caller that is woken by `report` finds nothing
+            // left.
             drop(releases);
             report.fill(result);
         });
     }
 
     /// Waits for the releases at `path` that are in progress now. Later ones do not prolong the
-    /// wait. Fails if the last of them, or a later one, has failed.
+    /// wait.
+    ///
+    /// Fails if the last of them, or a later one, has failed. A caller that has just started a
+    /// release thus gets the result of that, and not the error of an earlier call.
     pub(super) async fn wait(&self, path: &Path) -> Result<(), Error> {
         let releases = self.0.get_or_create(path, PathReleases::default);
         let Some(last) = releases.progress.lock().unfinished.last().copied() else { return Ok(()) };
@@ -104,7 +114,8 @@ impl Progress {
             }
         }
         let was_oldest = self.unfinished.first() == Some(&number);
-        self.unfinished.remove(&number);
+        let was_unfinished = self.unfinished.remove(&number);
+        debug_assert!(was_unfinished, "release {number} has ended twice");
         was_oldest
     }
 
@@ -186,7 +197,7 @@ impl Release for Claim {
     }
 }
 
-/// A transaction that may create a claim.
+/// A transaction that may create a claim, with the results of its operations.
 impl Release for Completion<(Vec<Outcome>, Option<Claim>)> {
     fn start_release(mut self, client: &Client) -> Completion<()> {
         if self.is_done() {
@@ -197,6 +208,7 @@ impl Release for Completion<(Vec<Outcome>, Option<Claim>)> {
             };
         }
         let host = client.clone();
+        // The transaction is still in flight. Wait for it, and release whatever it has created.
         client.run(async move {
             match self.await? {
                 (_, Some(claim)) => claim.start_release(&host).await,

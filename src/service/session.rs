@@ -1,4 +1,7 @@
 //! The current session of a service, which is opened on demand and replaced when it is lost.
+//!
+//! A *fallback* (`session/fallback.rs`) replaces the configured TTL with a longer one while the
+//! network is too slow for it. `session/idle.rs` closes a session that is not in use.
 
 mod fallback;
 mod idle;
@@ -27,24 +30,25 @@ use crate::{
 /// The TTL that a service asks for.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ttl {
-    /// It is clamped to the cluster's limits.
+    /// A TTL that is clamped to the cluster's limits.
     Regular(Duration),
-    /// It may be below the cluster's minimum.
+    /// The TTL of a fast takeover, which may be below the cluster's minimum.
     Short(Duration),
 }
 
-/// The place of a service's session. The calls that need a session drive its opening, so there is
+/// The holder of a service's session. The calls that need a session poll its opening, so there is
 /// no task for that.
 pub(super) struct SessionSlot {
     /// The TTL that the application has configured.
     ttl: Ttl,
     fallback: Mutex<Fallback>,
     has_warned_of_ttl: AtomicBool,
-    /// Whether a call has asked for the session since the last check for its use.
+    /// Whether a call has asked for the session since the last idle check.
     was_used: AtomicBool,
     /// Whether the current session must not be closed for being unused.
     stays_open: AtomicBool,
     /// Whether the last session was closed for being unused, and no other has been opened since.
+    /// The next one is then opened even on a full disk, so that the closing has cost nothing.
     was_closed_unused: AtomicBool,
     /// The task that closes unused sessions.
     idle_check: OnceLock<Task>,
@@ -68,7 +72,8 @@ enum SlotState {
     /// There is no session, and the next call opens one.
     Empty,
     Opening(Completion<Session>),
-    /// The session, with the TTL that it was first granted. It may have been shortened since.
+    /// The session, with the TTL that it was first granted. It may have been shortened since, or
+    /// have ended.
     Open(Session, Duration),
     /// The last attempt failed. All callers get its error until the next one is due.
     Failed {
@@ -101,6 +106,7 @@ impl SessionSlot {
         let mut outdated = Vec::new();
         let result = self.advance(client, &mut outdated);
 
+        // The replaced states tell what has happened: a session has expired, or one was opened.
         for state in &outdated {
             match (state, &result) {
                 (SlotState::Open(session, _), _) if session.over() == Some(Detach::Expired) => {
@@ -122,7 +128,8 @@ impl SessionSlot {
         if self.fallback.lock().ttl.is_some() {
             return;
         }
-        // The default TTL is not a choice of the application.
+        // The default TTL is not a choice of the application, and a difference below 1 ms is only
+        // rounding.
         if ttl == super::Service::TTL || session.ttl().abs_diff(ttl) < Duration::from_millis(1) {
             return;
         }
@@ -152,6 +159,8 @@ impl SessionSlot {
                 }
                 SlotState::Closed => return Some(Err(Error::ServiceClosed)),
                 SlotState::Opening(opening) => {
+                    // Any number of calls may be waiting, so the result wakes them all through
+                    // `changed`.
                     let waker = self.changed.waker();
                     match Pin::new(opening).poll(&mut Context::from_waker(&waker)) {
                         Poll::Pending => return None,
@@ -220,7 +229,8 @@ impl SessionSlot {
         matches!(&*state, SlotState::Open(session, _) if session.state() == LeaseState::Suspended)
     }
 
-    /// Lets the current session expire. The next call opens another.
+    /// Stops the keep-alives of the current session, so that it expires. Closing it could move a
+    /// lock while a job still relies on the lease. The next call opens another.
     pub(super) fn abandon(&self) {
         let mut state = self.state.lock();
         let SlotState::Open(session, _) = &*state else { return };

@@ -5,6 +5,9 @@
 //! guards that existed when it began, then refuses new locks, and then waits for the locks that
 //! were granted in between. `inner.rs` runs these stages and the later ones, which end all terms
 //! and close the session.
+//!
+//! *Notice* asks a job to stop while its term is still held, and usually lasts for `JOB_GRACE`. A
+//! schedule can give its runs a *long notice*, and the shutdown then waits longer for those alone.
 
 use std::{sync::Arc, time::Duration};
 
@@ -65,13 +68,15 @@ impl GracefulShutdown {
         self.register(Start::Before, &self.begun)
     }
 
-    /// Like [`delay`](Self::delay) for a scheduled run, which ends its own term after `notice`.
+    /// Like [`delay`](Self::delay) for a scheduled run, which ends its own term after `notice`. If
+    /// that is a long notice, the guard gets a longer limit.
     pub(super) fn delay_for_run(&self, notice: Duration) -> Result<ShutdownGuard, Error> {
         if notice <= JOB_GRACE {
             return self.delay();
         }
 
-        // The locks of the run, and the record of its outcome, come after its notice.
+        // After its notice, the run may still finish its locks and must record its outcome, which
+        // gets one more `JOB_GRACE`.
         let limit = notice.saturating_add(JOB_GRACE);
         // Locked first, so that a shutdown that has seen the guard also sees its limit.
         let mut long_limits = self.guards.long_limits.lock();
@@ -114,6 +119,7 @@ impl GracefulShutdown {
                 .guards
                 .changed
                 .wait_for(|| if self.longest_limit() == Some(limit) { None } else { Some(()) });
+            // If the longest limit has passed, so have all others.
             if run_ended.until(expiry).await.is_err() {
                 return;
             }

@@ -1,8 +1,9 @@
 //! A map of znodes that readers can keep immutable copies of.
 //!
 //! The public type of a copy is `Arc<BTreeMap>`, which shares no structure with the next one. To
-//! avoid cloning the map for each change while a reader keeps the last copy, earlier copies are
-//! reused: once its readers have dropped one, only the paths that changed since are updated.
+//! avoid cloning the map for each change while a reader keeps the last copy, that copy is *retired*
+//! and later reused: once its readers have dropped it, only the paths that have changed since are
+//! updated. These copies are unrelated to Raft's snapshots.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -48,7 +49,8 @@ impl Snapshots {
             self.retire_current();
         }
 
-        // Beyond this many changes, cloning is cheaper than updating.
+        // A retired map is given up once a quarter of it is outdated. Each update costs a lookup in
+        // both maps, so cloning is then cheaper.
         let outdated_max = self.current.len() / 4;
         for retired in &mut self.retired {
             retired.outdated.insert(path.clone());
@@ -60,6 +62,7 @@ impl Snapshots {
 
     /// Replaces the current map with an equal one that no reader has.
     fn retire_current(&mut self) {
+        // The newest map without a reader has the fewest outdated paths.
         let unused = self
             .retired
             .iter_mut()

@@ -5,6 +5,9 @@
 //! first call of each service also waits for a lock in the cluster. Both queues only prevent
 //! conflicts. Each write is still conditional, so it is safe for the others to go on without a
 //! caller that has stalled.
+//!
+//! A caller has *stalled* if it takes much longer than an attempt should, for example because the
+//! application does not poll it.
 
 use std::{collections::BTreeMap, str, time::Duration};
 
@@ -23,7 +26,8 @@ use crate::{
 /// The updates of one znode that a service has in progress.
 #[derive(Default)]
 pub(super) struct LocalQueue {
-    /// The calls, in order of arrival. The first may make attempts.
+    /// The calls by their ids, which grow in order of arrival, each with its `became_first`. The
+    /// first may make attempts.
     calls: BTreeMap<u64, Notify>,
     /// The time at which the first call counts as stalled, and the others stop waiting for it.
     stalls_at: Duration,
@@ -45,7 +49,8 @@ pub(super) struct QueuedUpdate<'a> {
     id: u64,
     /// Notified when this call has become the first.
     became_first: Notify,
-    /// The path of the queue in the cluster. `None` once this call has failed to join it.
+    /// The path of the lock in the cluster. `None` once this call has failed to join its queue,
+    /// after which it goes on without that lock.
     cluster_queue: Option<Path>,
 }
 
@@ -81,10 +86,11 @@ impl<'a> QueuedUpdate<'a> {
         }
     }
 
-    /// Asks the later calls to wait for another attempt, which takes about `attempt`.
-    pub(super) fn extend(&self, attempt: Duration) {
+    /// Asks the later calls to wait for another attempt, which takes about `attempt_duration`.
+    pub(super) fn extend(&self, attempt_duration: Duration) {
         if self.is_first() {
-            let stalls_at = self.service.client.now() + stall_timeout(self.service, attempt);
+            let stalls_at =
+                self.service.client.now() + stall_timeout(self.service, attempt_duration);
             self.queue.lock().stalls_at = stalls_at;
         }
     }
@@ -102,24 +108,32 @@ impl<'a> QueuedUpdate<'a> {
         }
     }
 
-    /// Waits for the lock in the cluster, for attempts that take about `attempt`. Returns without
-    /// the lock if it cannot be used, for example because of an ACL.
+    /// Waits for the lock in the cluster, for attempts that take about `attempt_duration`.
+    /// Returns without the lock if it cannot be used, for example because of an ACL.
     ///
     /// # Errors
     ///
     /// Fails if a read times out.
-    pub(super) async fn wait_in_cluster(&mut self, attempt: Duration) -> Result<(), Error> {
+    pub(super) async fn wait_in_cluster(
+        &mut self,
+        attempt_duration: Duration,
+    ) -> Result<(), Error> {
         let Some(path) = self.queue_to_join().cloned() else { return Ok(()) };
         let client = &self.service.client;
         let timeout = client.sleep(stall_timeout(self.service, Duration::ZERO));
+        // The lock needs a session. Without one, go on, and let the update's own write report the
+        // cause.
         let Ok(Ok(session)) = self.service.session().until(timeout).await else { return Ok(()) };
 
-        // The data of the claim tells the waiters how long this service may hold the lock.
+        // The calls of this service share the lock for at least the time that it costs, which is
+        // two writes.
         let sharing_time = SHARING_TIME_MIN.max(client.shared().write_latency.allowance(2));
-        let hold_time = sharing_time + stall_timeout(self.service, attempt);
+        // The last call to inherit the lock may start just before the sharing ends. The data of the
+        // claim tells the waiters the total.
+        let hold_time = sharing_time + stall_timeout(self.service, attempt_duration);
         let place = session.lock_with(Layout::Curator, &path, hold_time.as_millis().to_string());
 
-        match self.acquire(&path, place, attempt).await? {
+        match self.acquire(&path, place, attempt_duration).await? {
             Some(guard) => {
                 let lock = ClusterLock { guard, ends_at: client.now() + sharing_time };
                 // An earlier lock that was lost is dropped outside the queue's mutex.
@@ -128,7 +142,7 @@ impl<'a> QueuedUpdate<'a> {
             }
             None => self.cluster_queue = None,
         }
-        self.extend(attempt);
+        self.extend(attempt_duration);
         Ok(())
     }
 
@@ -138,14 +152,17 @@ impl<'a> QueuedUpdate<'a> {
         &self,
         path: &Path,
         mut place: Acquire<LockGuard>,
-        attempt: Duration,
+        attempt_duration: Duration,
     ) -> Result<Option<LockGuard>, Error> {
         let client = &self.service.client;
+        // Joining the queue takes several requests, so it gets twice the usual time.
         let joins_by = client.now() + 2 * stall_timeout(self.service, Duration::ZERO);
+        // The name of the holder's znode, and the time at which a listing first showed it.
         let mut holder = String::new();
         let mut holder_since = client.now();
         loop {
-            self.extend(attempt);
+            // The later calls of this service must keep waiting while this one does.
+            self.extend(attempt_duration);
             let list_later = async {
                 client.sleep(CHECK_INTERVAL).await;
                 client.list(List::of(path.clone()).with_data(), Consistency::Linearizable).await
@@ -158,7 +175,9 @@ impl<'a> QueuedUpdate<'a> {
             let children = match listing {
                 Ok(page) => page.children,
                 Err(error) if error.is_no_node() => Vec::new(),
+                // There is no quorum, so the update itself would fail too.
                 Err(error) if error.is_transient() => return Err(error),
+                // An ACL, for example, hides the queue.
                 Err(_) => return Ok(None),
             };
 
@@ -168,6 +187,7 @@ impl<'a> QueuedUpdate<'a> {
                 return Ok(None);
             }
 
+            // The holder is the child with the lowest sequence number.
             let contenders = children.into_iter().filter(|child| sequence(&child.name).is_some());
             let Some(first) = contenders.min_by_key(|child| sequence(&child.name)) else {
                 continue;
@@ -176,6 +196,7 @@ impl<'a> QueuedUpdate<'a> {
                 holder = first.name;
                 holder_since = client.now();
             } else if client.now() >= holder_since + announced_time(first.data.as_deref()) {
+                // This is safe, because the holder's write is conditional with or without the lock.
                 let deleted = client.delete(&path.join(&holder)?, None).await;
                 if deleted.is_err_and(|error| !error.is_no_node()) {
                     return Ok(None);
@@ -229,9 +250,10 @@ impl Drop for QueuedUpdate<'_> {
     }
 }
 
-/// Returns the time after which a caller whose attempts take about `attempt` has stalled.
-fn stall_timeout(service: &Inner, attempt: Duration) -> Duration {
-    STALL_TIMEOUT_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt
+/// Returns the time after which a caller whose attempts take about `attempt_duration` has stalled.
+/// It allows for two writes and for three attempts, since their time varies.
+fn stall_timeout(service: &Inner, attempt_duration: Duration) -> Duration {
+    STALL_TIMEOUT_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt_duration
 }
 
 /// Returns the time for which a holder may keep the lock, which its claim's data has in
@@ -246,8 +268,11 @@ fn announced_time(data: Option<&[u8]>) -> Duration {
 const CLUSTER_QUEUES: &str = "/quorate-updates";
 /// The least time for which the calls of a service pass the lock in the cluster on to each other.
 const SHARING_TIME_MIN: Duration = Duration::from_millis(50);
+/// The part of the stall timeout that does not depend on the latency. It covers an ordinary delay
+/// in scheduling the caller.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The longest time that a holder can announce.
+/// The longest time that a holder can announce. Any client can write the data, and must not be able
+/// to block the queue for good.
 const ANNOUNCED_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a waiter in the cluster looks at the holder.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

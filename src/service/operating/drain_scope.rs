@@ -1,5 +1,10 @@
 //! The places of the markers that drain an instance, and the jobs for which each one counts
 //! (docs/design/operating.md, "The authority for a drain").
+//!
+//! A *marker* is a znode whose existence asks the instance with a given name to give up its jobs. A
+//! znode does not record its author, so an instance trusts a marker only if the ACL at its place
+//! shows that its creator may also change the job. To *contend* for a job is to create a
+//! znode below its path.
 
 use super::{drain_marker, drain_markers};
 use crate::{
@@ -23,6 +28,7 @@ pub enum DrainScope {
 impl DrainScope {
     /// Returns the scopes in which an instance looks for a marker for `job`, widest first.
     pub fn all_for(job: &Path) -> Vec<Self> {
+        // `upward` starts with the job itself, which is added last whatever its depth.
         let ancestors: Vec<&str> = job.upward().skip(1).collect();
         let mut scopes = vec![Self::Open];
         for ancestor in ancestors.into_iter().rev().take(ANCESTORS_MAX) {
@@ -78,6 +84,7 @@ impl DrainScope {
     /// Returns whether all contenders of a job with the ACL `job` may read the ACL `scope`, without
     /// which they cannot check the authority of a marker.
     pub fn is_readable(scope: &Acl, job: &Acl) -> bool {
+        // The permission to create is what a contender needs.
         let mut contenders =
             job.grants().iter().filter(|grant| grant.rights.contains(Rights::CREATE));
         contenders.all(|grant| rights_of(&grant.principal, scope).contains(Rights::READ))
@@ -112,7 +119,8 @@ fn is_within_job_rights(grant: &Grant, job: &Acl) -> bool {
     if may_contend(&grant.principal, job) {
         return true;
     }
-    // An entry that may only delete is allowed if it may do the same to the job's claims.
+    // Otherwise, the clients must have each permission that can place or remove a marker on the job
+    // too. That allows an entry that may only delete, if it can also delete the job's claims.
     let job_rights = rights_of(&grant.principal, job);
     let marker_rights = [Rights::CREATE, Rights::DELETE, Rights::ADMIN];
     marker_rights.iter().all(|right| !grant.rights.contains(*right) || job_rights.contains(*right))
@@ -124,7 +132,8 @@ fn rights_of(principal: &Principal, acl: &Acl) -> Rights {
     for grant in acl.grants() {
         let applies = match (&grant.principal, principal) {
             (Principal::World, _) => true,
-            // The hashes are masked for most readers of an ACL.
+            // The password hashes are masked for most readers of an ACL, so only the names can be
+            // compared.
             (Principal::Digest(granted), Principal::Digest(own)) => granted.user() == own.user(),
             (granted, own) => granted == own,
         };
@@ -137,7 +146,8 @@ fn rights_of(principal: &Principal, acl: &Acl) -> Rights {
 
 /// The start of the name of a marker whose scope is its parent's subtree.
 pub const SCOPED_MARKER_PREFIX: &str = "quorate-drained-";
-/// Keeps a name that ends with a number from making its marker look like a contender.
+/// The end of such a name. The name of a contender ends with its sequence number, so without this,
+/// the marker of an instance whose name ends with digits could be taken for one.
 const MARKER_SUFFIX: &str = ".marker";
 /// The most ancestors of a job, from the root down, that can be a scope. Each costs a watch.
 const ANCESTORS_MAX: usize = 6;

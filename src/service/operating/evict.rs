@@ -4,6 +4,9 @@
 //! A holder may work until its lease ends, even if it never learns that its claim was deleted. Each
 //! claim is therefore replaced with a placeholder, which keeps the next holder out until that lease
 //! must have run out.
+//!
+//! A *claim* is the ephemeral znode through which a session holds a lock, a leadership, a permit or
+//! a partition. Its czxid tells it from a later znode at the same path.
 
 use std::time::Duration;
 
@@ -43,7 +46,8 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
         match handle.read(ReadOp::Lease(lease), Consistency::Linearizable).await {
             Ok(Answer { outcome: ReadOutcome::Lease(stat), .. }) => {
                 // A session that was shortened keeps the deadline of its earlier TTL. Any other
-                // deadline exceeds the TTL by at most a tick, which the margin of `evict` covers.
+                // deadline exceeds the TTL by at most a tick, which the margin of `evict` covers. A
+                // tenth of the TTL tells the two cases apart.
                 let has_later_deadline = stat.remaining > stat.ttl.saturating_add(stat.ttl / 10);
                 return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
             }
@@ -52,7 +56,8 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
             Err(error) => return Err(error),
         }
 
-        // A member before release 0.6 gives the same error for a lease that still exists.
+        // A member before release 0.6 gives the same error for a lease that still exists. Listing
+        // the lease's znodes tells the two cases apart.
         match handle.owned(lease, None, Consistency::Linearizable).await {
             Ok(_) => Ok(None),
             Err(error) if is_no_lease(&error) => Ok(Some(Duration::ZERO)),
@@ -70,10 +75,12 @@ fn is_no_lease(error: &Error) -> bool {
 ///
 /// If this fails or is dropped, the placeholders stay until their session expires.
 pub fn evict(client: &Client, evictions: Vec<Eviction>, ttl: Duration) -> Completion<usize> {
-    // The margin covers the drift of this machine's clock.
+    // The additional quarter covers the drift of this machine's clock.
     let wait = ttl.saturating_add(ttl / 4);
     let handle = client.clone();
     client.run_cancellable(async move {
+        // If this process dies, the session must still outlast the holders' leases, so its TTL is
+        // twice the wait.
         let placeholders = Placeholders(handle.open_session(wait.saturating_mul(2)).await?);
         let session = placeholders.0.clone();
 
@@ -139,7 +146,8 @@ impl Eviction {
                 let placeholder_path = parent.join(&placeholder(path.name()))?;
                 Txn::all([create_ephemeral(placeholder_path, data), delete])
             }
-            // This placeholder has the claim's name. The second write tells it from a claim.
+            // The next owner creates a fixed name, so the placeholder must take that name to keep
+            // it out. The second write raises its version, which tells it from a claim.
             Self::Partition(..) => {
                 let create = create_ephemeral(path.clone(), data.clone());
                 let mark = Op::Set { path: path.clone(), data, version: None };
@@ -153,6 +161,7 @@ impl Eviction {
 
 impl Drop for Placeholders {
     fn drop(&mut self) {
+        // `evict` has already closed the session if it has succeeded.
         if !self.0.cell().is_lost() {
             self.0.clone().leave();
         }

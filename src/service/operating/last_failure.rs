@@ -1,5 +1,10 @@
-//! The znode with the last error of a leader's or a partition's job (docs/design/operating.md,
-//! "The last failure").
+//! The znode with the last error of a leader's or a partition's job (docs/design/operating.md, "The
+//! last failure").
+//!
+//! A failed job releases its claim, so its election would look vacant to an operator. The failure
+//! is therefore stored beside it, in a znode with a TTL that outlives the session. `recipe` is the
+//! path of the election or group. The znode is only informative, and is left out if it could do
+//! harm.
 
 use std::{iter, str, time::Duration};
 
@@ -11,7 +16,7 @@ use crate::{
     op::{Check, CreateMode, Guard, Op, Txn},
     path::Path,
     request::Consistency,
-    service::{Service, failure::RECOVERY, inner::Inner, name},
+    service::{Service, failure::STABLE_AFTER, inner::Inner, name},
 };
 
 /// The last failure of one job, on any instance. Its time is that of its znode.
@@ -36,7 +41,7 @@ pub enum FailedJob {
 
 impl LastFailure {
     /// The time for which the znode outlasts the restart. A job that runs this long has recovered.
-    pub const RETENTION: Duration = RECOVERY;
+    pub const RETENTION: Duration = STABLE_AFTER;
 
     /// Describes a failure on the instance that `client` belongs to.
     pub fn new(client: &Client, count: u32, message: &str) -> Self {
@@ -45,7 +50,7 @@ impl LastFailure {
 
     /// Reads the data of the znode.
     pub fn parse(data: &[u8]) -> Option<Self> {
-        let mut lines = str::from_utf8(data).ok()?.strip_prefix(MARKER)?.splitn(3, '\n');
+        let mut lines = str::from_utf8(data).ok()?.strip_prefix(HEADER)?.splitn(3, '\n');
         Some(Self {
             instance: shortened(lines.next()?),
             count: lines.next()?.parse().ok()?,
@@ -75,6 +80,7 @@ impl LastFailure {
         let txn = self.replacement(path, delay);
         let recipe = recipe.clone();
         service.client.spawn(async move {
+            // The znode must neither leak the error, nor use up the quota that the job needs.
             if job.shares_acl(&client, &recipe).await == Ok(true)
                 && job.has_room(&client, &recipe).await == Ok(true)
             {
@@ -95,7 +101,7 @@ impl LastFailure {
 
     fn encode(&self) -> Bytes {
         let Self { instance, count, message } = self;
-        format!("{MARKER}{instance}\n{count}\n{message}").into()
+        format!("{HEADER}{instance}\n{count}\n{message}").into()
     }
 }
 
@@ -162,6 +168,7 @@ impl FailedJob {
                         rooms.push(max.saturating_sub(usage.nodes));
                     }
                 }
+                // The read itself has failed, so the room is unknown.
                 Err(error) if error.op().is_none() => return Err(error),
                 // An empty election may be gone, and an ACL may hide the ancestors of a tenant.
                 Ok(None) | Err(_) => {}
@@ -184,13 +191,18 @@ fn shortened(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
+/// Follows the name of an election in the name of its leader's znode.
 const LEADER_SUFFIX: &str = ".quorate-failure";
+/// Precedes the number of a partition in the name of its znode.
 const PARTITION_PREFIX: &str = "quorate-failure-";
-/// The room in a quota that is left to candidates and to the writes of jobs.
+/// The room in a quota, in znodes, that is left to candidates and to the writes of jobs.
 const SPARE_ZNODES: u64 = 100;
-/// The data of a failure is smaller than this.
+/// The size at which a znode is counted against a quota of bytes. The data of a failure is smaller.
 const ZNODE_BYTES: u64 = 1 << 10;
-const MARKER: &str = "quorate:failure\n";
+/// The first line of the data. The instance, the count and the message follow, one per line.
+const HEADER: &str = "quorate:failure\n";
+/// The longest name or message. It also applies to reading, because any client may have written the
+/// znode.
 const TEXT_CHARS_MAX: usize = 200;
 /// The longest restart delay that the znode's TTL covers. A policy may have any delay, but a TTL
 /// has a limit.

@@ -1,4 +1,10 @@
 //! The paths of the operator's znodes, and the recognition of recipes by their names and data.
+//!
+//! The command line sees only the tree, and finds the jobs in it with these types. A schedule, a
+//! group, a semaphore and a barrier have a *marker* as the data of their znode. A lock or an
+//! election has none, and is known by the names of its *contenders*, the znodes in its queue. A
+//! *placeholder* stands in for a claim that an operator has evicted, until its holder's lease must
+//! have run out.
 
 use crate::{
     op::{Stat, reserved},
@@ -127,6 +133,7 @@ impl Contender {
         let is_reader = is_reader(name);
         let kind = if is_reader || is_curator_writer(name) {
             QueueKind::ReadWriteLock
+        // This is the name that Curator's `LeaderLatch` gives a candidate.
         } else if name.contains("-latch-") {
             QueueKind::Election
         } else {
@@ -175,7 +182,7 @@ pub fn drain_marker(name: &str) -> Result<Path, PathError> {
     drain_markers().join(name)
 }
 
-/// Returns whether only members may change the znode.
+/// Returns whether only members may change the znode, because it describes the cluster itself.
 pub fn is_reserved(path: &Path) -> bool {
     reserved::contains(path.as_str())
 }
@@ -200,13 +207,17 @@ pub(in crate::service) fn is_placeholder_name(name: &str) -> bool {
 /// number, and sorts later. A listing in several pages thus shows at least one of the two.
 pub(super) fn placeholder(name: &str) -> String {
     let prefixed = format!("{PLACEHOLDER}{name}");
+    // `~` sorts after all other printable ASCII. If the name starts with an even later character,
+    // only a longer name with the same start sorts after it.
     if prefixed.as_str() > name { prefixed } else { format!("{name}{prefixed}") }
 }
 
+// The data of a recipe's znode. A size follows the markers that end with a space.
 pub(in crate::service) const SCHEDULE_MARKER: &str = reserved::SCHEDULE_MARKER;
 pub(in crate::service) const PARTITIONS_MARKER: &str = "quorate:partitions";
 pub(in crate::service) const SEMAPHORE_MARKER: &str = "quorate:semaphore ";
 pub(in crate::service) const BARRIER_MARKER: &str = "quorate:barrier ";
+/// The text that the name of a placeholder in a queue contains.
 const PLACEHOLDER: &str = "~evicted-";
 
 #[cfg(test)]

@@ -27,5 +27,6 @@ pub use super::recipes::{
     is_group_member, outcome_name, partition_count, schedule_entries, upcoming_times,
 };
 
-/// The data with which the znode of a pause ends it, and skips the times that it has covered.
+/// The data that an operator writes to a schedule's [`paused`](SchedulePaths::paused) znode to end
+/// the pause. The due times within the pause are then skipped.
 pub const RESUME: &[u8] = b"resume";

@@ -42,7 +42,9 @@ pub enum RunOutcome {
 impl Run {
     /// Reads a list, oldest first. It leaves out the lines that it does not understand.
     pub fn parse_all(data: &[u8]) -> Vec<Self> {
-        let lines = str::from_utf8(data).ok().and_then(|text| text.strip_prefix(MARKER));
+        let lines = str::from_utf8(data).ok().and_then(|text| text.strip_prefix(HEADER));
+        // Any client may have written the znode, so the limits apply to reading too. The newest
+        // runs are last.
         let lines = lines.unwrap_or_default().lines().rev().take(RUNS_MAX);
         let mut runs: Vec<Self> = lines.filter_map(Self::parse).collect();
         runs.reverse();
@@ -69,7 +71,7 @@ impl Run {
         runs.push(self);
         runs.drain(..runs.len().saturating_sub(RUNS_MAX));
         let lines: String = runs.iter().map(Self::line).collect();
-        format!("{MARKER}{lines}").into()
+        format!("{HEADER}{lines}").into()
     }
 
     fn line(&self) -> String {
@@ -106,8 +108,11 @@ fn escape_control(character: char) -> Vec<char> {
     if character.is_control() { character.escape_default().collect() } else { vec![character] }
 }
 
-const MARKER: &str = "quorate:runs\n";
+/// The first line of the list.
+const HEADER: &str = "quorate:runs\n";
+/// The number of runs that the list keeps.
 const RUNS_MAX: usize = 10;
+/// The longest name of an instance, and the longest message.
 const TEXT_CHARS_MAX: usize = 200;
 
 #[cfg(test)]

@@ -1,6 +1,10 @@
 //! The format of the znode in which a service names its instance and describes its jobs
 //! (docs/design/operating.md, "The record of a session"). `service/reporter` writes it, and the
 //! command line reads it.
+//!
+//! A *claim* is the ephemeral znode through which the session holds a lock, a leadership, a permit
+//! or a partition. That znode is created when the wait begins, so its age does not show for how
+//! long it has been held (docs/design/operating.md, "The age of a claim").
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +21,7 @@ use crate::{
     path::Path,
 };
 
-/// The data of `/quorate/sessions/<id>`: a marker, and then one fact in each line. A reader ignores
+/// The data of `/quorate/sessions/<id>`: a header, and then one fact in each line. A reader ignores
 /// the lines that it does not know.
 ///
 /// It names no path, because more clients may be allowed to read it than the recipes. A claim is
@@ -72,10 +76,11 @@ impl SessionRecord {
         session_records().join(&session.to_string()).expect("a number is a valid name")
     }
 
-    /// Reads a record. Returns `None` if it lacks the marker, the name or the TTL.
+    /// Reads a record. Returns `None` if it lacks the header, the name or the TTL.
     pub fn parse(data: &[u8]) -> Option<Self> {
         let mut record = Self::default();
-        for line in str::from_utf8(data).ok()?.strip_prefix(MARKER)?.lines() {
+        for line in str::from_utf8(data).ok()?.strip_prefix(HEADER)?.lines() {
+            // A malformed line is skipped, so that the rest of the record can still be shown.
             record.read_line(line);
         }
         if record.name.is_empty() || record.ttl.is_zero() {
@@ -109,9 +114,10 @@ impl SessionRecord {
 
     pub(in crate::service) fn encode(&self) -> Bytes {
         let Self { name, host, pid, version, .. } = self;
+        // In milliseconds, and rounded up, because an eviction may wait for this long.
         let ttl = self.ttl.as_micros().div_ceil(1_000);
         let mut text =
-            format!("{MARKER}name {name}\nhost {host}\npid {pid}\nversion {version}\nttl {ttl}\n");
+            format!("{HEADER}name {name}\nhost {host}\npid {pid}\nversion {version}\nttl {ttl}\n");
 
         let ages = [
             ("held", &self.held),
@@ -119,6 +125,7 @@ impl SessionRecord {
             ("stalled", &self.stalled),
             ("finished", &self.finished),
         ];
+        // Writing to a `String` cannot fail, so the results below are ignored.
         for (key, ages) in ages {
             for (claim, age) in ages {
                 let _ = writeln!(text, "{key} {} {}", claim.as_u64(), age.as_millis());
@@ -178,7 +185,8 @@ fn next_number<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
     words.next()?.parse().ok()
 }
 
-const MARKER: &str = "quorate:session\n";
+/// The first line of a record.
+const HEADER: &str = "quorate:session\n";
 
 #[cfg(test)]
 mod tests {

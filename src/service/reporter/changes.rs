@@ -1,5 +1,8 @@
 //! Tracks the jobs that the reporter's next check has to visit, so that a job at rest costs
 //! nothing.
+//!
+//! A job's *key* is its number in the reporter. Instead of visiting all jobs, the reporter leaves a
+//! waker with each, which adds the key to [`ChangedJobs`].
 
 use std::{
     collections::BTreeSet,
@@ -18,6 +21,7 @@ pub(super) struct ChangedJobs(Arc<Mutex<BTreeSet<u64>>>);
 
 /// Marks a job as changed when it is next polled, or the state of its claim changes.
 pub(super) struct JobSubscription {
+    /// The stream of the claim's states, which holds the waker for as long as it exists.
     _states: States,
 }
 

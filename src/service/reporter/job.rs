@@ -1,10 +1,14 @@
 //! The log records and metrics of one running job, and its lines in the record of the session.
+//!
+//! The *record* is the znode in which a service describes its jobs to `quorate jobs`, and a
+//! [`Draft`] is its next content. A *claim* is the znode through which a job holds its lock. An
+//! async job is *stalled* while one poll of it blocks the executor's thread.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use slog::{debug, info, warn};
 
-use super::{ENTRIES_MAX, changes::JobSubscription};
+use super::{ENTRIES_MAX, changes::JobSubscription, draft::Draft};
 use crate::{
     client::Session,
     id::Zxid,
@@ -13,7 +17,7 @@ use crate::{
         Term,
         inner::Inner,
         meter::{Counted, Meter, Metric},
-        operating::{SessionRecord, recipe_checksum},
+        operating::recipe_checksum,
         term::Loss,
     },
 };
@@ -21,14 +25,17 @@ use crate::{
 /// The purpose of a claim, which decides what is logged about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::service) enum Role {
-    /// A lock or permits, with the label of the recipe.
+    /// A lock or permits, with the recipe's label in the metrics.
     Lock(&'static str),
+    /// The leadership of an election.
     Leadership,
     /// The leadership of a schedule, which can move every few seconds.
     Scheduler,
     /// A scheduled run, under the claim of its leader.
     Run,
+    /// The membership in a group, under which the jobs of its partitions run.
     Membership,
+    /// One partition of a group.
     Partition,
 }
 
@@ -40,11 +47,12 @@ pub(super) struct RunningJob {
     pub(super) recipe_checksum: Option<u32>,
     /// Tells the reporter when the job needs another check.
     pub(super) subscription: Option<JobSubscription>,
-    began: Duration,
+    began_at: Duration,
     /// Whether the claim's znode is noticeably older than the job, so that the record must state
     /// the job's age.
-    has_waited: bool,
-    /// The poll that was in progress at the last check, and the time at which it was first seen.
+    pub(super) has_waited: bool,
+    /// The number of the poll that was in progress at the last check, and the time at which a check
+    /// first saw it.
     poll: Option<(u64, Duration)>,
     /// Counts the job in the gauge of stalled jobs, for as long as it is stalled.
     stall: Option<Counted>,
@@ -70,13 +78,14 @@ impl RunningJob {
     pub(super) fn begin(term: Term, role: Role, waited: Duration) -> Self {
         let path = term.path();
         let token = term.token().as_u64();
+        // The other jobs can begin many times a second, which would flood the log.
         if role == Role::Leadership {
             info!(term.logger(), "acquired a leadership"; "path" => %path, "token" => token);
         } else {
             debug!(term.logger(), "a job has begun"; "path" => %path, "token" => token);
         }
 
-        let began = term.client().now();
+        let began_at = term.client().now();
         let recipe_checksum = match role {
             Role::Lock(_) | Role::Leadership | Role::Scheduler => {
                 Some(recipe_checksum(&role.root(term.path())))
@@ -84,10 +93,11 @@ impl RunningJob {
             Role::Run | Role::Membership | Role::Partition => None,
         };
         Self {
-            began,
+            began_at,
             recipe_checksum,
             term,
             role,
+            // These two roles have no queue, so their znodes are created when they are granted.
             has_waited: waited >= AGE_PRECISION
                 && !matches!(role, Role::Membership | Role::Partition),
             subscription: None,
@@ -152,6 +162,7 @@ impl RunningJob {
                 self.stall = Some(self.role.meter(self.term.path()).count(&STALLED));
                 Some(Change::Stalled)
             }
+            // No poll is in progress, or another one than at the last check.
             earlier => {
                 self.poll = current.map(|poll| (poll, now));
                 let was_stalled = self.stall.take().is_some();
@@ -165,14 +176,10 @@ impl RunningJob {
         }
     }
 
-    /// Returns whether the passing of time alone can change what is reported of this job.
+    /// Returns whether the passing of time alone can change what is reported of this job: a run is
+    /// listed once it is old enough, and a poll in progress can become a stall.
     pub(super) fn needs_periodic_check(&self) -> bool {
         self.role == Role::Run || self.poll.is_some()
-    }
-
-    /// Returns whether the record names this job even while it is at rest.
-    pub(super) fn is_always_described(&self) -> bool {
-        self.has_waited
     }
 
     /// Returns whether the job's claim belongs to `session`.
@@ -180,31 +187,31 @@ impl RunningJob {
         self.term.session().id == session.id()
     }
 
-    /// Adds the times at which the job began and stalled to `record`. A job that has neither waited
+    /// Adds the times at which the job began and stalled to `draft`. A job that has neither waited
     /// nor lasted adds nothing, and so costs no write.
-    pub(super) fn describe(&self, record: &mut SessionRecord, now: Duration) {
+    pub(super) fn describe(&self, draft: &mut Draft, now: Duration) {
         let claim = self.term.ownership().token();
-        if self.role == Role::Run && now.saturating_sub(self.began) >= AGE_PRECISION {
-            try_insert(&mut record.running, claim, self.began);
+        if self.role == Role::Run && now.saturating_sub(self.began_at) >= AGE_PRECISION {
+            try_insert(&mut draft.running_since, claim, self.began_at);
         }
 
-        if self.has_waited || self.is_contended(record, now) {
-            let is_listed = try_insert(&mut record.held, claim, self.began);
-            record.is_truncated |= !is_listed;
+        if self.has_waited || self.is_contended(draft, now) {
+            let is_listed = try_insert(&mut draft.held_since, claim, self.began_at);
+            draft.is_truncated |= !is_listed;
         }
 
         if self.stall.is_some() {
             if let Some((_, since)) = self.poll {
-                try_insert(&mut record.stalled, claim, since);
+                try_insert(&mut draft.stalled_since, claim, since);
             }
         }
     }
 
-    /// Returns whether a reader of `record` would wrongly take the claim for one that was just
-    /// granted, unless it is listed.
-    fn is_contended(&self, record: &SessionRecord, now: Duration) -> bool {
-        now.saturating_sub(self.began) >= AGE_PRECISION
-            && self.recipe_checksum.is_some_and(|checksum| record.contended.contains(&checksum))
+    /// Returns whether the claim must be listed because its recipe is contended. A reader would
+    /// otherwise take it for one that was just granted, although it is older.
+    fn is_contended(&self, draft: &Draft, now: Duration) -> bool {
+        now.saturating_sub(self.began_at) >= AGE_PRECISION
+            && self.recipe_checksum.is_some_and(|checksum| draft.contended.contains(&checksum))
     }
 }
 
@@ -260,7 +267,8 @@ impl Role {
 
     /// Returns the path of the recipe to which a term with this `path` belongs.
     pub(in crate::service) fn root(self, path: &Path) -> Path {
-        // The number of levels by which the term's path lies below the recipe's.
+        // The number of levels by which the term's path lies below the recipe's. That path is
+        // `<recipe>/leader` for a schedule, and `<recipe>/owners/<number>` for a partition.
         let depth = match self {
             Self::Lock(_) | Self::Leadership | Self::Membership => 0,
             Self::Scheduler | Self::Run => 1,

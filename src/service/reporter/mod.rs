@@ -1,12 +1,17 @@
 //! Reports a service's jobs to its operator, in log records, metrics and the record of its session
 //! (docs/design/operating.md). No safety rule depends on this module.
 //!
+//! The *record* is the znode in which a service describes its jobs to `quorate jobs`. It identifies
+//! a *claim*, the znode through which a job holds its lock, by its czxid, and a recipe by the
+//! checksum of its path. A recipe is *contended* once a call of this service has waited there.
+//!
 //! Jobs register with the [`Reporter`] when they begin and end. The service's monitor calls
-//! [`Reporter::check`] periodically, which builds a [`SessionRecord`] and passes it to the
-//! [`Publisher`]. Until it is written, that record has points in time in place of ages, so that it
-//! changes only when the facts do.
+//! [`Reporter::check`] periodically, which builds a [`Draft`] of the record and passes it to the
+//! [`Publisher`]. A check visits only the jobs that have changed or that the record may list, so a
+//! large number of idle jobs costs nothing.
 
 mod changes;
+mod draft;
 mod job;
 mod publisher;
 
@@ -21,14 +26,14 @@ use parking_lot::Mutex;
 pub(super) use self::job::Role;
 use self::{
     changes::ChangedJobs,
+    draft::{Draft, NotedFailure},
     job::{JobEvent, RunningJob},
     publisher::Publisher,
 };
 use super::{
     Term,
-    failure::RECOVERY,
     inner::Inner,
-    operating::{RecentFailure, SessionRecord, recipe_checksum},
+    operating::{LastFailure, recipe_checksum},
 };
 use crate::{
     client::Session,
@@ -43,16 +48,18 @@ use crate::{
 pub(super) struct Reporter {
     /// The running jobs, by their keys, which grow with the time at which the jobs began.
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
+    /// The keys of the jobs that the next check must visit.
     changed: ChangedJobs,
-    /// The keys of the jobs that the record of each session names even while they are at rest.
-    described: Mutex<BTreeSet<(SessionId, u64)>>,
-    /// The keys of the jobs that have come through a queue, by the checksum of their recipe. The
-    /// record names those of the contended recipes.
-    queued: Mutex<BTreeSet<(SessionId, u32, u64)>>,
-    /// The latest failures, oldest first, each with its time in place of its age.
-    failures: Mutex<Vec<RecentFailure>>,
+    /// The session and key of each job that has waited for its claim. The age of its znode is
+    /// misleading, so the record lists it even if it has not changed.
+    late_starters: Mutex<BTreeSet<(SessionId, u64)>>,
+    /// The session, recipe checksum and key of each job whose recipe has a queue. The record lists
+    /// the jobs of the contended recipes.
+    by_recipe: Mutex<BTreeSet<(SessionId, u32, u64)>>,
+    /// The latest failure of each job, oldest first.
+    failures: Mutex<Vec<NotedFailure>>,
     /// The times at which the jobs of leaders have recently finished, by their claims.
-    finished: Mutex<BTreeMap<Zxid, Duration>>,
+    finished_at: Mutex<BTreeMap<Zxid, Duration>>,
     /// The checksums of the recipes at which calls have waited.
     contended: Mutex<BTreeSet<u32>>,
     publisher: Mutex<Publisher>,
@@ -63,11 +70,11 @@ impl Reporter {
     pub(super) fn begin(&self, term: &Term, role: Role, waited: Duration) -> u64 {
         let key = term.client().next_id();
         let job = RunningJob::begin(term.clone(), role, waited);
-        if job.is_always_described() {
-            self.described.lock().insert((term.session().id, key));
+        if job.has_waited {
+            self.late_starters.lock().insert((term.session().id, key));
         }
         if let Some(checksum) = job.recipe_checksum {
-            self.queued.lock().insert((term.session().id, checksum, key));
+            self.by_recipe.lock().insert((term.session().id, checksum, key));
         }
         self.jobs.lock().insert(key, job);
         self.changed.insert(key);
@@ -77,9 +84,9 @@ impl Reporter {
     /// Records that a job has ended. Its claim must not have been released yet.
     pub(super) fn end(&self, key: u64, service: &Inner) {
         let job = self.jobs.lock().remove(&key).expect("a job ends once");
-        self.described.lock().remove(&(job.term.session().id, key));
+        self.late_starters.lock().remove(&(job.term.session().id, key));
         if let Some(checksum) = job.recipe_checksum {
-            self.queued.lock().remove(&(job.term.session().id, checksum, key));
+            self.by_recipe.lock().remove(&(job.term.session().id, checksum, key));
         }
         job.end(service);
         self.changed.remove(key);
@@ -90,7 +97,7 @@ impl Reporter {
         self.jobs.lock().values().map(|job| (job.role, job.term.clone())).collect()
     }
 
-    /// Records the failure of a leader's or a partition's job.
+    /// Records the latest of `count` consecutive failures of a leader's or a partition's job.
     pub(super) fn failed(&self, path: &Path, partition: Option<u32>, count: u32, now: Duration) {
         let checksum = recipe_checksum(path);
         let mut failures = self.failures.lock();
@@ -98,12 +105,12 @@ impl Reporter {
         if failures.len() == ENTRIES_MAX {
             failures.remove(0);
         }
-        failures.push(RecentFailure { checksum, partition, count, age: now });
+        failures.push(NotedFailure { checksum, partition, count, failed_at: now });
     }
 
     /// Records that the job of a leader has finished, so that its election does not look vacant.
     pub(super) fn finished(&self, term: &Term) {
-        let mut finished = self.finished.lock();
+        let mut finished = self.finished_at.lock();
         if finished.len() == ENTRIES_MAX {
             finished.pop_first();
         }
@@ -113,17 +120,18 @@ impl Reporter {
     /// Returns whether a job has just failed or finished. The record must still say so, even if
     /// that was the last call of the service.
     pub(super) fn has_recent_end(&self, now: Duration) -> bool {
-        if self.failures.lock().iter().any(|failure| awaits_publication(failure.age, now)) {
+        if self.failures.lock().iter().any(|failure| awaits_publication(failure.failed_at, now)) {
             return true;
         }
-        // A job that has finished is not worth a first record.
-        let has_record = self.publisher.lock().has_begun();
-        has_record && self.finished.lock().values().any(|time| awaits_publication(*time, now))
+        // A job that has finished is not worth a first record, because a session with only a brief
+        // job should write nothing.
+        let has_record = self.publisher.lock().has_tried_to_write();
+        has_record && self.finished_at.lock().values().any(|time| awaits_publication(*time, now))
     }
 
     /// Returns whether the record has a failure that an operator must still see.
     pub(super) fn shows_failure(&self, now: Duration) -> bool {
-        self.failures.lock().iter().any(|failure| now.saturating_sub(failure.age) < RECOVERY)
+        self.failures.lock().iter().any(|failure| now.saturating_sub(failure.failed_at) < RETENTION)
     }
 
     /// Looks for jobs that are stalled or have lost their claims, and updates the record.
@@ -132,45 +140,47 @@ impl Reporter {
         let session = service.session.current();
         let current = session.as_ref().map(|(session, _)| session);
 
-        let mut record = SessionRecord::default();
-        self.describe_waits(service, &mut record, now);
-        let events = self.check_jobs(service, current, &mut record, now);
+        let mut draft = Draft::default();
+        self.describe_waits(service, &mut draft, now);
+        let events = self.check_jobs(service, current, &mut draft, now);
         // A logger may block, which must not keep jobs from beginning or ending. So the events are
         // logged only now that no lock is held.
         for event in events {
             event.log();
         }
-        self.describe_ended_jobs(&mut record, now);
+        self.describe_ended_jobs(&mut draft, now);
 
-        // A call that is refused at once must leave the tree as it was.
         let has_jobs = !self.jobs.lock().is_empty()
-            || !record.failures.is_empty()
-            || !record.finished.is_empty();
+            || !draft.failures.is_empty()
+            || !draft.finished_at.is_empty();
+        // A call that is refused at once must leave the tree as it was, so a record needs a job or
+        // a wait of some length.
         if !has_jobs && !service.waits.has_waiter_since(now.saturating_sub(WAIT_MIN)) {
             return;
         }
         if let Some((session, ttl)) = session {
-            self.publisher.lock().publish(service, &session, SessionRecord { ttl, ..record });
+            self.publisher.lock().publish(service, &session, Draft { ttl, ..draft });
         }
     }
 
-    /// Checks the jobs that may have changed or that the record names, and adds those of `session`
-    /// to `record`. Returns the events that the caller must log.
+    /// Checks the jobs that may have changed or that the record lists, and adds those of `session`
+    /// to `draft`. Returns the events that the caller must log.
     fn check_jobs(
         &self,
         service: &Inner,
         session: Option<&Session>,
-        record: &mut SessionRecord,
+        draft: &mut Draft,
         now: Duration,
     ) -> Vec<JobEvent> {
         let mut keys = self.changed.take();
         if let Some(session) = session {
-            self.add_named_jobs(session.id(), &record.contended, &mut keys);
+            self.add_listed_jobs(session.id(), &draft.contended, &mut keys);
         }
         cost::count(Unit::Visit, keys.len());
 
         let mut events = Vec::new();
         for key in keys {
+            // The lock is taken for each job, so that a long check does not hold up the others.
             let mut jobs = self.jobs.lock();
             let Some(job) = jobs.get_mut(&key) else { continue };
             job.subscription = Some(self.changed.subscribe(key, &job.term));
@@ -179,14 +189,14 @@ impl Reporter {
                 self.changed.insert(key);
             }
             if session.is_some_and(|session| job.is_of(session)) {
-                job.describe(record, now);
+                job.describe(draft, now);
             }
         }
         events
     }
 
-    /// Adds to `keys` the jobs that the record of `session` may name even if they have not changed.
-    fn add_named_jobs(
+    /// Adds to `keys` the jobs that the record of `session` may list even if they have not changed.
+    fn add_listed_jobs(
         &self,
         session: SessionId,
         contended: &BTreeSet<u32>,
@@ -194,51 +204,53 @@ impl Reporter {
     ) {
         // One job more than fits is needed to mark the record as truncated.
         let limit = ENTRIES_MAX + 1;
-        let described = self.described.lock();
-        let own = described.range((session, 0)..=(session, u64::MAX));
+        let late_starters = self.late_starters.lock();
+        let own = late_starters.range((session, 0)..=(session, u64::MAX));
         keys.extend(own.take(limit).map(|(_, key)| *key));
 
-        // The oldest jobs of all recipes go first. The record omits brief ones, so those of one
-        // recipe must not displace the holder of another.
-        let queued = self.queued.lock();
+        // Take the oldest jobs across all recipes. The record omits brief jobs, so those of one
+        // recipe must not displace the long-time holder of another.
+        let by_recipe = self.by_recipe.lock();
         let mut oldest = BTreeSet::<u64>::new();
         for &checksum in contended {
-            let jobs = queued.range((session, checksum, 0)..=(session, checksum, u64::MAX));
+            let jobs = by_recipe.range((session, checksum, 0)..=(session, checksum, u64::MAX));
             oldest.extend(jobs.take(limit).map(|(_, _, key)| *key));
         }
         keys.extend(oldest.into_iter().take(limit));
     }
 
-    /// Adds the jobs that have recently failed or finished to `record`, and forgets older ones.
-    fn describe_ended_jobs(&self, record: &mut SessionRecord, now: Duration) {
+    /// Adds the jobs that have recently failed or finished to `draft`, and forgets older ones.
+    fn describe_ended_jobs(&self, draft: &mut Draft, now: Duration) {
         let mut failures = self.failures.lock();
-        failures.retain(|failure| now.saturating_sub(failure.age) < RECOVERY);
-        record.failures.clone_from(&failures);
+        failures.retain(|failure| now.saturating_sub(failure.failed_at) < RETENTION);
+        draft.failures.clone_from(&failures);
         drop(failures);
 
         // A session with only a brief job writes nothing.
-        if self.publisher.lock().has_begun() {
-            let mut finished = self.finished.lock();
-            finished.retain(|_, time| now.saturating_sub(*time) < RECOVERY);
-            record.finished.clone_from(&finished);
+        if self.publisher.lock().has_tried_to_write() {
+            let mut finished = self.finished_at.lock();
+            finished.retain(|_, time| now.saturating_sub(*time) < RETENTION);
+            draft.finished_at.clone_from(&finished);
         }
     }
 
-    /// Adds the recipes at which calls wait to `record`. A claim there may be much younger than its
+    /// Adds the recipes at which calls wait to `draft`. A claim there may be much younger than its
     /// znode, and the record follows a grant too late to say so (docs/design/operating.md, "The age
     /// of a claim").
-    fn describe_waits(&self, service: &Inner, record: &mut SessionRecord, now: Duration) {
+    fn describe_waits(&self, service: &Inner, draft: &mut Draft, now: Duration) {
         let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
         let current = paths.iter().map(recipe_checksum).collect_set();
-        // A call that is not polled never begins its job, so its claim would look new forever.
-        record.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
+        // A reader shows an unlisted claim at a contended recipe as new, unless the record is
+        // truncated. A call that is not polled never begins its job, so its claim would look new
+        // forever.
+        draft.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
         // Earlier recipes stay, so that the next wait at one of them costs no write.
         let mut contended = self.contended.lock();
         contended.extend(&current);
         if contended.len() > ENTRIES_MAX {
             *contended = current.into_iter().take(ENTRIES_MAX).collect();
         }
-        record.contended.clone_from(&contended);
+        draft.contended.clone_from(&contended);
     }
 }
 
@@ -250,7 +262,9 @@ fn awaits_publication(time: Duration, now: Duration) -> bool {
 /// The time within which an event reaches the stored record. It covers a write in flight, the pause
 /// after that write and the next check.
 const PUBLICATION_TIME: Duration = Duration::from_secs(5);
-/// The most entries of each kind in a record.
+/// The time for which the record shows a job that has failed or finished.
+const RETENTION: Duration = LastFailure::RETENTION;
+/// The most entries of each kind in a record, which bounds its size and the work of a check.
 const ENTRIES_MAX: usize = 64;
 /// The time for which a call without a claim must have lasted to be worth a record.
 const WAIT_MIN: Duration = Duration::from_millis(200);

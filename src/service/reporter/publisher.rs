@@ -3,14 +3,15 @@
 //!
 //! The publisher has no task of its own. Each periodic check calls it, and it then looks at the
 //! results of the requests that it has made earlier.
+//!
+//! The *record* tells `quorate jobs` which instance a session belongs to, and how its jobs are
+//! doing. It is an ephemeral znode, and a reader believes it only if the session itself owns it.
 
-use std::{process, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-
-use super::job::AGE_PRECISION;
+use super::{draft::Draft, job::AGE_PRECISION};
 use crate::{
-    client::{Client, Completion, Error, Session, Written},
+    client::{Completion, Error, Session, Written},
     id::SessionId,
     op::{CreateMode, Op, OpError, Outcome, Stat},
     request::Consistency,
@@ -27,26 +28,22 @@ use crate::{
 pub(super) struct Publisher {
     /// The session to which the other fields refer.
     session: Option<SessionId>,
-    /// The record that was last written, with times in place of ages.
-    stored: Option<SessionRecord>,
-    in_flight: Option<(Completion<Written>, SessionRecord)>,
+    /// The content that the znode is known to have, or `None` if the znode has to be created.
+    stored: Option<Draft>,
+    /// The write whose result has not been handled, with its content.
+    in_flight: Option<(Completion<Written>, Draft)>,
     /// The earliest time of the next write.
-    next_write: Duration,
+    next_write_at: Duration,
     /// The read that finds out whether the record still exists.
     lookup: Option<Completion<Option<Stat>>>,
-    next_lookup: Duration,
+    next_lookup_at: Duration,
     has_logged_refusal: bool,
 }
 
 impl Publisher {
-    /// Writes `record` if it differs from the stored one or its znode is missing, at most once a
+    /// Writes `draft` if it differs from the stored one or its znode is missing, at most once a
     /// second.
-    pub(super) fn publish(
-        &mut self,
-        service: &Arc<Inner>,
-        session: &Session,
-        record: SessionRecord,
-    ) {
+    pub(super) fn publish(&mut self, service: &Arc<Inner>, session: &Session, draft: Draft) {
         // Each session has its own znode, but the warning is logged once for the whole service.
         if self.session != Some(session.id()) {
             let has_logged_refusal = self.has_logged_refusal;
@@ -56,33 +53,34 @@ impl Publisher {
         self.take_result(service, session);
         let client = &service.client;
         let now = client.now();
-        if self.in_flight.is_some() || now < self.next_write {
+        if self.in_flight.is_some() || now < self.next_write_at {
             return;
         }
 
         self.check_existence(service, session);
-        let record = SessionRecord { name: name::of(client), ..record };
-        if self.stored.as_ref().is_some_and(|stored| !needs_write(&record, stored)) {
+        let draft = Draft { name: name::of(client), ..draft };
+        if self.stored.as_ref().is_some_and(|stored| !draft.is_worth_writing(stored)) {
             return;
         }
 
         let path = SessionRecord::path(session.id());
-        let data = encode(&record, client, now);
+        let data = draft.to_record(client, now).encode();
         let plan = if self.stored.is_some() {
             Plan::Txn(Op::Set { path, data, version: None }.into())
         } else {
             Plan::create(path, data, CreateMode::Ephemeral)
         };
         let write = service.submit(Origin::Session(Arc::clone(session.cell())), plan);
-        self.in_flight = Some((write, record));
-        self.next_write = now.saturating_add(AGE_PRECISION);
+        self.in_flight = Some((write, draft));
+        // Ages are shown in whole seconds, so more frequent writes would tell nothing new.
+        self.next_write_at = now.saturating_add(AGE_PRECISION);
         // The write makes the result of an earlier lookup obsolete.
         self.lookup = None;
-        self.next_lookup = now.saturating_add(REPAIR_INTERVAL);
+        self.next_lookup_at = now.saturating_add(REPAIR_INTERVAL);
     }
 
     /// Returns whether the service has ever tried to write a record.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn has_tried_to_write(&self) -> bool {
         self.session.is_some()
     }
 
@@ -98,10 +96,10 @@ impl Publisher {
         }
 
         let now = service.client.now();
-        if self.stored.is_some() && self.lookup.is_none() && now >= self.next_lookup {
+        if self.stored.is_some() && self.lookup.is_none() && now >= self.next_lookup_at {
             let path = SessionRecord::path(session.id());
             self.lookup = Some(service.client.exists(&path, Consistency::Local));
-            self.next_lookup = now.saturating_add(REPAIR_INTERVAL);
+            self.next_lookup_at = now.saturating_add(REPAIR_INTERVAL);
         }
     }
 
@@ -110,7 +108,7 @@ impl Publisher {
         let Some(result) = self.in_flight.as_mut().and_then(|(write, _)| write.try_take()) else {
             return;
         };
-        let written = self.in_flight.take().map(|(_, record)| record);
+        let written = self.in_flight.take().map(|(_, draft)| draft);
         match result {
             // Readers ignore a record that another session owns.
             Ok(Written { outcome: Outcome::Set { stat }, .. })
@@ -124,7 +122,8 @@ impl Publisher {
             Err(error) if error.is_no_node() => self.stored = None,
             // An earlier attempt had an unknown outcome. The next write sets the data.
             Err(error) if matches!(error.op_cause(), Some(OpError::NodeExists { .. })) => {
-                self.stored = Some(SessionRecord::default())
+                // An empty draft differs from every real one.
+                self.stored = Some(Draft::default())
             }
             Err(error) if is_refusal(&error) => self.back_off(service, &error.to_string()),
             // The error is transient or the session is over. A later check writes again.
@@ -134,7 +133,7 @@ impl Publisher {
 
     /// Delays the next attempt after a refusal, and warns of the first one.
     fn back_off(&mut self, service: &Inner, why: &str) {
-        self.next_write = service.client.now().saturating_add(REPAIR_INTERVAL);
+        self.next_write_at = service.client.now().saturating_add(REPAIR_INTERVAL);
         if !self.has_logged_refusal {
             self.has_logged_refusal = true;
             slog::warn!(service.client.shared().logger(), "`quorate jobs` cannot name this \
@@ -144,43 +143,9 @@ impl Publisher {
     }
 }
 
-/// Returns the data of the znode: `record` with the facts of this process, and with its points in
-/// time converted to ages.
-fn encode(record: &SessionRecord, client: &Client, now: Duration) -> Bytes {
-    let mut shown = SessionRecord {
-        host: name::host(client),
-        // A simulation must not depend on the process that runs it.
-        pid: if client.signal().is_simulated() { 0 } else { process::id() },
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..record.clone()
-    };
-
-    for times in [&mut shown.held, &mut shown.running, &mut shown.stalled, &mut shown.finished] {
-        for time in times.values_mut() {
-            *time = now.saturating_sub(*time);
-        }
-    }
-    for failure in &mut shown.failures {
-        failure.age = now.saturating_sub(failure.age);
-    }
-    shown.encode()
-}
-
 /// Returns whether the cluster has refused the write itself, for example because of an ACL.
 fn is_refusal(error: &Error) -> bool {
     error.op().is_some() && !error.is_session_lost()
-}
-
-/// Returns whether `record` has a change that is worth a write. The entry of a claim that has ended
-/// misleads no reader, so its removal is not.
-fn needs_write(record: &SessionRecord, stored: &SessionRecord) -> bool {
-    record.held.keys().any(|claim| !stored.held.contains_key(claim))
-        || record.finished.keys().any(|claim| !stored.finished.contains_key(claim))
-        || record.contended != stored.contended
-        || (record.is_truncated && !stored.is_truncated)
-        || record.failures.iter().any(|failure| !stored.failures.contains(failure))
-        || (&record.name, &record.running, &record.stalled)
-            != (&stored.name, &stored.running, &stored.stalled)
 }
 
 /// The interval at which a record that was refused is written again, and at which one that was

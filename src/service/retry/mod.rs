@@ -1,6 +1,6 @@
 //! The rule for a request of a recipe that fails (docs/design/recipes.md, "Failed requests").
 //!
-//! **A job that is due, and that nobody else holds, runs unless it is paused or drained. Otherwise
+//! **A job that is due, and has no other holder, runs unless it is paused or drained. Otherwise
 //! its call ends with an error, or a warning names its path and the cause.**
 //!
 //! A recipe therefore passes each error that it cannot resolve to [`Retrier::retry`], and holds a
@@ -32,8 +32,8 @@ use crate::{
 pub(super) struct Retrier {
     service: Arc<Inner>,
     job: Arc<Job>,
-    /// The most lasting cause that is waited out. Any other ends the call.
-    outlasts: Cause,
+    /// The most lasting cause after which a request is repeated. A more lasting one ends the call.
+    worst_retried: Cause,
 }
 
 /// The job that the requests are for.
@@ -46,11 +46,13 @@ struct Job {
     is_registration: bool,
     /// The recent errors of the job's requests.
     streak: Mutex<Option<ErrorStreak>>,
-    /// The number of warnings that have named the job.
+    /// The number of warnings that have named the job. If there are too many jobs to name, those
+    /// with the fewest go first.
     warnings: AtomicU32,
 }
 
-/// A series of errors with no long gap between them.
+/// A series of errors with no long gap between them. Its length decides when a warning is due, and
+/// its refusals decide the delay.
 #[derive(Clone)]
 struct ErrorStreak {
     began_at: Duration,
@@ -80,11 +82,13 @@ impl Retrier {
     /// Creates the handler for a job whose claim has this `role` and `path`.
     pub(super) fn new(service: &Service, role: Role, path: &Path) -> Self {
         let is_lock = matches!(role, Role::Lock(_));
+        // A failure policy asks for the call to keep going, and so to wait for room in a quota too.
+        // It does not apply to locks.
         let has_policy = service.failure_policy.is_some() && !is_lock;
         Self {
             service: Arc::clone(&service.inner),
             job: Arc::new(Job { is_lock, ..Job::new(role.root(path)) }),
-            outlasts: if has_policy { Cause::Shortage } else { Cause::Transient },
+            worst_retried: if has_policy { Cause::Shortage } else { Cause::Transient },
         }
     }
 
@@ -92,7 +96,7 @@ impl Retrier {
     /// It outlasts every refusal, because no call is left that could return the error.
     pub(super) fn of_registration(service: &Arc<Inner>, parent: &Path) -> Self {
         let job = Arc::new(Job { is_registration: true, ..Job::new(parent.clone()) });
-        Self { service: Arc::clone(service), job, outlasts: Cause::Permanent }
+        Self { service: Arc::clone(service), job, worst_retried: Cause::Permanent }
     }
 
     /// Waits until the request that has failed with `error` may be repeated. Warns of a transient
@@ -101,7 +105,10 @@ impl Retrier {
     /// Fails with the error that must end the call.
     pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
         let cause = Cause::of(&error);
-        if cause > self.outlasts || matches!(error, Error::ServiceClosed | Error::Closed { .. }) {
+        // Even a registration ends with its service or its member.
+        if cause > self.worst_retried
+            || matches!(error, Error::ServiceClosed | Error::Closed { .. })
+        {
             return Err(error);
         }
 
@@ -117,8 +124,9 @@ impl Retrier {
         }
         // Back off exponentially. Each refused attempt costs an entry in the Raft log, and a
         // refusal can last for hours.
-        let delay = client.sleep(failure::delay(streak.refusals));
+        let delay = client.sleep(failure::default_delay(streak.refusals));
         delay.until(self.service.closing.wait()).await?;
+        // The sleep of a stopped host ends at once, so the caller's loop would spin.
         if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }
 
@@ -157,11 +165,12 @@ impl Job {
             Some(_) | None => (now, 0),
         };
 
-        // The next request may take a whole timeout to fail.
+        // The next request may take a whole request timeout to fail, which by default is slightly
+        // more than `WARN_AFTER`. The streak must outlast that, and the delay before the request.
         let mut gap_max = 2 * WARN_AFTER;
         if Cause::of(error) != Cause::Transient {
             refusals = refusals.saturating_add(1);
-            gap_max += failure::delay(refusals);
+            gap_max += failure::default_delay(refusals);
         }
         let ends_at = now.saturating_add(gap_max);
         let streak =

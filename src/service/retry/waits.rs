@@ -2,6 +2,10 @@
 //!
 //! Contenders and claims repeat refused requests without a timeout, so their calls see no error.
 //! The periodic check of the service finds such calls, which therefore need no timer each.
+//!
+//! A call either waits for *the cluster*, which should answer within seconds, or for *another
+//! holder*, which may take any time and deserves no warning. A *claim* is the znode through which a
+//! job holds its lock, and a *contender* is one that still waits in a queue.
 
 use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
@@ -22,7 +26,8 @@ use crate::{
 /// The calls of a service that wait to run a job.
 #[derive(Default)]
 pub(in crate::service) struct Waits {
-    waiting: Mutex<BTreeMap<u64, Waiting>>,
+    /// The calls by the ids of their [`Wait`]s.
+    calls: Mutex<BTreeMap<u64, WaitingCall>>,
     warnings: Mutex<Warnings>,
     /// The time since which the lease of the session has been suspended.
     suspended_since: Mutex<Option<Duration>>,
@@ -30,6 +35,7 @@ pub(in crate::service) struct Waits {
 
 /// One call's entry in [`Waits`], which is removed when this is dropped.
 pub(in crate::service) struct Wait {
+    /// Keeps the periodic check running.
     service: Monitored,
     id: u64,
     wakeups: Arc<Wakeups>,
@@ -37,11 +43,11 @@ pub(in crate::service) struct Wait {
 
 /// The state of one waiting call.
 #[derive(Clone)]
-struct Waiting {
+struct WaitingCall {
     job: Arc<Job>,
     /// The time since which the call has waited for the cluster, or `None` while it waits for
     /// another holder.
-    since: Option<Duration>,
+    awaits_cluster_since: Option<Duration>,
     wakeups: Arc<Wakeups>,
 }
 
@@ -54,7 +60,7 @@ impl Waits {
 
         let mut overdue = Vec::new();
         let mut unpolled = Vec::new();
-        for Waiting { job, since, wakeups } in self.waiting.lock().values() {
+        for WaitingCall { job, awaits_cluster_since, wakeups } in self.calls.lock().values() {
             // The job of a drained instance is meant to wait.
             if !job.is_lock && service.fitness.is_drained(&job.path) {
                 continue;
@@ -63,8 +69,9 @@ impl Waits {
                 unpolled.push(Arc::clone(job));
                 continue;
             }
-            // Without a lease, a call would not get the claim even if its holder is gone.
-            let Some(since) = since.or(suspended_since) else { continue };
+            // A call that waits for another holder is overdue only while the lease is suspended,
+            // because it would then not get the claim even if that holder is gone.
+            let Some(since) = awaits_cluster_since.or(suspended_since) else { continue };
             // An ordinary start of the member is no reason for a warning.
             let delayed_since = service.client.shared().start.counts_from(since);
             if now.saturating_sub(delayed_since) >= WARN_AFTER {
@@ -88,24 +95,25 @@ impl Waits {
         *since
     }
 
-    /// Returns whether a call waits for another holder, or has waited for the cluster since `time`.
+    /// Returns whether a call waits for another holder, or has been waiting for the cluster since
+    /// `time` or earlier.
     pub(in crate::service) fn has_waiter_since(&self, time: Duration) -> bool {
-        self.waiting.lock().values().any(|call| call.has_waited_since(time))
+        self.calls.lock().values().any(|call| call.has_waited_since(time))
     }
 
     /// Returns the paths of the calls that [`has_waiter_since`](Self::has_waiter_since) counts.
     pub(in crate::service) fn paths_since(&self, time: Duration) -> Vec<Path> {
-        let waiting = self.waiting.lock();
+        let waiting = self.calls.lock();
         let calls = waiting.values().filter(|call| call.has_waited_since(time));
         calls.map(|call| call.job.path.clone()).collect()
     }
 
     /// Returns whether a call was woken long ago, and has not been polled since.
     pub(in crate::service) fn has_unpolled_call(&self, now: Duration) -> bool {
-        self.waiting.lock().values().any(|call| call.wakeups.check(now) >= WARN_AFTER)
+        self.calls.lock().values().any(|call| call.wakeups.check(now) >= WARN_AFTER)
     }
 
-    /// Logs that `job` cannot run, unless that was logged recently of it or of many others.
+    /// Logs that `job` cannot run, unless a recent warning has named it, or too many other jobs.
     pub(super) fn warn(&self, client: &Client, job: &Job, cause: Cause, why: &dyn fmt::Display) {
         let Some(warning) = self.warnings.lock().admit(job, cause, client.now()) else { return };
         let remedy = match cause {
@@ -125,7 +133,7 @@ impl Waits {
                     "path" => %job.path, "why" => %why);
             }
             Warning::OfMany => {
-                let waiting = self.waiting.lock().len();
+                let waiting = self.calls.lock().len();
                 warn!(logger, "more jobs cannot run on this instance than the log names: {remedy}";
                     "waiting_calls" => waiting, "why" => %why);
             }
@@ -135,6 +143,7 @@ impl Waits {
     /// Warns with the most specific cause that is known of a wait that began at `since`.
     fn warn_with_cause(&self, service: &Inner, job: &Job, since: Duration) {
         let client = &service.client;
+        // If the call has seen no error, the host may have retried a refusal on its behalf.
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
         let obstacle = if job.is_lock { None } else { service.fitness.obstacle(&job.path) };
@@ -152,21 +161,21 @@ impl Waits {
     }
 }
 
-impl Waiting {
+impl WaitingCall {
     /// Returns whether the call waits for another holder, or has waited for the cluster since
     /// `time`.
     fn has_waited_since(&self, time: Duration) -> bool {
-        self.since.is_none_or(|since| since <= time)
+        self.awaits_cluster_since.is_none_or(|since| since <= time)
     }
 }
 
 impl Wait {
     pub(super) fn begin(service: &Arc<Inner>, job: Arc<Job>) -> Self {
         let id = service.client.next_id();
-        let since = Some(service.client.now());
+        let awaits_cluster_since = Some(service.client.now());
         let wakeups = Arc::<Wakeups>::default();
-        let waiting = Waiting { job, since, wakeups: Arc::clone(&wakeups) };
-        service.waits.waiting.lock().insert(id, waiting);
+        let waiting = WaitingCall { job, awaits_cluster_since, wakeups: Arc::clone(&wakeups) };
+        service.waits.calls.lock().insert(id, waiting);
         Self { service: service.monitored(), id, wakeups }
     }
 
@@ -182,14 +191,15 @@ impl Wait {
     /// Records whether the call waits for other holders, which may take any time.
     pub(in crate::service) fn set_blocked(&self, is_blocked: bool) {
         let now = self.service.client.now();
-        let mut waiting = self.service.waits.waiting.lock();
+        let mut waiting = self.service.waits.calls.lock();
         let entry = waiting.get_mut(&self.id).expect("only its owner removes an entry");
-        entry.since = if is_blocked { None } else { entry.since.or(Some(now)) };
+        entry.awaits_cluster_since =
+            if is_blocked { None } else { entry.awaits_cluster_since.or(Some(now)) };
     }
 }
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        self.service.waits.waiting.lock().remove(&self.id);
+        self.service.waits.calls.lock().remove(&self.id);
     }
 }

@@ -16,17 +16,20 @@ use parking_lot::Mutex;
 /// A waker that records each wakeup, and passes it on to the task of the call.
 #[derive(Default)]
 pub(super) struct Wakeups {
+    /// The waker of the application's task.
     task: AtomicWaker,
     state: Mutex<State>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum State {
+    /// The call has not been woken since its last poll.
     #[default]
     Polled,
+    /// The call is woken, and no periodic check has found that yet.
     Woken,
-    /// The call is woken, and a periodic check first found that at this time. Waking therefore
-    /// needs no clock.
+    /// The call is woken, and a periodic check first found that at this time. Taking the time in
+    /// the check spares each wakeup a reading of the clock.
     Noticed(Duration),
 }
 
@@ -59,6 +62,7 @@ impl Wakeups {
 impl Wake for Wakeups {
     fn wake(self: Arc<Self>) {
         let mut state = self.state.lock();
+        // A further wakeup must not restart the time of an earlier one.
         if *state == State::Polled {
             *state = State::Woken;
         }

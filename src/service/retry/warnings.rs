@@ -2,6 +2,9 @@
 //!
 //! A service may lock another path in each request. A warning for each would bury the few records
 //! that name the cause of an outage.
+//!
+//! Only [`PATHS_MAX`] paths are therefore named in each [`INTERVAL`], and one further warning
+//! summarizes the rest.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -13,14 +16,16 @@ use crate::path::Path;
 #[derive(Default)]
 pub(super) struct Warnings(BTreeMap<(Cause, bool), Recent>);
 
+/// The recent warnings of one kind.
 #[derive(Default)]
 struct Recent {
     /// The paths that were named, each with the time. Calls that share a path share its warnings.
     named: Vec<(Path, Duration)>,
     /// The time at which the log last said that it omits further paths.
     summarized_at: Option<Duration>,
-    /// The fewest warnings of any job that was omitted, and the time of that omission.
-    neediest: Option<(u32, Duration)>,
+    /// For the job that has had the fewest warnings among those that found no room: the number of
+    /// its warnings, and the time at which it was omitted.
+    least_warned: Option<(u32, Duration)>,
 }
 
 /// The record to log for a job.
@@ -42,17 +47,18 @@ impl Warnings {
             return None;
         }
 
-        // Jobs are checked in a fixed order, so the same ones would otherwise be named each time.
+        // Jobs are checked in a fixed order, so the same ones would be named each time. A job
+        // therefore yields to one that was omitted and has had fewer warnings.
         let warnings = job.warnings.load(Ordering::Relaxed);
         let must_yield =
-            recent.neediest.is_some_and(|(fewest, at)| fewest < warnings && is_recent(at));
+            recent.least_warned.is_some_and(|(fewest, at)| fewest < warnings && is_recent(at));
         if !must_yield {
             if recent.named.len() < PATHS_MAX {
                 job.warnings.store(warnings.saturating_add(1), Ordering::Relaxed);
                 recent.named.push((job.path.clone(), now));
                 return Some(Warning::OfJob);
             }
-            recent.neediest = Some((warnings, now));
+            recent.least_warned = Some((warnings, now));
         }
 
         if recent.summarized_at.is_some_and(is_recent) {

@@ -4,6 +4,9 @@
 //! On a slow link, keep-alives still reach the leader in time, but each is confirmed only when the
 //! lease has run out. Such a session never expires, so its contenders would reach the head of their
 //! queues, and neither run a job nor leave. No safety rule depends on this check.
+//!
+//! A renewal is *late* if it arrives after the lease has run out. Each periodic check that finds a
+//! new late renewal counts as a *strike* against the session.
 
 use std::{
     sync::{Arc, Weak},
@@ -28,14 +31,14 @@ pub(super) struct Fallback {
     pub(super) ttl: Option<Duration>,
     late_renewals: Option<LateRenewals>,
     /// The task that ends the fallback once writes are fast again.
-    recovery_task: Option<Task>,
+    end_task: Option<Task>,
 }
 
 /// The late renewals of one session.
 struct LateRenewals {
     session: SessionId,
     /// The total number of late renewals at the last check.
-    seen: u64,
+    total: u64,
     /// The number of checks that have found new ones, with no long gap between them.
     strikes: u32,
     /// The time of the latest strike.
@@ -53,8 +56,9 @@ impl Inner {
             return;
         }
 
-        let late = session.cell().expiry.late_renewals();
-        let strikes = self.session.fallback.lock().count(session.id(), late, self.client.now());
+        let late_total = session.cell().expiry.late_renewals();
+        let strikes =
+            self.session.fallback.lock().count_strikes(session.id(), late_total, self.client.now());
         if strikes < STRIKES_MAX {
             return;
         }
@@ -63,13 +67,13 @@ impl Inner {
         warn!(self.client.shared().logger(), "renewals keep arriving after the lease has run out, \
             so this instance falls back to a longer TTL: choose one that suits the latency of \
             the network and the disks"; "ttl" => ?ttl, "fallback" => ?longer);
-        let recovery_task =
+        let end_task =
             self.client.spawn_cancellable(end_when_fast(Arc::downgrade(self), self.client.clone()));
         let fallback =
-            Fallback { ttl: Some(longer), late_renewals: None, recovery_task: Some(recovery_task) };
+            Fallback { ttl: Some(longer), late_renewals: None, end_task: Some(end_task) };
         // Dropping a task calls wakers, which must not happen under the lock.
-        let _earlier =
-            std::mem::replace(&mut *self.session.fallback.lock(), fallback).recovery_task;
+        let _earlier = std::mem::replace(&mut *self.session.fallback.lock(), fallback).end_task;
+        // A session's TTL cannot grow, so only a new session gets the longer one.
         self.session.abandon();
     }
 
@@ -77,12 +81,13 @@ impl Inner {
     /// of that TTL. Returns whether the fallback has ended.
     async fn try_end_fallback(self: &Arc<Self>) -> Result<bool, Error> {
         let Some((session, granted)) = self.session.current() else { return Ok(false) };
-        let (Ttl::Regular(wanted) | Ttl::Short(wanted)) = self.session.ttl;
+        let (Ttl::Regular(configured) | Ttl::Short(configured)) = self.session.ttl;
 
         let limits = self.client.status().await?.limits;
         let start = self.client.now();
         self.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
-        if self.client.now().saturating_sub(start) > wanted / 4 {
+        // A write that only just fits into the TTL would soon bring the fallback back.
+        if self.client.now().saturating_sub(start) > configured / 4 {
             return Ok(false);
         }
 
@@ -90,23 +95,23 @@ impl Inner {
         // The cluster shortens only a session that has its minimum TTL. Any other session keeps the
         // longer TTL, because replacing it would interrupt the jobs.
         if matches!(self.session.ttl, Ttl::Short(_)) && granted <= limits.session_ttl_min {
-            session.shorten(wanted);
+            session.shorten(configured);
             info!(self.client.shared().logger(), "writes are fast again, so this instance returns \
-                to its own TTL"; "ttl" => ?wanted);
+                to its own TTL"; "ttl" => ?configured);
         }
         Ok(true)
     }
 }
 
 impl Fallback {
-    /// Records that `session` has had `late` late renewals in total. Returns its number of strikes.
-    fn count(&mut self, session: SessionId, late: u64, now: Duration) -> u32 {
+    /// Records that `session` has had `late_total` late renewals. Returns its number of strikes.
+    fn count_strikes(&mut self, session: SessionId, late_total: u64, now: Duration) -> u32 {
         if self.late_renewals.as_ref().is_some_and(|earlier| earlier.session != session) {
             self.late_renewals = None;
         }
         let late_renewals = self.late_renewals.get_or_insert(LateRenewals {
             session,
-            seen: 0,
+            total: 0,
             strikes: 0,
             latest_at: now,
         });
@@ -114,8 +119,8 @@ impl Fallback {
             late_renewals.strikes = 0;
         }
         // The end of an outage brings several late renewals at once, which count as one strike.
-        if late > late_renewals.seen {
-            late_renewals.seen = late;
+        if late_total > late_renewals.total {
+            late_renewals.total = late_total;
             late_renewals.strikes += 1;
             late_renewals.latest_at = now;
         }
@@ -123,9 +128,10 @@ impl Fallback {
     }
 }
 
-/// Returns the TTL that replaces `ttl`, if a write may take as long as `write`.
-fn longer_ttl(ttl: Duration, write: Duration) -> Duration {
-    (MARGIN + write).max(2 * ttl).min(Service::TTL)
+/// Returns the TTL that replaces `ttl`, if a write may take as long as `write_time`. It is at least
+/// doubled, so that a few fallbacks reach the default, which is the limit.
+fn longer_ttl(ttl: Duration, write_time: Duration) -> Duration {
+    (MARGIN + write_time).max(2 * ttl).min(Service::TTL)
 }
 
 /// Ends the fallback once its cause is gone. It keeps the service alive only between its waits.
@@ -149,6 +155,7 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 /// The part of the shortest workable TTL that does not depend on the latency
 /// (docs/design/sessions.md, "The margin for an election").
 const MARGIN: Duration = Duration::from_secs(1);
+/// The interval at which a fallback times a write, to find out whether it can end.
 const LATENCY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -168,11 +175,11 @@ mod tests {
     fn strikes_start_again_after_a_gap_and_with_each_session() {
         let [first, second] = [1, 2].map(|id| SessionId::new(id).unwrap());
         let mut fallback = Fallback::default();
-        assert_eq!(fallback.count(first, 3, SECOND), 1);
-        assert_eq!(fallback.count(first, 3, 2 * SECOND), 1);
-        assert_eq!(fallback.count(first, 4, SECOND + GAP_MAX), 2);
-        assert_eq!(fallback.count(first, 5, 60 * SECOND), 1);
-        assert_eq!(fallback.count(second, 0, 61 * SECOND), 0);
-        assert_eq!(fallback.count(second, 1, 62 * SECOND), 1);
+        assert_eq!(fallback.count_strikes(first, 3, SECOND), 1);
+        assert_eq!(fallback.count_strikes(first, 3, 2 * SECOND), 1);
+        assert_eq!(fallback.count_strikes(first, 4, SECOND + GAP_MAX), 2);
+        assert_eq!(fallback.count_strikes(first, 5, 60 * SECOND), 1);
+        assert_eq!(fallback.count_strikes(second, 0, 61 * SECOND), 0);
+        assert_eq!(fallback.count_strikes(second, 1, 62 * SECOND), 1);
     }
 }

@@ -2,6 +2,9 @@
 //! sessions").
 //!
 //! While any session is open, every member syncs its log twice a second to advance the clock.
+//!
+//! The *record* of a session is the ephemeral znode in which the service describes its jobs to the
+//! operator. It is the only znode that an unused session may own.
 
 use std::{
     mem,
@@ -33,7 +36,7 @@ impl Inner {
     /// shutdown, or the record of a recent failure.
     fn has_work(&self) -> bool {
         self.writes.len() > 0
-            || self.fitness.has_users()
+            || self.fitness.has_job_calls()
             || self.shutdown.begun.get().is_some()
             || self.reporter.shows_failure(self.client.now())
     }
@@ -123,6 +126,7 @@ async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
 
     // A recipe may have left a znode that is meant to last as long as the session.
     let owned = client.owned(id.lease(), None, Consistency::Linearizable).await?;
+    // `resume` means that there is a further page, and so more than the record.
     if owned.resume.is_some() || owned.paths.iter().any(|path| *path != SessionRecord::path(id)) {
         return Ok(());
     }
@@ -132,6 +136,7 @@ async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
     // A write that has timed out may still be applied, and must not follow the writes of the next
     // session. Once this empty transaction has committed, no such write is left.
     service.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
+    // This handle would count as a use of the session.
     drop(session);
     if !service.has_work() {
         service.session.close_if_unused(id);

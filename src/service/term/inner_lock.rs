@@ -4,6 +4,9 @@
 //! A job that is inside `with_lock` when its notice runs out is not ended halfway through the inner
 //! job. The outer job may take no further lock, and its term ends with the last lock that it holds.
 //! Each inner job has at most [`JOB_GRACE`] of notice itself.
+//!
+//! *Notice* asks a job to stop while its term is still held. An *inner* lock is one that a job
+//! takes, and that job is its *outer* job. They can nest to any depth.
 
 use std::{
     collections::BTreeMap,
@@ -25,12 +28,13 @@ use crate::{
 pub(super) struct InnerLocks {
     /// The terms of the locks, in the order in which they began.
     terms: BTreeMap<u64, Term>,
+    /// The key of the next lock to begin.
     next_key: u64,
     notice: Notice,
-    /// The time at which this job has had [`JOB_GRACE`] of notice.
-    own_deadline: Duration,
-    /// The time at which the latest lock to get notice has used up its own time.
-    locks_deadline: Duration,
+    /// The time at which this job will have had [`JOB_GRACE`] of notice.
+    own_notice_ends_at: Duration,
+    /// The same time for the inner lock that was the last to get notice.
+    inner_notice_ends_at: Duration,
     /// The job within which this one runs, if this is the job of a lock.
     outer: Option<Term>,
 }
@@ -44,8 +48,9 @@ enum Notice {
     Given,
     /// No further lock may begin, because the notice of the outermost job is over. This job is that
     /// of a lock, and still has time of its own.
-    Closed,
-    /// No further lock may begin, and the term ends with the last one.
+    OuterOver,
+    /// This job's notice has run out. No further lock may begin, and the term ends with the last
+    /// one.
     Over,
 }
 
@@ -53,6 +58,7 @@ enum Notice {
 /// while this exists and the lock has time left.
 pub(in crate::service) struct InnerLock {
     outer: Term,
+    /// The key of the lock in the outer job's [`InnerLocks::terms`].
     key: u64,
     /// Makes a shutdown of the outer job's service wait for the lock, which may belong to another
     /// service. It is `None` if that shutdown no longer waits for locks.
@@ -84,7 +90,7 @@ impl Term {
 
     /// Waits until the job may take no further lock.
     pub(in crate::service) async fn locks_refused(&self) {
-        self.0.notice_over.wait().await;
+        self.0.locks_refused.wait().await;
     }
 
     /// Waits for the end of the term, and returns the error for a lock that the job may not take.
@@ -137,21 +143,22 @@ impl Term {
         others
     }
 
-    /// Refuses further locks to this job, and to the jobs of its locks at any depth. Returns the
-    /// longest time that any of those locks has left, or `None` if the job holds no lock.
+    /// Sets the job's progress to `notice`, and refuses further locks to it and to the jobs of its
+    /// locks at any depth. Returns the longest time that any of those locks has left, or `None` if
+    /// the job holds no lock.
     fn stop_granting_locks(&self, notice: Notice) -> Option<Duration> {
         let mut shutdown = self.0.shutdown.lock();
         shutdown.locks.notice = notice;
         let inner_terms = shutdown.locks.terms();
-        let mut remaining = shutdown.locks.locks_deadline.saturating_sub(self.client().now());
+        let mut remaining = shutdown.locks.inner_notice_ends_at.saturating_sub(self.client().now());
         drop(shutdown);
-        self.0.notice_over.set(());
+        self.0.locks_refused.set(());
 
         for term in &inner_terms {
             // A lock that is just beginning on another thread may not have its notice yet.
             term.give_notice();
-            let has_time = term.client().now() < term.0.shutdown.lock().locks.own_deadline;
-            let notice = if has_time { Notice::Closed } else { Notice::Over };
+            let has_time = term.client().now() < term.0.shutdown.lock().locks.own_notice_ends_at;
+            let notice = if has_time { Notice::OuterOver } else { Notice::Over };
             if let Some(nested) = term.stop_granting_locks(notice) {
                 remaining = remaining.max(nested);
             }
@@ -167,8 +174,8 @@ impl Term {
                 return;
             }
             locks.notice = Notice::Given;
-            locks.own_deadline = self.client().now() + JOB_GRACE;
-            locks.locks_deadline = locks.own_deadline;
+            locks.own_notice_ends_at = self.client().now() + JOB_GRACE;
+            locks.inner_notice_ends_at = locks.own_notice_ends_at;
             locks.terms()
         };
         self.0.stopping.set(());
@@ -186,7 +193,7 @@ impl Term {
             locks.terms()
         };
         self.end();
-        self.0.notice_over.set(());
+        self.0.locks_refused.set(());
         for term in inner_terms {
             term.end_with_locks();
         }
@@ -202,7 +209,8 @@ impl InnerLock {
 
         let mut shutdown = outer.0.shutdown.lock();
         if outer.0.shutdown_begun.get().is_some() {
-            // Records a cut-off that has already happened, so that this lock does not undo it.
+            // A leader that never checks for notice is cut off by a shutdown as soon as it holds no
+            // lock. Record that now, or this lock would revive its term.
             shutdown.check_cut_off();
         }
         let locks = &mut shutdown.locks;
@@ -210,8 +218,8 @@ impl InnerLock {
         match notice {
             Notice::NotGiven => {}
             // A lock that begins during the notice gets the full time.
-            Notice::Given => locks.locks_deadline = outer.client().now() + JOB_GRACE,
-            Notice::Closed | Notice::Over => return None,
+            Notice::Given => locks.inner_notice_ends_at = outer.client().now() + JOB_GRACE,
+            Notice::OuterOver | Notice::Over => return None,
         }
         let key = locks.next_key;
         locks.next_key += 1;
@@ -236,6 +244,7 @@ impl Drop for InnerLock {
         let mut shutdown = outer.shutdown.lock();
         let lock = shutdown.locks.terms.remove(&self.key).expect("only this removes it");
         let notice = shutdown.locks.notice;
+        // The outer job's notice has run out, and only this lock has kept its term alive.
         let is_overdue = notice == Notice::Over && shutdown.locks.is_empty();
         let is_cut_off = is_shutting_down && shutdown.check_cut_off();
         drop(shutdown);
@@ -276,6 +285,6 @@ mod tests {
         outer.0.shutdown.lock().locks.terms.insert(0, inner.clone());
         outer.stop_granting_locks(Notice::Over);
         assert!(inner.is_stopping());
-        assert!(inner.0.shutdown.lock().locks.notice == Notice::Closed);
+        assert!(inner.0.shutdown.lock().locks.notice == Notice::OuterOver);
     }
 }

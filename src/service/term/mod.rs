@@ -8,6 +8,10 @@
 //! - `shutdown`: the time that a shutdown gives the term.
 //! - `verdict` and `fallible`: the failure of the job.
 //! - `observed`: the facts that the reporter needs.
+//!
+//! A *claim* is the ephemeral znode through which the lock or leadership is held. *Notice* asks the
+//! job to stop while the term is still held. The job is *interrupted* once it has seen its notice,
+//! or seen that the term is not held.
 
 mod fallible;
 mod inner_lock;
@@ -75,38 +79,44 @@ pub struct Term(Arc<TermState>);
 struct TermState {
     /// The claim under which the job runs.
     ownership: Arc<Ownership>,
+    /// The fencing token. It is the czxid of the claim, unless a scheduled run has one of its own.
     token: Zxid,
     /// The guard that is added to each write of the term.
     fence: Guard,
-    /// The path of the recipe.
+    /// The path at which the claim was made. For a schedule or a partition, it lies below the
+    /// recipe's.
     path: Path,
+    /// Weak, so that a term that the application keeps does not keep the session open.
     service: Weak<Inner>,
     layout: Layout,
     /// Set when the service's shutdown begins, which gives the job notice.
     shutdown_begun: Latch<Error>,
     /// Set when that shutdown ends all terms.
     closing: Latch<Error>,
+    /// The job's notice and inner locks, and the time that a shutdown gives it.
     shutdown: Mutex<ShutdownState>,
     /// Set when the job may take no further lock.
-    notice_over: Latch<()>,
+    locks_refused: Latch<()>,
+    /// Whether the job has failed.
     verdict: Mutex<Verdict>,
     /// Set when the term has ended: its job has returned or failed, or its notice has run out.
     ended: Latch<()>,
-    /// Set once the job has been asked to stop.
+    /// Set once the job has been asked to stop, or is interrupted.
     stopping: Latch<()>,
     /// Whether the job has ever seen its notice, or seen that the term is not held. It may then
     /// return with its work undone.
     was_interrupted: AtomicBool,
-    /// Set when the claim is first seen not to be held. It is `None` if that was intended.
+    /// The cause of the claim's loss, set when the claim is first seen not to be held. It is set to
+    /// `None` in advance if the service deletes the claim on purpose.
     loss: OnceLock<Option<Loss>>,
     /// Incremented before and after each poll of an async job, so it is odd during a poll.
     polls: AtomicU64,
     /// The thread that has last polled an async job.
     polled_on: Mutex<Option<ThreadId>>,
     /// Wakes the task of an async job.
-    task: AtomicWaker,
+    job_waker: AtomicWaker,
     /// Tells the reporter that a poll has begun, or that `loss` is set.
-    on_change: AtomicWaker,
+    reporter_waker: AtomicWaker,
 }
 
 impl Term {
@@ -129,19 +139,19 @@ impl Term {
             shutdown_begun: service.shutdown.begun.clone(),
             closing: service.closing.clone(),
             shutdown: Mutex::default(),
-            notice_over: Latch::new(),
+            locks_refused: Latch::new(),
             verdict: Mutex::new(Verdict::Open),
             ended: Latch::new(),
             was_interrupted: AtomicBool::new(false),
             loss: OnceLock::new(),
             polls: AtomicU64::new(0),
             polled_on: Mutex::default(),
-            task: AtomicWaker::new(),
-            on_change: AtomicWaker::new(),
+            job_waker: AtomicWaker::new(),
+            reporter_waker: AtomicWaker::new(),
         }))
     }
 
-    /// Returns a term that can end earlier than this one, under the same claim.
+    /// Returns the term of a scheduled run. It can end earlier than this one, under the same claim.
     pub(super) fn nested(&self, token: Zxid, fence: Guard, service: &Arc<Inner>) -> Self {
         Self::new(&self.0.ownership, token, fence, &self.0.path, service, self.0.layout)
     }
@@ -272,7 +282,7 @@ impl Term {
         self.0.stopping.get().is_some() || self.0.shutdown_begun.get().is_some()
     }
 
-    /// Returns the path of the recipe.
+    /// Returns the path at which the claim was made.
     pub(super) fn path(&self) -> &Path {
         &self.0.path
     }
@@ -295,6 +305,7 @@ impl Term {
     /// Turns the error of a write into [`Error::TermLost`] if the loss of the term caused it.
     pub(super) fn convert_write_error(&self, error: Error) -> Error {
         match error.op() {
+            // The guard on the claim's own znode is the fence.
             Some(cause @ OpError::GuardFailed { path, .. }) if path == self.0.ownership.path() => {
                 self.lost(false, Some(cause))
             }
@@ -305,15 +316,17 @@ impl Term {
         }
     }
 
-    /// Returns the error for a write that has failed because the term is lost. The job learns of
-    /// the loss in this way, and so counts as interrupted.
+    /// Returns the error for a write that has failed because the term is lost. `outcome_unknown`
+    /// says whether the write may have been applied. The job learns of the loss in this way, and so
+    /// counts as interrupted.
     pub(super) fn lost(&self, outcome_unknown: bool, cause: Option<&OpError>) -> Error {
         self.0.interrupt();
         let path = self.0.path.clone();
         Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
     }
 
-    /// Returns the service, unless the term has ended.
+    /// Returns the service, unless the term has ended. A suspended lease or a shutdown does not
+    /// count as the end, because a job may still save its progress then.
     pub(super) fn service(&self) -> Result<Arc<Inner>, Error> {
         let is_lost =
             self.0.ended.get().is_some() || self.0.ownership.lease_state() == LeaseState::Lost;
@@ -358,6 +371,8 @@ impl Observable for Arc<TermState> {
         let lease = self.ownership.lease_state();
         self.note_lease(lease);
 
+        // The last condition is that of a leader that never checks for notice, which a shutdown
+        // ends at once.
         let is_over = self.ended.get().is_some()
             || self.closing.get().is_some()
             || (self.shutdown_begun.get().is_some() && self.shutdown.lock().check_cut_off());

@@ -1,4 +1,8 @@
 //! The facts about a term that the reporter needs: the loss of its claim, and the polls of its job.
+//!
+//! The reporter logs losses, and warns of a poll that blocks its thread. A shutdown also uses the
+//! thread of the last poll: if it blocks that thread itself, it does not wait for the job. A
+//! *claim* is the znode through which the lock or leadership is held.
 
 use std::{
     sync::atomic::Ordering,
@@ -77,9 +81,10 @@ impl Term {
         poll: impl FnOnce(&mut Context<'_>) -> T,
     ) -> Option<T> {
         self.note_polling_thread();
-        self.0.task.register(cx.waker());
+        self.0.job_waker.register(cx.waker());
+        // The count is odd from here until the poll has returned.
         self.0.polls.fetch_add(1, Ordering::Relaxed);
-        self.0.on_change.wake();
+        self.0.reporter_waker.wake();
         let output = self.catch(|| poll(cx));
         self.0.polls.fetch_add(1, Ordering::Relaxed);
         output
@@ -90,8 +95,9 @@ impl Term {
         *self.0.polled_on.lock() = Some(thread::current().id());
     }
 
-    /// Counts an async job as polled by the calling thread, until its next poll. A job that blocks,
-    /// or that is being polled, keeps its thread.
+    /// Counts an async job as polled by the calling thread, until its next poll. A shutdown does
+    /// this when it runs within the destructor of a call, whose jobs no other thread can poll. A
+    /// job that blocks, or that is being polled, keeps its thread.
     pub(in crate::service) fn assume_polling_thread(&self) {
         let mut polled_on = self.0.polled_on.lock();
         if polled_on.is_some() && self.poll_in_progress().is_none() {
@@ -106,14 +112,14 @@ impl Term {
 
     /// Asks the executor of an async job to poll it.
     pub(in crate::service) fn wake_job(&self) {
-        if let Some(waker) = self.0.task.take() {
+        if let Some(waker) = self.0.job_waker.take() {
             crate::task::wake(waker);
         }
     }
 
     /// Wakes `waker` once, when the next poll of the job begins or the loss of its claim is seen.
     pub(in crate::service) fn wake_on_change(&self, waker: &Waker) {
-        self.0.on_change.register(waker);
+        self.0.reporter_waker.register(waker);
     }
 
     /// Returns a number that identifies the current poll of the job, if it is being polled.
@@ -138,11 +144,12 @@ impl TermState {
         let loss = match (session.over(), session.state(self.ownership.client())) {
             (Some(Detach::Expired), _) => Loss::Expired,
             (_, LeaseState::Lost) => Loss::SessionEnded,
+            // The session is healthy, so only the claim's znode can be gone.
             (_, LeaseState::Held { .. }) if lease == LeaseState::Lost => Loss::Deleted,
             _ => Loss::Unconfirmed,
         };
         if self.loss.set(Some(loss)).is_ok() {
-            self.on_change.wake();
+            self.reporter_waker.wake();
         }
     }
 }

@@ -4,6 +4,9 @@
 //! without checking for notice, and waiting for it would only delay the handover. Its term
 //! therefore *skips* the notice: a shutdown cuts it off as soon as it holds no lock. A job that
 //! checks for notice before the shutdown begins gets the usual time.
+//!
+//! *Notice* asks a job to stop while its term is still held. A *long notice* is one above
+//! `JOB_GRACE`, which only a scheduled run can have.
 
 use std::time::Duration;
 
@@ -20,10 +23,12 @@ pub(super) struct ShutdownState {
     pub(super) guard: Option<ShutdownGuard>,
     /// Whether a shutdown ends the term without notice, as soon as its job holds no lock.
     pub(super) skips_notice: bool,
-    /// Whether `skips_notice` stays set even if the job checks for notice.
+    /// Whether `skips_notice` stays set even if the job checks for notice. This is for a
+    /// `Candidate`, which has no work to finish.
     always_skips_notice: bool,
     /// Whether a shutdown has ended the term without notice. This is final.
     is_cut_off: bool,
+    /// The locks that the job holds, and the progress of its notice.
     pub(super) locks: InnerLocks,
     /// Whether this is a scheduled run with a longer notice than other jobs, or a lock within one.
     has_long_notice: bool,
@@ -67,6 +72,8 @@ impl Term {
 
     /// Returns whether a shutdown of `service` waits longer for this term than for other jobs.
     pub(in crate::service) fn has_long_notice_in(&self, service: &Inner) -> bool {
+        // The notice does not extend the shutdown of another service, from which the job may take a
+        // lock.
         std::ptr::eq(self.0.service.as_ptr(), service) && self.0.shutdown.lock().has_long_notice
     }
 
@@ -83,6 +90,7 @@ impl Term {
 
     /// Records that the job checks for notice, so that a later shutdown waits for it.
     pub(super) fn note_notice_check(&self) {
+        // A job may check for notice very often, and only its first check has anything to do.
         if !self.0.shutdown.lock().gains_notice_by_checking() {
             return;
         }

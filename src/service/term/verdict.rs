@@ -1,5 +1,8 @@
 //! Runs the code of a job, and records its failure: a panic, an error or a timeout. The call takes
 //! the failure when the job has ended.
+//!
+//! The thread also remembers which job it is running, so that a lock that is requested there can be
+//! recorded in that job's term (`inner_lock.rs`).
 
 use std::{
     cell::RefCell,
@@ -31,6 +34,7 @@ impl Term {
         // `RUNNING` may be gone, because a job can be dropped with the thread's other locals.
         let outer = RUNNING.try_with(|running| running.replace(Some(self.clone())));
         let result = catch_unwind(AssertUnwindSafe(step));
+        // Restore the job within which this one runs, if there is one.
         let _ = RUNNING.try_with(|running| running.replace(outer.ok().flatten()));
 
         let payload = match result {

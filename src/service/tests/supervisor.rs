@@ -20,7 +20,7 @@ fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
             supervisor.restart(Subject::Leader, FailureCause::Returned, &mut streak, ran_for);
         assert_eq!(delay, Duration::from_millis(millis), "after {ran_for:?}");
     }
-    assert_eq!([1, 100].map(failure::delay), [SECOND / 10, 30 * SECOND]);
+    assert_eq!([1, 100].map(failure::default_delay), [SECOND / 10, 30 * SECOND]);
 }
 
 #[test]

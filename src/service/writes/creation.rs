@@ -2,6 +2,8 @@
 //!
 //! The search for the first missing parent starts at the bottom, so it needs no permission on
 //! ancestors that exist.
+//!
+//! Each `NoNode` moves one level up, and each success moves one level down again.
 
 use bytes::Bytes;
 
@@ -16,9 +18,11 @@ use crate::{
 pub(in crate::service) struct Creation {
     pub(super) path: Path,
     pub(super) data: Bytes,
+    /// The mode of the znode itself.
     pub(super) mode: CreateMode,
     parent_mode: CreateMode,
-    /// The parents that remain to be created, deepest first.
+    /// The parents that remain to be created, deepest first. The next step creates the last one, or
+    /// the znode itself if there is none.
     missing: Vec<Path>,
 }
 
@@ -45,6 +49,7 @@ impl Creation {
     /// result for the znode itself, or an error that creating a parent cannot remedy.
     pub(in crate::service) fn advance(&mut self, result: &Result<Written, Error>) -> bool {
         match result.as_ref().map_err(Error::op_cause) {
+            // It does not matter whether another client has created a parent first.
             Ok(_) | Err(Some(OpError::NodeExists { .. })) => self.missing.pop().is_some(),
             Err(Some(OpError::NoNode { .. })) => {
                 let refused = self.missing.last().unwrap_or(&self.path);

@@ -4,6 +4,9 @@
 //! Callers append to the [`Intake`]. In its turns, the host moves those writes to the [`Pipeline`],
 //! which sends and retries them. The queue is registered with the host only while a write is
 //! unresolved, so that an idle queue does not keep its service alive.
+//!
+//! A write is *resolved* once its caller has a result, whether that is a success, an error or a
+//! timeout.
 
 mod creation;
 mod pipeline;
@@ -37,6 +40,8 @@ use crate::{
     task::wake,
 };
 
+/// The two sides of a service's write queue. They have separate locks, so that a caller never waits
+/// while the host sends.
 #[derive(Default)]
 pub(super) struct Writes {
     intake: Mutex<Intake>,
@@ -122,6 +127,7 @@ impl Inner {
     fn push_write(self: &Arc<Self>, write: Write) {
         let write = Box::new(write);
         let mut intake = self.writes.intake.lock();
+        // The last arm registers the queue with the host, which fails if the host has stopped.
         let admitted = match self.check_open() {
             // A job may save its progress while the shutdown waits for it.
             Err(closed) if write.term().is_none() => Err(closed),
@@ -155,8 +161,8 @@ impl Inner {
         self.client.shared().writes.wake(self.id);
     }
 
-    /// Runs the callbacks that are due, and publishes the length of the pipeline to the callers.
-    /// Unregisters the queue if it is now empty.
+    /// Ends each step of the host. Runs the callbacks that are due, and publishes the length of the
+    /// pipeline to the callers. Unregisters the queue if it is now empty.
     fn finish_step(&self, pipeline: &mut Pipeline) {
         pipeline.run_callbacks();
         let mut intake = self.writes.intake.lock();
@@ -173,6 +179,7 @@ impl WriteQueue for Inner {
         let mut pipeline = self.writes.pipeline.lock();
         let mut intake = self.writes.intake.lock();
         let mut arrivals = mem::take(&mut intake.arrivals);
+        // The writes must stay counted while they move. `finish_step` sets the exact number.
         intake.accepted += arrivals.len();
         drop(intake);
         if Mutant::WritesOvertake.active() {
@@ -220,5 +227,6 @@ impl Wake for Inner {
     }
 }
 
-/// The most unresolved writes of one service.
+/// The most unresolved writes of one service. It bounds the memory of a caller that keeps writing
+/// during an outage.
 const QUEUED_MAX: usize = 1 << 17;

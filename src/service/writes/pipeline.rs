@@ -5,6 +5,16 @@
 //! from the oldest unresolved write. A retried write is therefore never overtaken. A remote client
 //! learns of a refusal late, and its link then takes back the writes that were sent behind the
 //! refused one.
+//!
+//! The words of this file:
+//!
+//! - An *attempt* is one transaction that is sent for a write. A write can need several, as retries
+//!   or as the steps of its `Plan`.
+//! - A *refusal* is the failure of an attempt for another reason than the transaction itself, such
+//!   as overload or a lost session.
+//! - The *window* is the limit on the attempts in flight.
+//! - A write is *resolved* once its caller has a result.
+//! - The host is *blocked* while it takes no input, because it waits for its disk or has no node.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,23 +47,26 @@ pub(super) struct Pipeline {
     writes: BTreeMap<u64, Box<Write>>,
     /// The deadlines of the unresolved writes that have a timeout. They grow with the position.
     deadlines: VecDeque<Deadline>,
-    /// The unresolved writes that have a term.
+    /// The positions of the unresolved writes that were made through a `Term`.
     fenced: BTreeSet<u64>,
     /// The callbacks that wait for the writes at earlier positions.
     callbacks: BTreeMap<u64, Callback>,
     /// The writes that have been withdrawn, and that the next turn resolves unless they are in
     /// flight.
     withdrawn: Vec<u64>,
+    /// The position of the newest entry.
     last_position: u64,
     /// The attempts whose result is not handled yet, including those whose write has timed out.
     /// Their positions grow.
     in_flight: VecDeque<Attempt>,
+    /// The total size of those attempts.
     in_flight_bytes: usize,
     /// Whether sending is suspended until no attempt is in flight. That follows a refusal, and a
     /// step of a write that may need further steps.
     is_paused: bool,
-    /// The number of times that the window has been halved. Each attempt behind a refused one is
-    /// wasted, so a refusal closes the window, and successes open it again.
+    /// The number of times that [`WINDOW`] is halved to get the current window. Each attempt behind
+    /// a refused one is wasted, so a refusal shrinks the window to one attempt, and each other
+    /// result doubles it again.
     window_halvings: u32,
     /// The time before which nothing is sent, after a refusal.
     retry_at: Duration,
@@ -89,8 +102,8 @@ impl Pipeline {
             return;
         }
         let deadline = client.call_deadline();
-        // Writes time out in order, so those from the member's start must not keep their extra time
-        // once it has started.
+        // A write during the member's start gets a later deadline. Deadlines must grow with the
+        // position, so such writes lose that extra time once the member has started.
         for earlier in self.deadlines.iter_mut().rev() {
             if earlier.at <= deadline {
                 break;
@@ -104,6 +117,7 @@ impl Pipeline {
                 Arrival::Callback(callback) => {
                     self.callbacks.insert(position, callback);
                 }
+                // The write arrived before its withdrawal, so its position is set.
                 Arrival::Withdrawal(position) => self.withdrawn.extend(position.get()),
                 Arrival::Write(write) => {
                     if let Some(shared) = &write.position {
@@ -114,8 +128,14 @@ impl Pipeline {
                         Origin::Term(_) => {
                             self.fenced.insert(position);
                         }
+                        // A timeout would leave it unknown whether the claim's znode exists, so
+                        // this write waits for its result.
                         Origin::Claim(_) => {}
                         Origin::Service | Origin::Session(_) => {
+                            debug_assert!(
+                                self.deadlines.back().is_none_or(|last| last.at <= deadline),
+                                "write {position} would time out before an earlier one"
+                            );
                             self.deadlines.push_back(Deadline { position, at: deadline });
                         }
                     }
@@ -145,6 +165,8 @@ impl Pipeline {
 
         self.resolve_withdrawn(wakers);
         self.time_out(client, now, blocked, wakers);
+        // A refusal can resolve writes or reveal the loss of a session, so check the terms again
+        // after each.
         loop {
             self.fail_lost_terms(client, wakers);
             if waits_for_host || !self.send(service, &mut outlet, now, wakers) {
@@ -213,13 +235,15 @@ impl Pipeline {
             self.handle_result(service, position, result, wakers);
         }
         debug_assert_eq!(self.in_flight_bytes, 0, "the window has leaked");
+        // No attempt is in flight any more, so sending can resume from the oldest write.
         self.is_paused = false;
     }
 
     /// Runs the callbacks whose earlier writes are resolved. Drops the timer and the subscription
     /// if no write is left.
     pub(super) fn run_callbacks(&mut self) {
-        // Callbacks do not wait for claims, which have no timeout.
+        // Callbacks wait for the writes that have a deadline or a term. The others create or delete
+        // claims and have no timeout, so an outage would hold up a callback without bound.
         let oldest_timed = self.deadlines.front().map_or(u64::MAX, |first| first.position);
         let oldest_fenced = self.fenced.first().copied().unwrap_or(u64::MAX);
         let oldest = oldest_timed.min(oldest_fenced);
@@ -270,6 +294,7 @@ impl Pipeline {
         result: Result<Written, Error>,
         wakers: &mut Vec<Waker>,
     ) {
+        // This makes the service check whether its jobs should move to another instance.
         if matches!(result, Err(Error::Submit(SubmitError::DiskFull))) {
             service.fitness.report_full_disk();
         }
@@ -288,6 +313,7 @@ impl Pipeline {
         // The write has already been resolved if it has timed out, or its term was lost.
         let Some(write) = self.writes.get_mut(&position) else { return };
         write.is_in_flight = false;
+        // A withdrawn write gets neither a further step nor a retry.
         if write.is_withdrawn {
             self.resolve(position, result, wakers);
         } else if !write.plan.advance(&result) {
@@ -301,6 +327,7 @@ impl Pipeline {
             let Some(write) = self.writes.get_mut(&position) else { continue };
             write.is_withdrawn = true;
             if !write.is_in_flight {
+                // This error says that the write was not sent.
                 self.resolve(position, Err(Error::Withheld), wakers);
             }
         }
@@ -318,8 +345,8 @@ impl Pipeline {
             if at > now {
                 break;
             }
-            // A write in flight may still be applied. Any other has had no effect, and reports what
-            // has held it up.
+            // A write in flight may still be applied. Any other has had no effect, and reports the
+            // cause of its wait.
             let error = if self.writes[&position].is_in_flight {
                 Error::timed_out()
             } else {
@@ -355,11 +382,13 @@ impl Pipeline {
         wakers: &mut Vec<Waker>,
     ) -> bool {
         while now >= self.retry_at {
+            // Continue behind the newest attempt, or with the oldest write if none is in flight.
             let next = self.in_flight.back().map_or(0, |attempt| attempt.position + 1);
             let Some((&position, write)) = self.writes.range(next..).next() else { break };
             if !self.has_room() {
                 let max = self.in_flight.len() as u64;
                 let full = SubmitError::Overloaded { what: "writes in flight", max };
+                // An earlier refusal explains the wait better, and is kept.
                 self.obstacle.get_or_insert(full.into());
                 break;
             }
@@ -406,6 +435,7 @@ impl Pipeline {
     ) -> Result<(), Error> {
         let write = self.writes.get_mut(&position).expect("it is unresolved");
         debug_assert!(!write.is_in_flight, "write {position} is sent twice");
+        // A write that is sent behind this one would overtake its next step.
         self.is_paused = write.plan.is_multi_step();
         let txn = write.begin_attempt();
         // A transaction of the application may create an ephemeral znode or a lease.
@@ -413,6 +443,10 @@ impl Pipeline {
             service.session.keep_open_for(&txn);
         }
 
+        debug_assert!(
+            self.in_flight.back().is_none_or(|last| last.position < position),
+            "write {position} is sent behind a later one"
+        );
         let bytes = txn.bytes();
         self.in_flight_bytes += bytes;
         self.in_flight.push_back(Attempt { position, bytes, result: None });
@@ -488,7 +522,7 @@ fn unsent_error(error: Error) -> Error {
     }
 }
 
-/// The most writes in flight, and their total size. Both leave room in a session's default limits
+/// The most attempts in flight, and their total size. Both leave room in a session's default limits
 /// for the requests of locks.
 const WINDOW: usize = 1024;
 const WINDOW_BYTES: usize = 8 << 20;

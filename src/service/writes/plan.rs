@@ -1,8 +1,12 @@
 //! The transactions that carry out one write.
 //!
-//! Under the 0.3 rules, `put` and `delete` are one operation each. A cluster that refuses those
-//! gets the older operations, with which a `put` can take several steps. The same holds for
-//! `create` and the 0.5 rules.
+//! The *rules* are the version of the replicated state machine, and a cluster under older rules
+//! refuses newer operations with `NeedsRelease`. Under the 0.3 rules, `put` and `delete` are one
+//! operation each. A cluster that refuses those gets the older operations, with which a `put` can
+//! take several steps. The same holds for `create` and the 0.5 rules.
+//!
+//! An *unwritten container* is a znode that exists only as the parent of a lock or an election, and
+//! has never been given data.
 
 use bytes::Bytes;
 
@@ -21,35 +25,25 @@ use crate::{
 pub(in crate::service) enum Plan {
     /// A transaction that is sent as it is.
     Txn(Txn),
-    Put {
-        path: Path,
-        data: Bytes,
-    },
-    Delete {
-        path: Path,
-    },
-    /// The first step of a `put` under the older rules.
-    Set {
-        path: Path,
-        data: Bytes,
-    },
+    /// Sets the data, and creates the znode and its parents if they are missing.
+    Put { path: Path, data: Bytes },
+    /// Deletes the znode if it exists.
+    Delete { path: Path },
+    /// The first step of a `put` under the older rules. `Create` follows if the znode is missing.
+    Set { path: Path, data: Bytes },
     /// Creates a znode and its missing parents. If a persistent one exists, its data is set.
     Create(Creation),
     /// Puts a value if there is no znode, or only an unwritten container. If there is a value, the
     /// result is a failed guard or [`Outcome::Exists`].
-    PutIfAbsent {
-        path: Path,
-        data: Bytes,
-    },
+    PutIfAbsent { path: Path, data: Bytes },
     /// The first step of `PutIfAbsent` under older rules, which reads the znode's stat.
-    Inspect {
-        path: Path,
-        data: Bytes,
-    },
+    Inspect { path: Path, data: Bytes },
     /// The step after `Inspect`, which puts the value unless the znode has changed since.
     PutIfUnchanged {
         path: Path,
         data: Bytes,
+        /// The mzxid of the unwritten container that `Inspect` has found, or `None` if it found no
+        /// znode.
         mzxid: Option<Zxid>,
     },
 }
@@ -106,6 +100,7 @@ impl Plan {
             Self::Delete { path } if is_unsupported => {
                 let delete = Op::Delete { path: path.clone(), version: None };
                 let present = Guard { path: path.clone(), check: Check::Exists(true) };
+                // With the empty second branch, the transaction succeeds if there is no znode.
                 *self = Self::Txn(Txn::all([delete]).guard(present).or_else([]));
             }
             Self::Set { path, data } if is_missing => {
@@ -115,6 +110,7 @@ impl Plan {
                 if creation.advance(result) {
                     return true;
                 }
+                // The creator of an ephemeral znode handles an existing one itself.
                 if !exists || creation.mode != CreateMode::Persistent {
                     return false;
                 }
@@ -128,6 +124,7 @@ impl Plan {
                 let Ok(Written { outcome: Outcome::Exists(stat), .. }) = result else {
                     return false;
                 };
+                // The znode has a value, so the result of this read is the result of the write.
                 if stat.is_some_and(|stat| !stat.is_unwritten()) {
                     return false;
                 }

@@ -1,5 +1,7 @@
 //! Takes a write out of the queue when the call that needs it has been cancelled
 //! (docs/design/service.md, "Cancelled calls").
+//!
+//! Otherwise the writes of all calls that are cancelled during an outage would be applied after it.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -18,7 +20,8 @@ pub(in crate::service) struct WithdrawOnDrop {
     position: Weak<Position>,
 }
 
-/// The position of a write in the pipeline, once the host has accepted the write.
+/// The position of a write in the pipeline. The caller does not know it, so the host fills it in
+/// when it accepts the write.
 pub(super) type Position = OnceLock<u64>;
 
 impl Inner {

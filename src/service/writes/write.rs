@@ -1,4 +1,7 @@
 //! One queued write: its session, its fence and its result.
+//!
+//! The *fence* of a write through a `Term` is a guard that fails once the term's lock is lost. An
+//! *attempt* is one transaction that is sent for the write.
 
 use std::{sync::Arc, task::Waker};
 
@@ -19,11 +22,14 @@ pub(super) struct Write {
     /// Whether an attempt may still be applied. The outcome is unknown if the write fails while
     /// this is set.
     pub(super) is_in_flight: bool,
-    /// Present if the caller can withdraw the write.
+    /// The place in which the host records the write's position, if the caller can withdraw the
+    /// write.
     pub(super) position: Option<Arc<Position>>,
     /// Whether the caller has withdrawn the write, which must then not be sent again.
     pub(super) is_withdrawn: bool,
-    /// Whether the fence was added as the first operation, rather than as a guard.
+    /// Whether the fence was added as the first operation, rather than as a guard. That is
+    /// necessary in a transaction with an `or_else` branch, where a failed guard would only select
+    /// that branch.
     has_fence_op: bool,
     promise: Promise<Written>,
 }
