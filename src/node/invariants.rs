@@ -24,8 +24,13 @@ pub(super) struct LogEnd {
 impl Node {
     /// Checks that the next write, which includes `raft`, may follow the earlier ones, and records
     /// where it leaves the log.
-    pub(super) fn admit_write(&mut self, raft: Option<&RaftWrite>) -> Result<(), String> {
+    pub(super) fn check_and_record_write(
+        &mut self,
+        raft: Option<&RaftWrite>,
+    ) -> Result<(), String> {
         self.disk.check_next_write()?;
+        // Entries may be dropped only by the write that installs a snapshot of them. A crash could
+        // otherwise leave the store with neither.
         if let Some(to) = self.disk.next.compact_to {
             let mut steps = self.disk.next.snapshot.iter();
             let is_covered = steps
@@ -41,10 +46,13 @@ impl Node {
     /// Checks that the entry at `index` is the next one to apply.
     pub(super) fn check_next_entry(&self, index: u64) -> Result<(), String> {
         let applied = self.log.applied;
-        // A state that was copied from a peer is ahead of the log.
+        // After a divergence, the state is replaced by a copy from a peer, which can be ahead of
+        // the log. An entry that the copy covers does not advance the applied index.
         let is_next =
             if self.integrity.covers(index) { index <= applied } else { index == applied + 1 };
         ensure!(is_next, "entry {index} would be applied to the state at index {applied}");
+        // The tail, which lists the applied entries that are in memory, includes covered entries,
+        // and so must continue in either case.
         if let Some(last) = self.log.tail.last_index() {
             ensure!(index == last + 1, "entry {index} would follow entry {last} in the log tail");
         }
@@ -56,6 +64,7 @@ impl Node {
     pub(crate) fn end_with_violation(&mut self, violation: String) {
         let why =
             format!("{VIOLATED}: {violation}; restart the member, and please report this as a bug");
+        // The first violation is kept, because later ones may only follow from it.
         self.violation.get_or_insert(violation);
         self.disk.held = None;
         self.drain.messages.clear();
@@ -77,6 +86,8 @@ impl Node {
         self.check_claims()?;
         self.reads.rounds.check_invariants()?;
         self.freshness.check_invariants()?;
+        // These are the snapshots for lagging members, and the copies of the state for diverged
+        // ones.
         for outgoing in self.transfers.outgoing.values().chain(self.transfers.states.values()) {
             outgoing.check_invariants()?;
         }
@@ -120,6 +131,7 @@ impl LogEnd {
         }
         if let Some(HardState { term, vote, .. }) = write.hard_state {
             ensure!(term >= self.term, "term {term} would be written after term {}", self.term);
+            // A second vote in one term could elect two leaders.
             let may_vote = term > self.term || self.vote == 0 || vote == self.vote;
             ensure!(may_vote, "the vote in term {term} would change from {} to {vote}", self.vote);
             self.term = term;

@@ -36,10 +36,24 @@
 //!
 //! The node owns no clock, thread, socket, file, random source or lock. It never panics on input
 //! from a peer, a client or a disk. After a fatal error it stops, and [`Ended`] gives the cause.
+//!
+//! [`recipes`] has a lock and an election that run on such a loop.
+
+// This file has the fields of `Node` and its simplest methods. Each submodule adds the methods of
+// one concern. They share these terms:
+//
+// - A *bare* node runs on the application's own loop, and a *hosted* one inside a `Host`.
+// - A *drain* is the series of calls of `Node::ready` until it returns `None`.
+// - A *boot* is one opening of the member's store.
+// - A *flow* is a group of requests that gets one fair share of the node's capacity: those of a
+//   session, or the sessionless ones of one sender.
+// - A member is *quarantined* while its state is known to differ from that of most voters. It then
+//   neither votes nor serves, until it has received the state of a peer.
 
 mod admission;
 mod cluster;
 mod invariants;
+pub mod recipes;
 mod replication;
 mod reporting;
 mod requests;
@@ -181,14 +195,19 @@ use crate::{
 pub struct Node {
     config: Config,
     clock: Clock,
+    /// Decides which calls of `tick` count, if the node is bare.
     tick_schedule: TickSchedule,
+    /// The next write, the writes in flight, and the disk usage.
     disk: Disk,
+    /// The Raft state after all writes so far, against which each new write is checked.
     log_end: LogEnd,
     /// Connection states, as reported by the driver.
     peers: BTreeMap<NodeId, Peer>,
+    /// The messages and outputs that wait for the next call of `ready`.
     drain: Drain,
     /// The translation of member ids to the names that the transport uses.
     addressing: Addressing,
+    /// Splits the frames that exceed the transport's size limit, and reassembles those of peers.
     fragments: Fragments,
     /// Frames that are held back until an earlier one from their sender has arrived.
     order: Order,
@@ -198,18 +217,26 @@ pub struct Node {
     /// - takes shared lists of events and late refusals, for which a bare node has no interface;
     /// - withholds credit and acknowledgements on behalf of slow clients, which is no [`Mistake`].
     is_hosted: bool,
+    /// The evidence of mistakes in the application's loop.
     mistakes: Mistakes,
     /// Decides which peers are accepted, and whether a cluster may be bootstrapped or joined.
     admission: Admission,
     /// The tick of the last accepted frame from each peer.
     heard: PeerActivity,
+    /// The input from the `Member` that owns this node, if there is one.
     owner: OwnerInput,
+    /// The releases that the peers run, which decide whether the cluster can be upgraded.
     releases: Releases,
+    /// The members that have announced a full disk.
     full_disks: FullDisks,
     consensus: Consensus,
+    /// Detects a cluster that commits nothing although it should.
     commit_progress: CommitProgress,
+    /// This member's knowledge of the leader's permit to serve under automatic recovery.
     promises: Promises,
+    /// The state of the tie-break, by which one of two voters goes on after the loss of the other.
     ties: Ties,
+    /// The leader and the term as of the last drain.
     following: Following,
     /// `Some` while this member is the leader.
     leadership: Option<Leadership>,
@@ -217,27 +244,37 @@ pub struct Node {
     membership: Membership,
     /// The replicated state.
     namespace: Namespace,
+    /// The applied index, and the applied entries that stay in memory for lagging members.
     log: AppliedLog,
+    /// The committed entries that wait for the budget of a later drain.
     unapplied: Unapplied,
     /// Snapshots that are being written, sent or received.
     transfers: Transfers,
+    /// The digests by which members compare their states, and the state of a quarantine.
     integrity: Integrity,
     /// The sender of the sessionless requests that are being submitted.
     source: Source,
+    /// The requests that wait until this member knows the cluster's rules and limits.
     early: EarlyRequests,
+    /// The unanswered writes, and the sessions that are attached to this member.
     pending: PendingCommands,
     reads: Reads,
+    /// The views of the tree from which unfinished scans read their next pages.
     scans: Scans,
+    /// The evidence of how recent the tree is, on which readiness depends.
     freshness: Freshness,
     watches: Watches,
+    /// The ephemeral znodes whose holders must learn of a deletion before their next renewal.
     claims: Claims,
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
+    /// The causes for which recent leaders were lost.
     elections: Elections,
     certificates: Vec<CertificateExpiry>,
-    /// The requests of the handles in this process.
+    /// The counts of the requests of the handles in this process.
     #[cfg(feature = "driver")]
     local_load: crate::request::Load,
+    /// The reason why the node has stopped permanently.
     ended: Option<Ended>,
     /// The violated invariant that has stopped the node. Nothing is written or applied after it.
     violation: Option<String>,
@@ -262,6 +299,8 @@ impl Node {
     ///
     /// Returns [`Misuse`] if the node is blocked or not drained. The tick then has no effect.
     pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
+        // These steps precede the check, because the caller's time is the only measure of a write
+        // that blocks the node.
         self.disk.update_blocked(now.mono, self.clock.tick);
         let missed_ticks = self.clock.missed_ticks(now, self.config.tick_interval);
         self.note_delays(missed_ticks);
@@ -270,8 +309,9 @@ impl Node {
         // schedules its ticks itself.
         let is_early = !self.is_hosted && self.tick_schedule.is_early(now.mono);
         if self.drain.is_due || self.disk.held.is_some() {
+            // An early call would not have counted anyway, so refusing it loses no time.
             if !is_early {
-                self.tick_refused(now.mono);
+                self.note_refused_tick(now.mono);
             }
             return Err(Misuse::NotDrained);
         }
@@ -279,12 +319,14 @@ impl Node {
             return Ok(());
         }
         if is_early {
-            self.tick_early(now.mono);
+            self.handle_early_tick(now.mono);
             return Ok(());
         }
         self.tick_schedule.count(now.mono, self.config.tick_interval);
 
         let previous = self.clock.now.mono;
+        // Raft makes up for the ticks that a slow loop has missed, but not for those of a pause,
+        // which may have stopped the other members as well.
         let is_pause = now.mono.saturating_sub(previous) > self.config.turn_time_max();
         self.consensus.missed_ticks(missed_ticks, is_pause);
         self.clock.advance(now);
@@ -298,7 +340,7 @@ impl Node {
         self.tick_consensus();
         self.tick_commit_progress();
         self.update_tie();
-        self.tick_floor();
+        self.tick_read_floor();
         self.tick_requests();
         self.tick_keep_alives();
         self.tick_fast_takeover();
@@ -324,9 +366,12 @@ impl Node {
             leadership.tick(has_committed);
         }
 
+        // A tick could start a campaign, which such a member must not do. A founder takes part only
+        // once its bootstrap is complete.
         if !self.admission.takes_part() || self.is_stopped_or_quarantined() {
             return;
         }
+        // A sole voter has no leader to wait for, so it need not wait for the election timeout.
         let has_campaigned =
             self.admission_context().elects_itself() && self.consensus.campaign().is_ok();
         if !has_campaigned {
@@ -334,7 +379,8 @@ impl Node {
         }
     }
 
-    /// Repairs split frames once per link tick, and tells Raft which links are congested.
+    /// Repairs split frames once per [link tick](Config::link_ticks), and tells Raft which links
+    /// are congested.
     fn tick_fragments(&mut self) {
         let tick = self.clock.tick;
         if self.config.link_ticks(tick) > self.config.link_ticks(tick - 1) {
@@ -346,6 +392,7 @@ impl Node {
 
     /// Reports that a peer is unreachable. This is only a hint, which avoids needless messages.
     pub fn unreachable(&mut self, peer: NodeId) {
+        // The hint is optional, so it is dropped if Raft cannot take it now.
         if self.check_no_write().is_ok() && !self.is_stopped_or_quarantined() {
             self.drain.is_due = true;
             self.consensus.unreachable(peer);
@@ -383,7 +430,8 @@ impl Node {
         self.reads.len() > limits.pending_count_max / 2 || self.pending.is_crowded(limits)
     }
 
-    /// Returns whether a small request of `flow` would be accepted, however crowded the node is.
+    /// Returns whether a request of `flow` with `bytes` would be accepted, however crowded the node
+    /// is. A reserve beyond the limits serves the flows that have few pending requests.
     #[cfg(feature = "driver")]
     pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize) -> bool {
         let limits = &self.config.limits;
@@ -407,6 +455,7 @@ impl Node {
         if self.disk.usage.is_full && !disk.is_full {
             // A snapshot that was dropped for lack of space may fit now.
             self.disk.next_staging_tick = 0;
+            // The member may have refused entries, so it must show again that its tree is recent.
             self.freshness.invalidate();
         }
         self.disk.usage = disk;
@@ -436,6 +485,7 @@ impl Node {
         self.check_no_conflict()?;
         let flow = self.flow_of(&read.caller);
         self.reads.check_room(flow, &self.config.limits)?;
+        // The position names the writes of the session that the read must follow.
         let position = match read.caller {
             Caller::Plain(_) => requests::reads::SessionPosition::default(),
             Caller::Session(session) => {
@@ -450,8 +500,10 @@ impl Node {
             }
         };
 
+        // If this node replaces one that had a newer tree, a local read waits for that state, so
+        // that it does not go back in time.
         if read.consistency == Consistency::Local {
-            if let Some(floor) = self.unreached_floor() {
+            if let Some(floor) = self.unreached_read_floor() {
                 read.consistency = Consistency::AtLeast(floor);
             }
         }
@@ -476,7 +528,7 @@ impl Node {
     /// [`SubmitError::RateLimited`] if the session exceeds its rate limit.
     pub fn watch(&mut self, watch: Watch) -> Result<Armed, SubmitError> {
         self.check_running()?;
-        let who = self.who(&watch.caller)?;
+        let identities = self.identities_of(&watch.caller)?;
         let max = self.config.limits.watches_max;
         refuse_if(self.watches.len() >= max, "watches_max", max)?;
         let from = self.start_of_watch(&watch)?;
@@ -486,11 +538,12 @@ impl Node {
             self.pending.charge(session, &self.config);
         }
 
+        // Watch ids and tickets come from one counter.
         let id = WatchId(self.pending.take_ticket().0);
         self.drain.is_due = true;
-        let view = self.view().seen_by(who.clone());
+        let view = self.view().seen_by(identities.clone());
         let flow = self.flow_of(&watch.caller);
-        self.watches.insert(id, watch, who, from, flow, &self.namespace);
+        self.watches.insert(id, watch, identities, from, flow, &self.namespace);
         Ok(Armed { id, view })
     }
 
@@ -503,7 +556,8 @@ impl Node {
             from = from.min(applied);
         }
 
-        // A zxid of another lineage names no position in this history.
+        // A zxid of another lineage names no position in this history. A member that has no lineage
+        // yet cannot tell.
         let own = self.namespace.lineage();
         let is_other_lineage =
             own != Lineage::NONE && watch.lineage.is_some_and(|lineage| lineage != own);
@@ -513,6 +567,7 @@ impl Node {
         if from > applied {
             return Err(SubmitError::Behind { from, applied });
         }
+        // The history has only the changes after this zxid.
         let floor = self.namespace.watch_floor();
         if from < floor && !Mutant::WatchGap.active() {
             return Err(SubmitError::Compacted { from, resume_at: floor });
@@ -564,10 +619,12 @@ impl Node {
         }
 
         self.drain.is_due = true;
-        // A suspended node would deny the vote that the transfer needs.
+        // A suspended node, which waits for a successor without serving, would deny the vote that
+        // the transfer needs.
         if self.is_suspended() || self.consensus.transfer_leader(to).is_err() {
             return Err(SubmitError::Membership(MembershipError::UnderWay));
         }
+        // The purpose appears in the status and the log, as the cause of the next election.
         let purpose = if self.is_handing_over() {
             "because this member is stopping"
         } else if self.disk.usage.is_full {
@@ -596,8 +653,9 @@ impl Node {
         }
 
         let status = self.status();
-        let successor =
-            status.next_leader(&Default::default()).filter(|id| status.synced.contains(id));
+        let excluded = Default::default();
+        // A transfer to a voter that lags would have to wait until that voter has caught up.
+        let successor = status.next_leader(&excluded).filter(|id| status.synced.contains(id));
         if let Some(leadership) = &mut self.leadership {
             leadership.successor = successor;
         }
@@ -610,8 +668,8 @@ impl Node {
         self.leadership.as_ref().is_some_and(|leadership| leadership.successor.is_some())
     }
 
-    /// Returns the time that the messages of a leadership transfer take, according to the last read
-    /// round.
+    /// Returns the time to allow for the messages of a leadership transfer: three round trips, each
+    /// estimated by the last read round and limited to an election timeout.
     #[cfg(feature = "driver")]
     pub(crate) fn transfer_time(&self) -> std::time::Duration {
         let ticks = self.reads.rounds.round_ticks().min(self.config.election_ticks.into());
@@ -625,6 +683,7 @@ impl Node {
             && self.admission.takes_part()
         {
             self.drain.is_due = true;
+            // An error means that this member is not eligible.
             let _ = self.consensus.campaign();
         }
     }
@@ -651,7 +710,7 @@ impl Node {
     /// Returns [`SubmitError::NotAttached`] if the session is not attached to this node.
     pub fn view_of(&self, caller: &Caller) -> Result<View, SubmitError> {
         self.check_running()?;
-        Ok(self.view().seen_by(self.who(caller)?))
+        Ok(self.view().seen_by(self.identities_of(caller)?))
     }
 
     /// Returns the applied tree together with its state at every retained zxid.
@@ -667,7 +726,7 @@ impl Node {
     /// Returns [`SubmitError::NotAttached`] if the session is not attached to this node.
     pub fn past_of(&self, caller: &Caller) -> Result<Past, SubmitError> {
         self.check_running()?;
-        Ok(self.past().seen_by(self.who(caller)?))
+        Ok(self.past().seen_by(self.identities_of(caller)?))
     }
 
     /// Returns a snapshot of the whole applied state in O(1), for use as a backup or for comparison
@@ -697,21 +756,21 @@ impl Node {
     ///
     /// **This is not a lease.** A node that is paused or cut off still returns `true` after the
     /// others have elected another leader. For work that only one process may do, use an
-    /// [`Election`](crate::recipes::Election) or a [`Lock`](crate::recipes::Lock).
+    /// [`Election`](recipes::Election) or a [`Lock`](recipes::Lock).
     pub fn is_leader(&self) -> bool {
         self.leadership.is_some() && self.ended.is_none()
     }
 
     /// Returns the identities of `caller`, according to the applied state.
-    fn who(&self, caller: &Caller) -> Result<Identities, SubmitError> {
+    fn identities_of(&self, caller: &Caller) -> Result<Identities, SubmitError> {
         let session = match caller {
             Caller::Plain(identities) => return Ok(identities.clone()),
             Caller::Session(session) => *session,
         };
         let epoch = self.pending.attached(session)?.epoch;
         // An installed snapshot may contain a newer attachment.
-        let who = self.namespace.identities(session, epoch).cloned();
-        who.map_err(|_| SubmitError::NotAttached { session, epoch })
+        let identities = self.namespace.identities(session, epoch).cloned();
+        identities.map_err(|_| SubmitError::NotAttached { session, epoch })
     }
 
     /// Returns the flow against whose share of the node's capacity a request of `caller` counts.
@@ -761,7 +820,7 @@ impl Node {
         members.filter(|&id| id != self.config.id).collect()
     }
 
-    /// Encodes a frame from this boot to the member `to`.
+    /// Encodes a frame from this boot of the member to the member `to`.
     fn frame(&self, to: NodeId, body: Body) -> Message {
         let frame = Frame {
             cluster: self.config.cluster,
@@ -775,7 +834,8 @@ impl Node {
         Message::new(to, bytes)
     }
 
-    /// Queues a frame for the next drain. One for an earlier id of this server is dropped.
+    /// Queues a frame for the next drain. A server that loses its store rejoins under a new member
+    /// id, and a frame for one of this server's own earlier ids is dropped.
     fn send(&mut self, to: NodeId, body: Body) {
         let message = self.frame(to, body);
         if let Some(address) = self.addressing.route(to) {

@@ -2,6 +2,10 @@
 //!
 //! Every member applies every command, but only the member to which a request was submitted
 //! responds to it. Outputs are in log order, and a transaction's events precede its reply.
+//!
+//! A session is *attached* to the member that serves it, and each new attachment has a higher
+//! *epoch*. Its commands have sequence numbers. A *plain* command has none, and its *origin* names
+//! the member, the boot and the ticket under which it was submitted.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,7 +17,7 @@ use crate::{
     namespace::{Applied, SessionState},
     node::{
         Ended, Node,
-        requests::pending::outbox::Resend,
+        requests::pending::outbox::ResendTiming,
         requests::{pending::PlainCommand, reads::PendingRead},
     },
     op::{OpError, Outcome, Reply},
@@ -37,14 +41,19 @@ impl Node {
         self.tick_change(election_ticks, timeout_ticks);
 
         self.watches.tick(self.clock.tick, zxid, &mut self.drain.outputs);
+        // The changes that a large transaction has pushed out of the history are kept for watches
+        // for one request timeout.
         self.drain.garbage.add(self.namespace.expire_overflow(self.clock.tick, timeout_ticks));
         self.scans.tick(self.clock.now.mono);
         self.drain.garbage.add(self.scans.take_dropped());
 
+        // The store of a member may have become known since the last tick.
         self.pin_members();
         if self.consensus.leader().is_some() {
             self.following.leader_known_tick = self.clock.tick;
         }
+        // A member whose log was truncated has caught up, so its next start need not withhold its
+        // vote.
         if self.admission.is_recovering() && self.consensus.may_vote() {
             self.admission.set_recovering(false);
         }
@@ -52,14 +61,15 @@ impl Node {
 
     /// Returns the times after which unanswered commands are resent, or `None` on the leader, which
     /// cannot lose its own commands.
-    fn resend_timing(&self) -> Option<Resend> {
+    fn resend_timing(&self) -> Option<ResendTiming> {
         if self.is_leader() {
             return None;
         }
         let election_ticks = u64::from(self.config.election_ticks);
-        // A forwarded write takes as many round trips as a read round, plus a commit.
+        // A forwarded write takes as many round trips as a read round, plus a commit. The limit
+        // keeps one slow round from delaying a resend for long.
         let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election_ticks);
-        Some(Resend {
+        Some(ResendTiming {
             first_ticks: election_ticks,
             answer_ticks,
             confirmed_tick: self.reads.rounds.confirmed_tick(),
@@ -118,6 +128,8 @@ impl Node {
             }
         }
         match *command {
+            // This records the id of a member's store. The membership follows the log, and not the
+            // copied state, so it takes the command even from a covered entry.
             Command::PinStore { node, store } => {
                 self.membership.pin(node, store);
                 if !is_covered {
@@ -127,6 +139,7 @@ impl Node {
             }
             // The state already includes its effect.
             _ if is_covered => false,
+            // A comparison must not count as a change, or each one would cause the next.
             Command::CompareStates { index, version, digest } => {
                 self.compare_states(DigestReport { index, version, digest });
                 false
@@ -150,7 +163,7 @@ impl Node {
 
         let before = self.namespace.zxid();
         let applied = self.namespace.apply_and_notify(command, |changes, namespace| {
-            self.watches.fire(changes, namespace, &mut self.drain.outputs);
+            self.watches.notify(changes, namespace, &mut self.drain.outputs);
             self.claims.record(changes, namespace);
             self.scans.record(changes);
             if let Some(leadership) = &mut self.leadership {
@@ -158,6 +171,7 @@ impl Node {
             }
         });
         let zxid = self.namespace.zxid();
+        // After a divergence, these digests show which transaction has caused it.
         if zxid != before {
             self.integrity.digests.push_mark(zxid, self.namespace.mark());
         }
@@ -195,6 +209,7 @@ impl Node {
             }
             Applied::Expired { session, .. } => self.detach(session, Detach::Expired),
             Applied::LeaseExpired { lease, session } => self.end_lease(session, lease),
+            // No client waits for the other commands.
             _ => {}
         }
     }
@@ -221,13 +236,16 @@ impl Node {
 
     /// Handles the reply to a session command: responds to the client, or has the command resent.
     fn answer_seq(&mut self, session: SessionId, epoch: u64, seq: u64, reply: Reply) {
+        // A reply to a command of an earlier attachment must not affect the current one.
         let is_attached = self.pending.session(session).is_some_and(|queue| queue.epoch == epoch);
         match &reply.result {
-            // The command had no effect and did not consume its sequence number, so it is resent in
-            // order. A full window drains as the client acknowledges replies.
+            // In these two cases, the command had no effect and did not consume its sequence
+            // number, so it is resent in order. `Gap` means that an earlier command was lost. The
+            // other error means that the cluster caches too many replies, until the client
+            // acknowledges some.
             Err(OpError::Gap { .. }) => {
                 if is_attached {
-                    self.pending.gap(session);
+                    self.pending.handle_gap(session);
                 }
                 return;
             }
@@ -302,7 +320,8 @@ impl Node {
             self.pending.attach(id, epoch, ttl_us, last_seq);
         }
 
-        // A repeated open that did not renew the session guarantees no additional time.
+        // A repeated open that did not renew the session guarantees no additional time. It has
+        // renewed the session if the deadline is the one that a renewal in this entry gives.
         let base_us = self.namespace.parameters().with_margin(self.namespace.clock_us());
         let was_renewed = state.deadline_us == base_us.saturating_add(ttl_us);
         let until =
@@ -351,6 +370,7 @@ impl Node {
                 return;
             }
         };
+        // The change is `None` if it was not valid for the membership at this entry.
         if let Some(change) = applied.change {
             self.membership.apply(change);
         }
@@ -362,6 +382,7 @@ impl Node {
             self.drain.garbage.add(self.transfers.states.remove(&id));
         }
 
+        // The entry's context identifies the request from which it was proposed.
         let pending = self.pending.change.as_ref();
         if let Some(asked) = pending.filter(|pending| pending.was_sent_under(&applied.context)) {
             self.end_change(match applied.change {

@@ -1,7 +1,8 @@
-//! The recent stalls of a leader's loop (docs/design/sessions.md, "Slow loops").
+//! The recent delays of a leader's loop (docs/design/sessions.md, "Slow loops").
 //!
-//! The leader takes no keep-alives during a stall, but the stall counts towards the replicated
-//! clock. Expiries are postponed by the length of the recent stalls, so that healthy sessions
+//! A *delay* is a gap of two or more ticks between two readings of the clock. The leader takes no
+//! keep-alives in that time, but the time counts towards the replicated clock, on which leases
+//! expire. Expiries are postponed by the length of the recent delays, so that healthy sessions
 //! survive them.
 
 use std::collections::VecDeque;
@@ -28,6 +29,8 @@ impl Delays {
             self.recent.push_back((self.now_us, passed_us - tick_us));
         }
 
+        // A delay postpones expiries only for two election timeouts, in which the keep-alives can
+        // arrive. Otherwise no lease would ever expire on a loop that is always slow.
         let recent_us = as_micros(config.turn_time_max());
         while self.recent.front().is_some_and(|(end_us, _)| self.now_us - end_us >= recent_us) {
             self.recent.pop_front();

@@ -7,6 +7,9 @@
 //! After a divergence, a member's state is replaced by a copy from a peer, which can be ahead of
 //! the log. An entry that such a copy already includes is *covered*, and is not applied to the tree
 //! again.
+//!
+//! The budget limits the work of one drain. `Spent` is a reading of the counter of that work, and
+//! not of a clock.
 
 use std::{collections::VecDeque, iter, mem};
 
@@ -41,7 +44,8 @@ pub(in crate::node) struct Unapplied {
 struct Remainder {
     /// The commands that have not been decoded yet.
     batch: Batch,
-    /// Whether the entry has done more than request a state comparison.
+    /// Whether the entry has changed the state, so that the members should compare their states
+    /// again. An entry that only requests a comparison has not.
     has_changed: bool,
 }
 
@@ -71,7 +75,8 @@ impl Unapplied {
 impl Node {
     /// Applies the committed entries, as far as the budget allows.
     pub(in crate::node) fn apply_committed(&mut self) {
-        // Raft already has the membership of a snapshot that it installs.
+        // While Raft installs a snapshot, it already has that snapshot's membership, to which the
+        // changes in older entries must not be applied.
         if self.unapplied.is_empty() || self.violation.is_some() || self.consensus.is_installing() {
             return;
         }
@@ -134,7 +139,10 @@ impl Node {
             let mut namespace = Namespace::thaw(source.frozen);
             let mut batch = Batch(remainder.batch.0.clone());
             let decoded = self.unapplied.commands.iter().cloned();
-            for command in decoded.chain(iter::from_fn(|| batch.next_command())).flatten() {
+            let commands = decoded.chain(iter::from_fn(|| batch.next_command()));
+            // An invalid command has no effect, so `flatten` skips it.
+            for command in commands.flatten() {
+                // This command also changes the membership, which is outside the namespace.
                 if let Command::PinStore { node, store } = command {
                     source.membership.pin(node, store);
                 }
@@ -177,6 +185,7 @@ impl Node {
             return false;
         }
 
+        // This is a deliberate bug, which the simulator must detect.
         let follows_snapshot =
             index == self.log.snapshot_index + 1 && entry.kind == EntryKind::Normal;
         if Mutant::EntryAppliedTwice.active() && follows_snapshot {
@@ -203,6 +212,8 @@ impl Node {
         }
         cost::count(Unit::Byte, entry.data.len());
         let is_covered = self.integrity.covers(entry.index);
+        // A covered entry proves nothing about the pending commands, because the copied state may
+        // include them.
         if entry.term > self.log.term && !is_covered {
             self.log.term = entry.term;
             self.pending.earlier_terms_ended(entry.term);
@@ -223,7 +234,7 @@ impl Node {
             match Entry::decode(entry.data.clone()) {
                 Ok(decoded) => decoded,
                 Err(error) => {
-                    self.cannot_apply(entry, error);
+                    self.end_at_undecodable_entry(entry, error);
                     return None;
                 }
             };
@@ -248,11 +259,14 @@ impl Node {
         began: Spent,
     ) -> bool {
         let is_covered = self.integrity.covers(entry.index);
+        // The queue is moved out, because applying a command borrows all of `self`.
         let mut commands = mem::take(&mut self.unapplied.commands);
         let is_complete = loop {
             if commands.is_empty() {
-                commands
-                    .extend(iter::from_fn(|| remainder.batch.next_command()).take(COMMANDS_AHEAD));
+                commands.extend(
+                    iter::from_fn(|| remainder.batch.next_command()).take(COMMANDS_DECODED_MAX),
+                );
+                // Prefetching the znodes of several commands overlaps their cache misses.
                 self.namespace.look_ahead(commands.iter().flatten());
             }
             match commands.front() {
@@ -269,7 +283,8 @@ impl Node {
                     "index" => entry.index, "why" => %error
                 ),
                 Some(Err(error)) => {
-                    self.cannot_apply(entry, error.clone());
+                    // The command may be of a later release, whose members do apply it.
+                    self.end_at_undecodable_entry(entry, error.clone());
                     break false;
                 }
             }
@@ -281,13 +296,13 @@ impl Node {
 
     /// Stops the node because it cannot decode `entry`. Skipping the entry would make this member
     /// diverge from those that can.
-    fn cannot_apply(&mut self, entry: &LogEntry, error: CommandError) {
+    fn end_at_undecodable_entry(&mut self, entry: &LogEntry, error: CommandError) {
         let needs = Entry::needs(entry.data.clone());
         self.end(Ended::Command { index: entry.index, error, needs });
     }
 }
 
 /// The number of commands decoded ahead of being applied.
-const COMMANDS_AHEAD: usize = 16;
+const COMMANDS_DECODED_MAX: usize = 16;
 /// The maximum number of outputs to reserve capacity for.
 const ANSWERS_MAX: usize = 256;

@@ -1,9 +1,14 @@
 //! The gate, which stops a leader before another cluster may replace its own
 //! (docs/design/recovery.md, "The gate").
 //!
-//! Under a setting for automatic recovery, a leader proposes commands and confirms reads only while
-//! it has a *permit*, which it gets by renewing the anchor's record (`permits.rs`). It can also
-//! inherit one, or extend it (`promises.rs`).
+//! With automatic recovery, any instance may found a new cluster once the *record* in the anchor, a
+//! store outside the cluster, has not been renewed for a certain *wait*. The *cluster wait* is the
+//! replicated value of that wait. It includes the zxid at which it was set.
+//!
+//! With a cluster wait, a leader proposes commands and confirms reads only while it has a *permit*,
+//! which it gets by renewing the record (`permits.rs`). It can also inherit one, or extend it
+//! (`promises.rs`). The gate is also closed while a new cluster wait is not applied yet, and while
+//! the node is suspended (`suspension.rs`).
 
 use std::time::Duration;
 
@@ -20,11 +25,12 @@ use crate::{
 /// The state of the gate during one term of a leader.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    /// No entry after this index changes the setting.
-    pub(super) setting_index: u64,
+    /// The last log index that may change the cluster wait. The gate stays closed until it is
+    /// applied.
+    pub(super) wait_change_index: u64,
     /// The latest permit, which may have ended.
     pub(super) permit: Option<Permit>,
-    /// The number of requests for a permit so far.
+    /// The number of requests for a permit in this term. Only the latest one can be granted.
     #[cfg(feature = "tcp")]
     pub(super) requests: u64,
     /// The time at which the last confirmed read round began.
@@ -33,68 +39,79 @@ pub(super) struct Gate {
     closed_since: Option<Duration>,
 }
 
-/// The knowledge that no other cluster is founded before the leases that begin `until` have ended.
+/// The right to serve until a given time. All leases that are granted or renewed by then end before
+/// another cluster can be founded.
 #[derive(Debug)]
 pub(super) struct Permit {
-    /// The setting under which the record was renewed.
-    pub(super) setting: RecoverySetting,
+    /// The cluster wait under which the record was renewed.
+    pub(super) cluster_wait: RecoverySetting,
+    /// The end of the permit.
     pub(super) until: Duration,
     /// `None` unless the promises of the voters can move `until`.
     pub(super) extension: Option<Extension>,
 }
 
 impl Node {
-    /// Looks for a setting that an earlier leader has proposed. That leader may have applied it and
-    /// written it to the record, so it binds this new leader already.
-    pub(in crate::node) fn find_unapplied_setting(&mut self) {
+    /// Closes the gate if the log may have an unapplied cluster wait from an earlier leader. That
+    /// leader may have applied it and written it to the record, so it binds this new leader
+    /// already.
+    pub(in crate::node) fn find_unapplied_cluster_wait(&mut self) {
         if !self.namespace.ancestry().is_anchored || Mutant::IgnoresUnappliedSetting.active() {
             return;
         }
         let Some(leadership) = &mut self.leadership else { return };
         let applied = self.log.applied;
+        // Entries that are not in memory cannot be searched, so any of them may change the cluster
+        // wait.
         let is_in_memory = self.consensus.term_at(applied).is_some();
-        if !is_in_memory || self.consensus.commands_after(applied).into_iter().any(is_setting) {
-            leadership.gate.setting_index = self.consensus.last_index();
+        if !is_in_memory
+            || self.consensus.commands_after(applied).into_iter().any(changes_cluster_wait)
+        {
+            leadership.gate.wait_change_index = self.consensus.last_index();
         }
     }
 
     /// Opens or closes the gate of this leader, and returns whether it is open.
     pub(super) fn update_gate(&mut self) -> bool {
         self.extend_permit();
-        self.bequeath_permit();
+        self.remember_own_permit();
         let is_open = self.may_serve();
         let Some(leadership) = &mut self.leadership else { return false };
         if is_open {
             leadership.gate.closed_since = None;
         } else {
             leadership.gate.closed_since.get_or_insert(self.clock.counted_until);
+            // No lease can be renewed behind the gate, so none may age either.
             leadership.stop_time();
         }
         is_open
     }
 
+    /// Returns whether this member leads, and may propose commands and confirm reads now.
     pub(super) fn may_serve(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let gate = &leadership.gate;
-        if self.log.applied < gate.setting_index || self.is_suspended() {
+        if self.log.applied < gate.wait_change_index || self.is_suspended() {
             return false;
         }
-        let Some(setting) = self.namespace.recovery() else { return true };
+        let Some(cluster_wait) = self.namespace.recovery() else { return true };
         let Some(permit) = &gate.permit else { return false };
-        if permit.setting != setting && !Mutant::PermitOutlivesSetting.active() {
+        // The permit's length was derived from its own cluster wait, which also limits the TTLs.
+        if permit.cluster_wait != cluster_wait && !Mutant::PermitOutlivesSetting.active() {
             return false;
         }
         self.latest_input_time() < permit.until || Mutant::PermitNeverEnds.active()
     }
 
-    /// Returns the time by which all input of this leader's present drain has arrived. The time of
-    /// the last tick may precede a pause of the process.
+    /// Returns the time by which all input of this leader's present drain has arrived. A host keeps
+    /// `counted_until` within one tick of that. The time of the last tick would not do, because it
+    /// may precede a pause of the process.
     pub(super) fn latest_input_time(&self) -> Duration {
         self.clock.counted_until.saturating_add(self.config.tick_interval)
     }
 
     /// Returns whether the gate has just closed, as it does for each new leader and each new
-    /// setting. Requests then wait for a renewal of the record, and are not refused.
+    /// cluster wait. Requests then wait for a renewal of the record, and are not refused.
     #[cfg(feature = "tcp")]
     pub(crate) fn expects_permit(&self) -> bool {
         self.gate_closed_for().is_some_and(|time| time < USUAL_RENEWAL_MAX)
@@ -108,8 +125,9 @@ impl Node {
         let waits = if self.leadership.is_some() {
             self.gate_closed_for().is_some_and(|time| time >= USUAL_RENEWAL_MAX)
         } else {
-            // A follower may be the only one that cannot read the record. In that case, its leader
-            // still confirms its reads.
+            // A follower cannot see the gate, and infers it from a stale record. But it may be the
+            // only member that cannot read the record, in which case its leader still confirms its
+            // reads. A lag of no entries means that the leader does not.
             self.owner.is_record_stale
                 && self.following.leader.is_some()
                 && self.lag().is_some_and(|lag| lag.entries == 0)
@@ -123,12 +141,14 @@ impl Node {
     }
 }
 
-/// Returns whether the entry with this data changes the setting.
-fn is_setting(data: Bytes) -> bool {
+/// Returns whether the entry with this data changes the cluster wait.
+fn changes_cluster_wait(data: Bytes) -> bool {
+    // `SetRecovery` is always the only command of its entry.
     let Ok(mut entry) = Entry::decode(data) else { return false };
     matches!(entry.commands.next_command(), Some(Ok(Command::SetRecovery(_))))
 }
 
 /// The time for which a closed gate is not reported, so that a change of the leader turns no client
-/// away. It affects only reports and haste, never safety.
+/// away. Meanwhile, the `Member` renews the record without its usual pauses. Safety does not depend
+/// on this time.
 const USUAL_RENEWAL_MAX: Duration = Duration::from_secs(1);

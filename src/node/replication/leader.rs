@@ -8,6 +8,11 @@
 //! time that no earlier proposal of this leader in this term has carried. A dropped proposal loses
 //! its time, and a leader's first tick does not count. The replicated clock may therefore run slow,
 //! but never fast.
+//!
+//! A *deadline* is the time on that clock at which a session, a lease, a TTL znode or an empty
+//! container expires. To *pin* a member is to record the id of its store in the log. Under
+//! automatic recovery, the *gate* keeps a leader from serving unless it has recently renewed the
+//! anchor's record.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -43,15 +48,18 @@ pub(crate) struct Leadership {
     has_ticked: bool,
     /// Elapsed time that has not been proposed yet.
     pub(crate) unproposed_us: u64,
+    /// The recent delays of the loop, by which expiries are postponed.
     delays: Delays,
     pub(super) gate: Gate,
     /// The time since this leader's first commit in its term, or `None` before that commit.
     since_commit_us: Option<u64>,
     /// Batches of length-prefixed commands for the next entries.
     buffer: Vec<Bytes>,
+    /// The total size of `buffer`.
     buffer_bytes: usize,
     /// The number of batches at the front of `buffer` that do not wait for a slow member.
     urgent_count: usize,
+    /// Decides whether the commands of clients wait for a slow member.
     pace: Pace,
     /// The number of ticks at which commands have waited for a slow member.
     paced_ticks: u64,
@@ -59,13 +67,15 @@ pub(crate) struct Leadership {
     held_keep_alives: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
     /// The time since the last renewal.
     pub(in crate::node) since_renewal_us: u64,
-    /// Whether keep-alives may arrive that have already waited for the previous leader.
-    expects_resent: bool,
+    /// Whether keep-alives may arrive that have already waited for the previous leader, or for a
+    /// closed gate. They are proposed without waiting for the next renewal.
+    expects_resent_keep_alives: bool,
     /// Whether a whole tick has passed since the held keep-alives were last queued.
     has_ticked_since_queueing: bool,
+    /// Paces the removal of expired TTL znodes and empty containers.
     pub(in crate::node) reaper: Reaper,
-    /// The position of the slowest member as the previous leader has reported it. A member that has
-    /// not answered this leader yet is assumed to lack the entries after this index.
+    /// The index after which the slowest member lacks entries, as the previous leader has reported
+    /// it. A member that has not answered this leader yet is assumed to be there.
     pub(in crate::node) inherited_needed_after: Option<u64>,
     /// The release to which this leader has proposed to upgrade the cluster.
     proposed_release: Option<Release>,
@@ -80,8 +90,10 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
+    /// Creates the state of a new leader. Keep-alives can be in flight only if the state
+    /// `has_deadlines`.
     pub(in crate::node) fn begin(tick: u64, has_deadlines: bool) -> Self {
-        Self { since_tick: tick, expects_resent: has_deadlines, ..Self::default() }
+        Self { since_tick: tick, expects_resent_keep_alives: has_deadlines, ..Self::default() }
     }
 
     /// Advances time by `passed_us`, as measured by the local clock.
@@ -94,7 +106,7 @@ impl Leadership {
         self.since_renewal_us += passed_us;
         self.delays.elapse(passed_us, config);
         if let Some(since) = &mut self.since_commit_us {
-            // A stall counts as two ticks at most. Resent keep-alives need turns of the loop to
+            // A delay counts as two ticks at most. Resent keep-alives need turns of the loop to
             // arrive, and not only time, and expiries must not begin before they have.
             *since += passed_us.min(2 * as_micros(config.tick_interval));
         }
@@ -102,6 +114,7 @@ impl Leadership {
 
     /// Records a tick, whose time has already [elapsed](Self::elapse).
     pub(crate) fn tick(&mut self, committed_in_term: bool) {
+        // The first tick may follow the election at once, so it does not count as a whole one.
         if !mem::replace(&mut self.has_ticked, true) {
             return;
         }
@@ -117,16 +130,18 @@ impl Leadership {
     pub(super) fn stop_time(&mut self) {
         self.unproposed_us = 0;
         self.since_commit_us = None;
-        self.expects_resent = true;
+        self.expects_resent_keep_alives = true;
     }
 
-    /// Returns an entry without commands, if more time is waiting than one entry can carry.
+    /// Returns an entry without commands, if more time is waiting than one entry can carry. That
+    /// limit is an election timeout.
     fn take_clock_entry(&mut self, now: Now, config: &Config) -> Option<Bytes> {
         let advance_us_max = as_micros(config.election_timeout());
         // More time accumulates only while nothing can be proposed. No lease can be renewed then,
         // so the excess is dropped.
         self.unproposed_us =
             self.unproposed_us.min(advance_us_max + as_micros(config.turn_time_max()));
+        // Half a tick of tolerance keeps the jitter of ticks from causing an additional entry.
         if self.unproposed_us <= advance_us_max + as_micros(config.tick_interval) / 2 {
             return None;
         }
@@ -180,7 +195,7 @@ impl Leadership {
 
     /// Proposes, once, to upgrade the cluster to the rules of `release`.
     pub(in crate::node) fn propose_release(&mut self, release: Release) {
-        if self.proposed_release.is_none_or(|raised| raised < release) {
+        if self.proposed_release.is_none_or(|proposed| proposed < release) {
             self.proposed_release = Some(release);
             self.push_urgent(Command::RaiseRelease { origin: None, release }.encode());
         }
@@ -190,6 +205,7 @@ impl Leadership {
     /// `limits`, which needs the rules of that release.
     pub(in crate::node) fn propose_founding(&mut self, release: Release, limits: &Command) {
         if self.proposed_release.is_none() {
+            // Urgent commands are put at the front, so the upgrade ends up before this one.
             self.push_urgent(limits.encode());
         }
         self.propose_release(release);
@@ -216,21 +232,21 @@ impl Leadership {
     /// entry. Call this when [`Leadership::renewal_due`] returns `true`.
     pub(crate) fn renew(&mut self, due: Vec<LeaseId>) {
         self.since_renewal_us = 0;
-        self.queue_held(due);
+        self.queue_held_keep_alives(due);
     }
 
     /// Queues the keep-alives that were resent to this new leader, without waiting for its first
     /// renewal. Those of distant members arrive later than others, so it does so once per tick
     /// until one renewal interval after its first commit.
-    fn renew_resent(&mut self, renewal_us: u64) {
+    fn queue_resent_keep_alives(&mut self, renewal_us: u64) {
         if self.is_past_grace_period(renewal_us) {
-            self.expects_resent = false;
+            self.expects_resent_keep_alives = false;
         }
-        if self.expects_resent
+        if self.expects_resent_keep_alives
             && self.has_ticked_since_queueing
             && !self.held_keep_alives.is_empty()
         {
-            self.queue_held(Vec::new());
+            self.queue_held_keep_alives(Vec::new());
         }
     }
 
@@ -242,7 +258,7 @@ impl Leadership {
 
     /// Puts the held keep-alives and the expiries in `due` at the front of the buffer. The
     /// keep-alives go first, because an expiry has no effect on a lease that was just renewed.
-    fn queue_held(&mut self, due: Vec<LeaseId>) {
+    fn queue_held_keep_alives(&mut self, due: Vec<LeaseId>) {
         self.has_ticked_since_queueing = false;
         let mut commands = Vec::new();
         if !self.held_keep_alives.is_empty() {
@@ -259,21 +275,22 @@ impl Leadership {
     }
 
     /// Returns the data of the next entry, with at most `entry_bytes_max` bytes of commands unless
-    /// a single batch is larger. If `clock_due` is set, returns an entry even without commands.
+    /// a single batch is larger. If `is_clock_due` is set, returns an entry even without commands.
     pub(crate) fn take_entry(
         &mut self,
         entry_bytes_max: usize,
         now: Now,
-        clock_due: bool,
+        is_clock_due: bool,
     ) -> Option<Bytes> {
         let proposable = self.proposable(now);
-        if proposable.is_empty() && !clock_due {
+        if proposable.is_empty() && !is_clock_due {
             return None;
         }
         let count = count_fitting(proposable, entry_bytes_max);
         let parts: Vec<Bytes> = self.buffer.drain(..count).collect();
         self.urgent_count = self.urgent_count.saturating_sub(count);
         self.buffer_bytes -= parts.iter().map(Bytes::len).sum::<usize>();
+        debug_assert!(self.urgent_count <= self.buffer.len(), "urgent batches are in the buffer");
 
         let advance_us = self.unproposed_us;
         if !Mutant::TicksCarriedTwice.active() {
@@ -303,9 +320,9 @@ impl Leadership {
 
     /// Returns whether keep-alives, expiries and the clock are due to be proposed. An idle cluster
     /// without deadlines proposes nothing.
-    pub(crate) fn renewal_due(&self, renewal_us: u64, any_deadline: bool) -> bool {
-        let wanted = any_deadline || !self.held_keep_alives.is_empty();
-        self.since_renewal_us >= renewal_us && wanted && !Mutant::NoClockEntries.active()
+    pub(crate) fn renewal_due(&self, renewal_us: u64, has_deadlines: bool) -> bool {
+        let is_needed = has_deadlines || !self.held_keep_alives.is_empty();
+        self.since_renewal_us >= renewal_us && is_needed && !Mutant::NoClockEntries.active()
     }
 }
 
@@ -315,6 +332,7 @@ impl Node {
         if self.leadership.is_none() {
             return;
         }
+        // This precedes the gate, because a suspended leader must still prepare its successor.
         self.pin_successor();
         // Without a permit, another cluster may have replaced this one.
         let is_open = self.update_gate();
@@ -342,6 +360,7 @@ impl Node {
         if !self.pending.has_outbox() {
             return;
         }
+        // A cluster that was restored from a backup takes no writes until it has enough voters.
         let is_in_service = self.waits_after_restore().is_none();
         let Some(leadership) = &mut self.leadership else { return };
         // If the buffer is full, commands stay in the bounded pending queue and need no resend.
@@ -385,8 +404,8 @@ impl Node {
 
     /// Proposes the buffered commands, and any keep-alives and expiries that are due.
     fn propose_waiting(&mut self) {
-        let clock_due = self.queue_maintenance();
-        self.propose_entries(clock_due);
+        let is_clock_due = self.queue_maintenance();
+        self.propose_entries(is_clock_due);
     }
 
     /// Queues the keep-alives, the expiries and the removals of znodes that are due. Returns
@@ -397,7 +416,7 @@ impl Node {
             return false;
         };
         let renewal_us = self.namespace.renewal_us();
-        // Deadlines are compared with the clock less the recent stalls, in which no keep-alive
+        // Deadlines are compared with the clock less the recent delays, in which no keep-alive
         // could be taken.
         let clock_us = self.namespace.clock_us() + leadership.unproposed_us;
         let clock_us = clock_us.saturating_sub(leadership.delays.total_us());
@@ -412,7 +431,7 @@ impl Node {
             }
             leadership.renew(due);
         }
-        leadership.renew_resent(renewal_us);
+        leadership.queue_resent_keep_alives(renewal_us);
 
         // Removals queue behind the client commands that already wait.
         let removals = leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits);
@@ -422,17 +441,18 @@ impl Node {
         is_renewal_due
     }
 
-    /// Proposes the buffered commands for as long as there is room. If `clock_due` is set, proposes
-    /// an entry even without commands, to advance the clock.
-    fn propose_entries(&mut self, mut clock_due: bool) {
+    /// Proposes the buffered commands for as long as there is room. If `is_clock_due` is set,
+    /// proposes an entry even without commands, to advance the clock.
+    fn propose_entries(&mut self, mut is_clock_due: bool) {
         let Some(leadership) = &mut self.leadership else {
             return;
         };
         let bytes_max = self.config.limits.entry_bytes_max;
         let now = self.clock.now;
+        // On a full disk, a write that does not fit would block the node.
         let mut room = self.disk.room_for_entries();
 
-        if self.namespace.has_deadlines() && (clock_due || leadership.has_proposals(now)) {
+        if self.namespace.has_deadlines() && (is_clock_due || leadership.has_proposals(now)) {
             // The entries that only carry time precede the commands, so that a lease is not charged
             // for time before its request.
             while let Some(entry) = leadership.take_clock_entry(now, &self.config) {
@@ -446,10 +466,10 @@ impl Node {
             && leadership.next_bytes() < room
         {
             let bytes_max = bytes_max.min(room);
-            let Some(entry) = leadership.take_entry(bytes_max, now, clock_due) else {
+            let Some(entry) = leadership.take_entry(bytes_max, now, is_clock_due) else {
                 return;
             };
-            clock_due = false;
+            is_clock_due = false;
             room = room.saturating_sub(entry.len());
             debug_assert!(entry.len() < FRAME_BYTES_MAX, "an entry must fit into one frame");
             if self.consensus.propose(entry.clone()).is_err() {
@@ -469,9 +489,11 @@ impl Node {
     /// warnings about such followers.
     pub(in crate::node) fn tick_pace(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
+        // A follower that is being probed or sent a snapshot has no window.
         leadership.pace.retain(|id| streamed_index(&self.consensus, id).is_some());
         let now = self.clock.now.mono;
-        if pace::is_backlog(leadership.buffer[leadership.urgent_count..].iter().map(Bytes::len)) {
+        let paced_batches = &leadership.buffer[leadership.urgent_count..];
+        if pace::is_backlog(paced_batches.iter().map(Bytes::len)) {
             leadership.pace.tick_backlog(&self.membership.voters(), now, &self.config);
         }
 
@@ -487,6 +509,7 @@ impl Node {
         }
         let Some(slowest) = leadership.pace.waits_for(now) else { return };
         leadership.paced_ticks += 1;
+        // The warning is logged once per term, when the waits add up to a request timeout.
         if leadership.paced_ticks == u64::from(self.config.limits.request_ticks_max) {
             slog::warn!(self.config.logger, "writes wait for a member that receives them more \
                 slowly than a quorum does: check its link and its disk"; "member" => %slowest);

@@ -52,7 +52,8 @@ impl AppliedLog {
         Self { applied: snapshot_index, snapshot_index, schedule, ..Self::default() }
     }
 
-    /// Makes a snapshot due as soon as an entry has been applied.
+    /// Makes a snapshot due as soon as an entry has been applied, even one that the current
+    /// snapshot covers.
     pub(in crate::node) fn demand_snapshot(&mut self) {
         self.snapshot_index = 0;
         self.schedule.demand();
@@ -100,7 +101,8 @@ impl Tail {
             self.bytes -= bytes;
             last = Some(index);
         }
-        // Give back the memory of a tail that was once much longer.
+        // Give back the memory of a tail that was once much longer. The gap between the two factors
+        // keeps a tail that fluctuates from being reallocated each time.
         if self.entries.capacity() > 4 * self.entries.len().max(RELEASED_ENTRIES_MAX) {
             self.entries.shrink_to(2 * self.entries.len());
         }
@@ -113,14 +115,16 @@ impl Node {
     /// Drops the in-memory entries that no member needs, and those beyond the size limit. `added`
     /// is the number of entries that were just applied.
     pub(in crate::node) fn compact_tail(&mut self, added: usize) {
-        self.update_needed();
+        self.update_needed_after();
         // A long tail is released in steps, because freeing it would delay requests.
         let step_end = self.consensus.first_index() + (added + RELEASED_ENTRIES_MAX) as u64;
-        let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
-        let needed = sent.fold(self.consensus.needed_after().min(step_end), u64::min);
-        let unneeded = self.log.tail.compact(self.config.retention.tail_bytes, needed);
+        // A member that receives a snapshot needs the entries that follow it.
+        let snapshots = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
+        let keep_after = snapshots.fold(self.consensus.needed_after().min(step_end), u64::min);
+        // A short tail stays even if no member needs it now.
+        let last_unneeded = self.log.tail.compact(self.config.retention.tail_bytes, keep_after);
 
-        if let Some(to) = self.compact_excess().or(unneeded) {
+        if let Some(to) = self.compact_excess().or(last_unneeded) {
             self.consensus.compact(to);
             // The log no longer continues from these snapshots.
             let outdated = remove_matching(&mut self.transfers.outgoing, |sent| sent.id.index < to);
@@ -142,6 +146,7 @@ impl Node {
         // member until it learns the result of a transfer, so the transfers are reported as failed.
         if self.log.tail.bytes > bytes_max.saturating_mul(2) {
             for (&to, outgoing) in &mut self.transfers.outgoing {
+                // Only a transfer for whose result Raft still waits is reported.
                 if std::mem::take(&mut outgoing.awaited) {
                     self.consensus.report_snapshot(to, false);
                 }
@@ -150,23 +155,26 @@ impl Node {
         }
 
         let responsive = self.positions().filter(|(member, _)| self.is_responsive(*member));
-        let pinned =
+        let keep_after =
             responsive.map(|(_, index)| index).chain(self.transfers.retained_after()).min();
-        self.log.tail.compact(bytes_max, pinned.unwrap_or(u64::MAX))
+        self.log.tail.compact(bytes_max, keep_after.unwrap_or(u64::MAX))
     }
 
     /// On the leader, finds the oldest entry that a member still needs in order to catch up. The
     /// followers are sent that position, so that the next leader has the entry too.
-    fn update_needed(&mut self) {
+    fn update_needed_after(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
         };
-        let base = self.consensus.first_index() - 1;
-        leadership.inherited_needed_after.get_or_insert(self.consensus.needed_after().max(base));
-        let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
-        let positions = self.positions().map(|(_, index)| index).chain(sent);
-        let needed = positions.fold(self.consensus.applied_index(), u64::min);
-        self.consensus.set_needed_after(needed);
+        // At the first call of a term, Raft still has the position that the previous leader sent.
+        let last_dropped = self.consensus.first_index() - 1;
+        let inherited = self.consensus.needed_after().max(last_dropped);
+        leadership.inherited_needed_after.get_or_insert(inherited);
+
+        let snapshots = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
+        let positions = self.positions().map(|(_, index)| index).chain(snapshots);
+        let needed_after = positions.fold(self.consensus.applied_index(), u64::min);
+        self.consensus.set_needed_after(needed_after);
     }
 
     /// On the leader, returns each other member with the index after which it lacks entries.
@@ -174,21 +182,22 @@ impl Node {
     fn positions(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let inherited =
             self.leadership.as_ref().and_then(|leadership| leadership.inherited_needed_after);
-        let base = self.consensus.first_index() - 1;
+        let last_dropped = self.consensus.first_index() - 1;
         let others = self.membership.members.keys().filter(|member| **member != self.config.id);
         others.filter_map(move |&member| {
+            // This is `None` on a follower, which knows no positions.
             let inherited = inherited?;
             let index = match self.consensus.progress(member)?.matched {
                 // The member has not answered this leader yet.
                 0 => inherited,
                 matched => matched,
             };
-            if index >= base { Some((member, index)) } else { None }
+            if index >= last_dropped { Some((member, index)) } else { None }
         })
     }
 }
 
 /// The memory used by an entry in addition to its data.
 const ENTRY_OVERHEAD: usize = 64;
-/// The most entries by which the tail shrinks at once.
+/// The most entries by which the tail shrinks at once, unless it exceeds its size limit.
 const RELEASED_ENTRIES_MAX: usize = 2_048;

@@ -1,6 +1,7 @@
 //! The longest TTL that a member knows of.
 //!
-//! A rescue from a lost quorum waits that long, so that all leases of the old cluster have expired.
+//! A cluster that replaces this one, after a rescue from a lost quorum or an automatic recovery,
+//! waits that long, so that all leases of this cluster have expired.
 
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ impl Node {
     pub(crate) fn longest_ttl(&self) -> Duration {
         let mut requested = Duration::ZERO;
         for data in self.consensus.commands_after(self.log.applied) {
+            // This member could not apply an entry or a command that it cannot decode, and knows no
+            // TTL of it.
             let Ok(mut entry) = Entry::decode(data) else { continue };
             while let Some(command) = entry.commands.next_command() {
                 if let Some(ttl) = command.ok().as_ref().and_then(requested_ttl) {
@@ -41,6 +44,7 @@ fn requested_ttl(command: &Command) -> Option<Duration> {
                 _ => None,
             })
             .max(),
+        // Only a session can be granted a lease.
         _ => None,
     }
 }

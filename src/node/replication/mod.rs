@@ -1,10 +1,16 @@
 //! Proposing entries as the leader, and applying committed entries on every member.
 //!
-//! [`leader`] collects commands into entries, and [`pace`] holds them back for slow followers.
-//! [`entries`] decodes the committed entries, [`apply`] applies their commands and produces the
-//! responses, and [`log`] decides how many applied entries stay in memory. With automatic recovery,
-//! [`gate`] stops a leader that has not renewed the anchor's record, and [`promises`] lets it go
-//! on while its voters stand in for the anchor. [`stall`] notices that nothing is committed.
+//! - [`leader`] collects commands into entries, and [`pace`] holds them back for slow followers.
+//!   [`delays`] postpones the expiry of leases after a slow turn, and [`reaper`] removes expired
+//!   znodes.
+//! - [`entries`] decodes the committed entries, [`apply`] applies their commands and produces the
+//!   responses, and [`log`] decides how many applied entries stay in memory. [`stall`] notices that
+//!   nothing is committed.
+//! - With automatic recovery, [`gate`] stops a leader that has not renewed the anchor's record.
+//!   `permits` prepares those renewals, and [`promises`] lets the leader go on while the anchor is
+//!   unreachable, if all voters promise not to begin a recovery.
+//! - [`suspension`] stops the last voter from serving while it waits for a successor, and
+//!   `longest_ttl` tells a successor how long leases may last.
 
 pub(super) mod apply;
 mod delays;

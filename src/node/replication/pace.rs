@@ -8,6 +8,10 @@
 //!
 //! Under a lasting load that only a quorum can take, the writes would time out instead. A follower
 //! may therefore hold up a backlog of writes only for a limited time, which its [`Holdup`] counts.
+//!
+//! A follower is *close* if it lacks only entries that may still be on their way. The *queue time*
+//! is the time for which the data of a full window may wait in the network. Positions in bytes
+//! count from the beginning of the leader's term.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -27,7 +31,7 @@ use crate::{
 pub(super) struct Pace {
     /// The recent entries that some follower lacks, oldest first.
     entries: VecDeque<Proposed>,
-    /// The size of all entries of this term.
+    /// The size of all entries that this leader has proposed.
     bytes: u64,
     followers: SmallMap<NodeId, Follower>,
     /// The followers that have recently held up a backlog. These records outlast those in
@@ -49,6 +53,7 @@ struct Proposed {
     /// The values of [`Pace::bytes`] before and after the entry.
     start: u64,
     end: u64,
+    /// The time of the proposal.
     at: Duration,
 }
 
@@ -57,9 +62,11 @@ struct Proposed {
 struct Follower {
     /// The last index that the follower has acknowledged.
     matched: u64,
-    /// The value of [`Pace::bytes`] up to which the follower has the entries.
+    /// The position in bytes up to which the follower has the entries.
     acknowledged: u64,
     acknowledged_at: Duration,
+    /// The bytes that the follower has recently acknowledged, which determine the size of its
+    /// window.
     throughput: Throughput,
     /// The last time at which the follower has forwarded a command or a keep-alive.
     forwarded_at: Duration,
@@ -242,6 +249,7 @@ impl Follower {
         let acknowledged_count = entries.partition_point(|entry| entry.index <= matched);
         if acknowledged_count > 0 && matched > self.matched {
             let newest = entries[acknowledged_count - 1];
+            // Entries before the first recorded one have been forgotten, and are not counted.
             let start = self.acknowledged.max(entries[0].start);
             let end = entries[entries.len() - 1].end;
             self.throughput.observe(now.saturating_sub(newest.at), end - start);
@@ -255,6 +263,7 @@ impl Follower {
 
         let has_clients =
             now.saturating_sub(self.forwarded_at) < CLIENTS_TIMEOUT && !self.is_disconnected;
+        // Without a next entry, the follower has all that was proposed.
         let Some(next) = entries.get(acknowledged_count) else {
             self.is_close = true;
             self.throttles_leader = has_clients;
@@ -262,13 +271,15 @@ impl Follower {
         };
         self.acknowledged = next.start;
 
-        // The default queue time is used, because the short TTL of some session must not make the
-        // leader give up on a follower sooner.
+        // This is the time in which a working follower acknowledges its next entry. The default
+        // queue time is used, because the short TTL of some session must not make the leader give
+        // up on a follower sooner.
         let ack_timeout = self.throughput.horizon(QueueTime::default())
             + LinkSpeed::ISOLATING.time(next.end - next.start);
         let is_moving = now.saturating_sub(self.acknowledged_at.max(next.at)) <= ack_timeout;
         // If this is `false`, the follower lacks entries that are older than all of `entries`.
         let is_recorded = acknowledged_count > 0 || next.index <= matched + 1 + UNRECORDED_MAX;
+        // The entry may have queued behind a full window before its own time began.
         self.is_close = is_recorded && now.saturating_sub(next.at) <= 2 * ack_timeout;
 
         // A follower that has stopped must not hold up the others. One that is catching up begins

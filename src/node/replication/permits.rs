@@ -1,9 +1,23 @@
 //! The exchange in which a `Member` renews the anchor's record for its leading node
-//! (docs/design/recovery.md, "The rules").
+//! (docs/design/recovery.md, "The rules"; docs/design/outage.md, "The rules").
+//!
+//! With automatic recovery, any instance may found a new cluster once the *record* in the anchor, a
+//! store outside the cluster, has not been renewed for the record's wait. A renewal therefore gives
+//! the leader a *permit* to serve for only so long that all leases end within that wait.
 //!
 //! The `Member` takes a [`PermitRequest`] from the node, writes the record, and then returns the
 //! request as granted. A node that hangs or waits for its disk issues no request, so its cluster
 //! can be replaced.
+//!
+//! Three waits appear here:
+//!
+//! - The *cluster wait* is replicated, and binds every member. It includes the zxid at which it was
+//!   set.
+//! - The *own wait* is the option `recover_after` of this instance. A leader changes the cluster
+//!   wait to its own.
+//! - The *record's wait* is at least the cluster wait. If it is longer, the record may *list* the
+//!   voters with a shorter one. Their promises not to begin a recovery then *extend* the permit
+//!   while the anchor is unreachable (`promises.rs`).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +32,7 @@ use crate::{
     release::Release,
 };
 
-/// The times that the owner of a leading node asks of a renewal, beyond those of the setting.
+/// The lengths that the `Member` asks of a permit, beyond the one that the cluster wait gives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct PermitNeeds {
     /// The least length of the permit, which a slow anchor raises.
@@ -35,13 +49,16 @@ pub(crate) struct PermitRequest {
     pub(crate) commit: Commit,
     /// The position of this request among those of its term.
     pub(crate) number: u64,
-    /// The times that the owner has asked for.
+    /// The lengths that the `Member` has asked for, even if the rules in force do not allow them.
     pub(crate) needs: PermitNeeds,
-    /// The latest time after which a quorum has confirmed that the node leads.
+    /// The time at which the last confirmed read round began. A quorum has followed this leader
+    /// since then, so it had not been deposed before.
     pub(crate) confirmed_at: Option<Duration>,
+    /// The cluster wait, or `None` without automatic recovery.
     pub(crate) setting: Option<RecoverySetting>,
+    /// The last applied transaction.
     pub(crate) zxid: Zxid,
-    /// Whether the cluster was founded under a setting, and with an empty tree.
+    /// Whether the cluster was founded with automatic recovery, and with an empty tree.
     pub(crate) started_empty: bool,
     /// The wait that the record must have. `None` is endless.
     pub(crate) record_wait: Option<Duration>,
@@ -51,11 +68,12 @@ pub(crate) struct PermitRequest {
     pub(crate) issued_at: Duration,
     /// The end of the permit.
     pub(crate) until: Duration,
-    /// The end of all extensions of the permit.
+    /// The time beyond which no promise extends the permit. The record's wait covers this time.
     pub(crate) extendable_until: Duration,
 }
 
-/// The voters whose promises stand in for renewals, and which need not obey the record's wait.
+/// The voters that may begin a recovery after a shorter wait than the record's. The permit can be
+/// extended only while all of them promise not to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ListedVoters {
     /// The wait that each of them counts from the renewal, and from its own last promise.
@@ -74,10 +92,13 @@ impl PermitRequest {
 }
 
 impl Node {
-    /// Returns `None` unless this node leads. From now on, it assumes that the renewal may take
-    /// effect at any time.
+    /// Prepares a renewal of the record. Returns `None` unless this node leads.
+    ///
+    /// A write can take effect without a reply, so from now on the node assumes that the record may
+    /// have the waits of this request.
     pub(crate) fn request_permit(&mut self, needs: PermitNeeds) -> Option<PermitRequest> {
-        // The commit in the record tells a deposed leader of its successor.
+        // The record gets this leader's last commit, from which a deposed leader learns of its
+        // successor. That works only if the commit is of this term.
         if !self.leads_now() || !self.consensus.committed_in_term() {
             return None;
         }
@@ -85,6 +106,8 @@ impl Node {
 
         let gate = &mut self.leadership.as_mut()?.gate;
         gate.requests = request.number;
+        // An extension of the present permit must be safe under the old record and under the new
+        // one.
         if let Some(Permit { extension: Some(extension), .. }) = &mut gate.permit {
             if !Mutant::SentRenewalIgnored.active() {
                 extension.end = extension.end.min(request.extendable_until);
@@ -96,41 +119,47 @@ impl Node {
         Some(request)
     }
 
-    /// Handles a successful renewal for `request`. If the setting differs from `option`, which is
-    /// that of this instance, proposes the next step towards it.
-    pub(crate) fn grant_permit(&mut self, request: &PermitRequest, option: Option<RecoveryWait>) {
+    /// Handles a successful renewal for `request`. If the cluster wait differs from `own_wait`,
+    /// proposes the next step towards that. `None` turns automatic recovery off.
+    pub(crate) fn grant_permit(&mut self, request: &PermitRequest, own_wait: Option<RecoveryWait>) {
         let is_current = self.leads_now()
             && request.lineage == self.namespace.lineage()
             && request.term() == self.consensus.term()
             && request.setting == self.namespace.recovery();
         let Some(leadership) = &mut self.leadership else { return };
         let gate = &mut leadership.gate;
-        // The renewal for a later request would not cover this permit.
-        if !is_current || request.number != gate.requests || self.log.applied < gate.setting_index {
+        // A later request may replace this renewal with one that does not cover this permit, and so
+        // may a cluster wait that is not applied yet.
+        if !is_current
+            || request.number != gate.requests
+            || self.log.applied < gate.wait_change_index
+        {
             return;
         }
 
         self.drain.is_due = true;
-        if let Some(setting) = request.setting {
+        if let Some(cluster_wait) = request.setting {
             let mut until = request.until;
             if Mutant::PermitCountsFromReply.active() {
                 until += self.clock.counted_until - request.issued_at;
             }
             if Mutant::PermitIsWholeWait.active() {
-                until += setting.wait.ttl_max();
+                until += cluster_wait.wait.ttl_max();
             }
-            let previous = gate.permit.take().filter(|permit| permit.setting == setting);
+            // A renewal never shortens a permit of the same cluster wait. `plan_renewal` has
+            // covered it.
+            let previous = gate.permit.take().filter(|permit| permit.cluster_wait == cluster_wait);
             if let Some(previous) = &previous {
                 until = until.max(previous.until);
             }
             let extension = extension_after(request, previous.and_then(|permit| permit.extension));
-            gate.permit = Some(Permit { setting, until, extension });
+            gate.permit = Some(Permit { cluster_wait, until, extension });
         }
 
-        let current = request.setting.map(|setting| setting.wait);
-        let next = next_wait(current, option);
-        if next != current {
-            self.propose_setting(next);
+        let cluster_wait = request.setting.map(|current| current.wait);
+        let next = next_wait(cluster_wait, own_wait);
+        if next != cluster_wait {
+            self.propose_cluster_wait(next);
         }
     }
 
@@ -138,41 +167,47 @@ impl Node {
     fn plan_renewal(&self, asked: PermitNeeds) -> Option<PermitRequest> {
         let gate = &self.leadership.as_ref()?.gate;
         let now = self.clock.counted_until;
-        let setting = self.namespace.recovery();
-        // A deposed leader of 0.7 could replace a longer wait with that of the setting.
+        let cluster_wait = self.namespace.recovery();
+        // Longer permits need the rules of 0.8, because a deposed leader of 0.7 could replace a
+        // longer wait in the record with the cluster wait.
         let has_rules = self.namespace.release() >= Release::V0_8;
         let needs = if has_rules { asked } else { PermitNeeds::default() };
 
-        let least = setting.map_or(Duration::ZERO, |setting| setting.wait.permit_time());
-        let until = now.saturating_add(needs.permit_time.max(least));
-        // The present permit stays in force, here and on a successor that inherits it.
+        let usual_time =
+            cluster_wait.map_or(Duration::ZERO, |cluster_wait| cluster_wait.wait.permit_time());
+        let until = now.saturating_add(needs.permit_time.max(usual_time));
+        // The record must also cover the present permit, which stays in force here and on a
+        // successor that inherits it.
         let mut covered_until = until;
-        if let Some(permit) = gate.permit.as_ref().filter(|permit| Some(permit.setting) == setting)
+        if let Some(permit) =
+            gate.permit.as_ref().filter(|permit| Some(permit.cluster_wait) == cluster_wait)
         {
             if !Mutant::RenewalUndercutsPermit.active() {
                 covered_until = until.max(permit.until);
             }
         }
-        let short_wait = self.wait_for_permit(covered_until - now);
+        let unextended_wait = self.record_wait_for(covered_until - now);
 
         let voters = self.membership.voters();
         let extended_until = now.saturating_add(needs.extended_time);
-        // The only voter could not tell new instances that it is alive, so they would always wait.
+        // After the loss of a sole voter, no listed voter would be left, so every recovery would
+        // take the longer wait.
         let is_extendable = voters.len() > 1 && extended_until > covered_until;
-        let (record_wait, listed, extendable_until) = match short_wait {
+        let (record_wait, listed, extendable_until) = match unextended_wait {
             Some(wait) if is_extendable => {
                 let listed = ListedVoters { wait, ids: voters.into_iter().collect() };
-                (self.wait_for_permit(needs.extended_time), Some(listed), extended_until)
+                (self.record_wait_for(needs.extended_time), Some(listed), extended_until)
             }
-            _ => (short_wait, None, covered_until),
+            _ => (unextended_wait, None, covered_until),
         };
+        debug_assert!(until <= extendable_until, "the record's wait must cover the permit");
         Some(PermitRequest {
             lineage: self.namespace.lineage(),
             commit: Commit { term: self.consensus.term(), index: self.consensus.commit() },
             number: gate.requests + 1,
             needs: asked,
             confirmed_at: gate.confirmed_at,
-            setting,
+            setting: cluster_wait,
             zxid: self.namespace.zxid(),
             started_empty: self.inherited_lineages() == Some(0),
             record_wait,
@@ -183,31 +218,36 @@ impl Node {
         })
     }
 
-    /// Proposes a setting if that is possible now. Otherwise the next renewal tries again.
-    fn propose_setting(&mut self, wait: Option<RecoveryWait>) {
+    /// Proposes `wait` as the cluster wait, if that is possible now. Otherwise the next renewal
+    /// tries again.
+    fn propose_cluster_wait(&mut self, wait: Option<RecoveryWait>) {
         // A member of 0.6 could not apply the entry, and would lead without a permit.
         let has_rules = self.namespace.release() >= Release::V0_7;
         if !has_rules || self.check_no_write().is_err() {
             return;
         }
+        // The entry bypasses the leader's buffer, which waits at the gate, and carries no time.
         let entry =
             Entry::encode(0, self.clock.now.wall_ms, &[Command::SetRecovery(wait).encode()]);
         if self.consensus.propose(entry).is_err() {
             return;
         }
         if let Some(leadership) = &mut self.leadership {
-            leadership.gate.setting_index = self.consensus.last_index();
+            // This closes the gate until the entry is applied.
+            leadership.gate.wait_change_index = self.consensus.last_index();
         }
     }
 
-    /// Returns the time after a renewal within which a permit of this length and all leases end.
-    /// `None` is endless.
-    fn wait_for_permit(&self, permit_time: Duration) -> Option<Duration> {
-        let wait = self.namespace.recovery()?.wait;
-        wait.finite()?;
-        let mut ttl = wait.ttl_max();
+    /// Returns the wait that the record needs for a permit of this length: the time after a renewal
+    /// within which the permit and all leases end. Returns `None`, for an endless wait, if
+    /// automatic recovery is off or is being turned off.
+    fn record_wait_for(&self, permit_time: Duration) -> Option<Duration> {
+        let cluster_wait = self.namespace.recovery()?.wait;
+        cluster_wait.finite()?;
+        let mut ttl = cluster_wait.ttl_max();
         if !Mutant::WaitIgnoresOlderSessions.active() {
-            // A session that is older than the setting can have a longer TTL than new ones get.
+            // A session that is older than the cluster wait can have a longer TTL than new ones
+            // get.
             ttl = ttl.max(self.longest_ttl());
         }
         Some(round_up_to_seconds(permit_time + ttl))
@@ -224,7 +264,8 @@ impl Node {
 }
 
 /// Returns the conditions for extensions after the renewal for `request` has succeeded. No earlier
-/// renewal can take effect any longer, but the promises to the `previous` conditions still count.
+/// renewal can take effect any longer, so only the voters of this one count. Their promises from
+/// `previous` stay valid.
 fn extension_after(request: &PermitRequest, previous: Option<Extension>) -> Option<Extension> {
     let listed = request.listed.as_ref()?;
     let promised = previous.map(|extension| extension.voters).unwrap_or_default();
@@ -235,13 +276,17 @@ fn extension_after(request: &PermitRequest, previous: Option<Extension>) -> Opti
     Some(Extension { voters, end: request.extendable_until })
 }
 
-/// Returns the setting that follows `current` on a leader with this `option`.
-fn next_wait(current: Option<RecoveryWait>, option: Option<RecoveryWait>) -> Option<RecoveryWait> {
-    // The gate must stay until the record has an endless wait. Otherwise a leader that loses the
-    // anchor in between would serve beside its successor.
-    let has_finite_wait = current.and_then(RecoveryWait::finite).is_some();
-    if option.is_none() && has_finite_wait && !Mutant::TurnsOffInOneStep.active() {
+/// Returns the next value of `cluster_wait` on its way to the leader's `own_wait`.
+fn next_wait(
+    cluster_wait: Option<RecoveryWait>,
+    own_wait: Option<RecoveryWait>,
+) -> Option<RecoveryWait> {
+    // Turning recovery off takes two steps, because leaders need permits until the record has an
+    // endless wait. Otherwise a leader that loses the anchor in between would serve beside its
+    // successor.
+    let has_finite_wait = cluster_wait.and_then(RecoveryWait::finite).is_some();
+    if own_wait.is_none() && has_finite_wait && !Mutant::TurnsOffInOneStep.active() {
         return Some(RecoveryWait::ENDLESS);
     }
-    option
+    own_wait
 }

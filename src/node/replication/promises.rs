@@ -1,7 +1,17 @@
-//! The permit in the read rounds: the leader tells its followers how long the permit lasts, and the
-//! voters extend it with their promises (docs/design/outage.md, "The rules").
+//! The inheritance and the extension of a leader's permit (docs/design/outage.md, "The rules").
 //!
-//! Every member begins a read round at least once a second, so this needs no frame of its own.
+//! With automatic recovery, a leader serves only while it has a *permit*, which it gets by a
+//! *renewal* of the record in the anchor, a store outside the cluster. The *cluster wait* is the
+//! replicated time after which an instance may begin a recovery, by writing a *mark* into a record
+//! that was not renewed.
+//!
+//! A renewal can *list* the voters, and make all other instances wait longer. A listed voter makes
+//! a *promise* by restarting its own wait. While all of them do so, the permit can be extended
+//! without the anchor.
+//!
+//! The leader asks for promises, and tells how long its permit lasts, in its responses to read
+//! rounds. Each promise travels with the voter's next round. Members begin rounds regularly even
+//! without reads, so this needs no frame of its own.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +28,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Extension {
     /// The voters that any of these renewals lists, each with the time of the latest request for a
-    /// promise that it has answered.
+    /// promise that it has answered, or zero.
     pub(super) voters: BTreeMap<NodeId, Duration>,
     /// The time beyond which no promise extends the permit, because an instance that is not listed
     /// may then begin a recovery.
@@ -29,9 +39,11 @@ pub(super) struct Extension {
 #[derive(Debug, Default)]
 pub(in crate::node) struct Promises {
     /// The number of promises that this node has made, as a follower or to itself as the leader.
+    /// The `Member` restarts its wait whenever the number rises.
     count: u64,
     /// The latest promise while the leader asks for them, and the tick's time at which it was made.
     latest: Option<(PermitPromise, Duration)>,
+    /// The latest known permit, which this member inherits if it leads the next term.
     leaders_permit: Option<LeadersPermit>,
 }
 
@@ -39,11 +51,12 @@ pub(in crate::node) struct Promises {
 #[derive(Clone, Copy, Debug)]
 struct LeadersPermit {
     term: u64,
+    /// Identifies the cluster wait under which the permit was granted.
     setting_zxid: Zxid,
     until: Duration,
 }
 
-/// The state of the permit and the promises of a member under a setting.
+/// The state of the permit and the promises of a member with automatic recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct PermitStatus {
     /// The time of the node's last tick.
@@ -67,7 +80,7 @@ impl Promises {
 impl Node {
     /// Takes over the permit of the previous leader, so that requests need not wait for the anchor.
     pub(in crate::node) fn inherit_permit(&mut self) {
-        let (Some(known), Some(setting)) =
+        let (Some(known), Some(cluster_wait)) =
             (self.promises.leaders_permit, self.namespace.recovery())
         else {
             return;
@@ -75,22 +88,24 @@ impl Node {
         // Each leader's renewals cover its own permit. A leader in between may not have known of
         // this one, and may have written a shorter wait.
         let is_successor = known.term.checked_add(1) == Some(self.consensus.term());
-        if !is_successor || known.setting_zxid != setting.zxid {
+        if !is_successor || known.setting_zxid != cluster_wait.zxid {
             return;
         }
         if let Some(leadership) = &mut self.leadership {
-            leadership.gate.permit = Some(Permit { setting, until: known.until, extension: None });
+            // Only a permit from this leader's own renewal can be extended.
+            leadership.gate.permit =
+                Some(Permit { cluster_wait, until: known.until, extension: None });
         }
     }
 
-    /// Keeps the end of the permit beyond this term. The leader may also lead the next one, as it
-    /// does if it wins a tie-break.
-    pub(super) fn bequeath_permit(&mut self) {
+    /// Remembers this leader's permit outside its `Leadership`, for [`Self::inherit_permit`]. The
+    /// same member may lead the next term, as it does if it wins a tie-break.
+    pub(super) fn remember_own_permit(&mut self) {
         let Some(leadership) = &self.leadership else { return };
-        let Some(Permit { setting, until, .. }) = leadership.gate.permit else { return };
+        let Some(Permit { cluster_wait, until, .. }) = leadership.gate.permit else { return };
         let term = self.following.term;
         self.promises.leaders_permit =
-            Some(LeadersPermit { term, setting_zxid: setting.zxid, until });
+            Some(LeadersPermit { term, setting_zxid: cluster_wait.zxid, until });
     }
 
     /// Notes that a quorum has confirmed a read round that `began` at this time.
@@ -108,10 +123,11 @@ impl Node {
         }
         let is_listed =
             permit.extension.as_ref().is_some_and(|known| known.voters.contains_key(&follower));
-        // The promises to a leader that cannot commit would hold off the recovery.
+        // A leader that cannot commit asks for no promises, because they would hold off the
+        // recovery.
         let asks = (is_listed || Mutant::PresentVotersExtend.active()) && !self.is_stalled();
         let notice = PermitNotice {
-            setting_zxid: permit.setting.zxid,
+            setting_zxid: permit.cluster_wait.zxid,
             remaining: permit.until.saturating_sub(self.latest_input_time()),
             asked_at: if asks { Some(self.clock.counted_until) } else { None },
         };
@@ -120,11 +136,14 @@ impl Node {
         Some(notice)
     }
 
-    /// Notes a promise. The next drain uses it, because only then is its time of arrival known.
+    /// Records a promise. The next drain extends the permit, because only then does the node know
+    /// whether the promise has arrived before the permit ended.
     pub(in crate::node) fn handle_promise(&mut self, from: NodeId, mut promise: PermitPromise) {
         if Mutant::LapsedPermitRevives.active() && !self.may_serve() {
             promise.asked_at = self.clock.counted_until;
         }
+        // `asked_at` is a time on the clock of the leader of that term. This leader cannot have
+        // asked in the future.
         if promise.term != self.consensus.term() || promise.asked_at > self.clock.counted_until {
             return;
         }
@@ -142,12 +161,15 @@ impl Node {
         let now = self.latest_input_time();
         let Some(leadership) = &mut self.leadership else { return };
         let Some(permit) = &mut leadership.gate.permit else { return };
-        // After a lapse, a mark may be on its way to the anchor, and only a renewal cancels it.
+        // Once the permit has ended, a mark may be on its way to the anchor, and only a renewal
+        // cancels it.
         if now >= permit.until && !Mutant::LapsedPermitRevives.active() {
             permit.extension = None;
         }
         let Some(extension) = &permit.extension else { return };
 
+        // Any one voter could begin a recovery, so the oldest promise decides. The leader itself
+        // needs none while it leads. `newest` and `is_excused` serve only deliberate bugs.
         let mut oldest = self.clock.counted_until;
         let mut newest = Duration::ZERO;
         for (voter, &asked_at) in &extension.voters {
@@ -159,7 +181,7 @@ impl Node {
             }
         }
         let asked_at = if Mutant::MajorityExtends.active() { newest } else { oldest };
-        let mut until = asked_at.saturating_add(permit.setting.wait.permit_time());
+        let mut until = asked_at.saturating_add(permit.cluster_wait.wait.permit_time());
         if !Mutant::ExtensionNeverEnds.active() {
             until = until.min(extension.end);
         }
@@ -175,10 +197,12 @@ impl Node {
         notice: Option<PermitNotice>,
         began: Duration,
     ) {
+        // A promise is sent only while the leader keeps asking for one.
         self.promises.latest = None;
         let Some(PermitNotice { setting_zxid, remaining, asked_at }) = notice else { return };
         let term = self.consensus.term();
-        // The leader has measured the remaining time after the round began.
+        // The leader has measured the remaining time after the round began, so the result is never
+        // later than the real end.
         let until = began.saturating_add(remaining);
         self.promises.leaders_permit = Some(LeadersPermit { term, setting_zxid, until });
 
@@ -198,7 +222,7 @@ impl Node {
         })
     }
 
-    /// Returns `None` without a setting for automatic recovery.
+    /// Returns `None` without automatic recovery.
     pub(in crate::node) fn permit_status(&self) -> Option<PermitStatus> {
         self.namespace.recovery()?;
         let permit = self.leadership.as_ref().and_then(|leading| leading.gate.permit.as_ref());

@@ -3,6 +3,10 @@
 //!
 //! Pacing is local to the leader. The log only gets `ReapNode` commands, which every release can
 //! apply.
+//!
+//! A *container* is a znode that is removed some time after its last child. A znode is *due* once
+//! its deadline on the replicated clock has passed. A *renewal* is the periodic entry by which the
+//! leader advances that clock.
 
 use bytes::Bytes;
 
@@ -18,7 +22,8 @@ pub(in crate::node) struct Reaper {
     /// Whether to search for due znodes. It is set at each renewal, and cleared when a search finds
     /// none.
     is_active: bool,
-    /// Whether a tick has passed since the last batch.
+    /// Whether a tick has passed since the last batch. One batch per tick leaves room for the
+    /// writes of clients.
     has_ticked: bool,
     /// Removals that were proposed but not yet applied. Their znodes still appear to be due.
     in_flight: usize,
@@ -39,6 +44,7 @@ impl Reaper {
 
     /// Records that a `ReapNode` command was applied, whether or not it removed its znode.
     pub(in crate::node) fn record_reap(&mut self) {
+        // The command may be from an earlier leader, and then was never counted.
         self.in_flight = self.in_flight.saturating_sub(1);
     }
 
@@ -70,6 +76,7 @@ impl Reaper {
         let mut batch = Vec::new();
         let mut bytes = 0;
         for (path, czxid) in namespace.due_nodes(clock_us, count_max) {
+            // The zxid of the creation keeps the command from removing a later znode at this path.
             let command = Command::ReapNode { path, czxid }.encode();
             bytes += command.len();
             batch.push(command);

@@ -1,18 +1,21 @@
-//! The detection of a cluster that commits nothing although it should
-//! (docs/design/tie-break.md, "Noticing a loss").
+//! The detection of a cluster that commits nothing although it should (docs/design/tie-break.md,
+//! "Noticing a loss").
 //!
 //! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full
-//! disks do. Such a leader must not count as a sign that the cluster is alive.
+//! disks do. Such a leader is *stalled*, and must not count as a sign that the cluster is alive. It
+//! would otherwise keep renewing the anchor's record, and so prevent a tie-break or a recovery.
 
 use crate::node::Node;
 
 /// The last progress of the commit index.
 #[derive(Debug, Default)]
 pub(in crate::node) struct CommitProgress {
+    /// The commit index at `tick`.
     index: u64,
     /// The last tick at which the index had risen, or a leader had nothing to commit.
     tick: u64,
-    /// The size of the leader's entry for which the log has had no room since the index last rose.
+    /// On a follower, the size of an entry that it has dropped for lack of disk space since the
+    /// index last rose, or 0.
     pub(in crate::node) dropped_entry_bytes: usize,
 }
 
@@ -21,6 +24,8 @@ impl Node {
     pub(in crate::node) fn tick_commit_progress(&mut self) {
         let commit = self.consensus.commit();
         let has_risen = commit != self.commit_progress.index;
+        // An entry that does not fit on the disk never enters the log, so a log that is all
+        // committed does not show that nothing is waiting.
         let is_idle = self.consensus.leader().is_some()
             && commit == self.consensus.last_index()
             && !self.lacks_log_room();

@@ -1,9 +1,13 @@
 //! The only voter of a cluster with an anchor stops serving while it waits for a successor
 //! (docs/design/stopping.md, "Idling").
 //!
-//! A suspended node keeps its gate closed, with or without a setting for recovery. It also keeps
-//! every other member from leading, because another leader would not be suspended: it gives no
-//! vote, and allows no quorum without itself.
+//! The `Member` that owns the node *suspends* it, and then declares the cluster *idle* in the
+//! anchor's record. Another instance may replace an idle cluster as soon as its leases have ended,
+//! so the node must grant and renew none.
+//!
+//! A suspended node therefore keeps its gate (`gate.rs`) closed, with or without automatic
+//! recovery. It also keeps every other member from leading, because another leader would not be
+//! suspended: it gives no vote, and allows no quorum without itself.
 
 use crate::{
     command::{Command, Entry},
@@ -21,25 +25,28 @@ pub(in crate::node) enum Suspension {
     Off,
     /// The node must stay the only voter.
     Alone,
-    /// The node may promote a second voter, which can lead only by a claim in the record.
+    /// The node may promote a second voter. That voter can lead only by winning a tie-break in the
+    /// anchor's record, which also ends the idle state.
     WithPartner,
 }
 
-/// The state of a node that serves no longer.
+/// The state of a node that no longer serves, from which its successor can start.
 #[cfg(feature = "tcp")]
 #[derive(Debug)]
 pub(crate) struct FinalState {
-    /// No lease outlasts this moment by more.
+    /// The time from now within which all leases end.
     pub(crate) longest_ttl: std::time::Duration,
     pub(crate) view: crate::namespace::View,
-    /// Whether `view` has every committed entry. A learner may have applied one that it lacks.
+    /// Whether `view` has every entry that is known to be committed. Otherwise a learner may have
+    /// applied one that it lacks.
     pub(crate) is_complete: bool,
 }
 
-/// The owner's calls.
+/// The calls of the `Member` that owns the node.
 #[cfg(feature = "tcp")]
 impl Node {
-    /// Suspends this node if it is the only voter. Returns its state once it has applied its log.
+    /// Suspends this node if it is the only voter, and ends a suspension otherwise. Returns the
+    /// node's state once it has applied its whole log, so the caller repeats the call until then.
     pub(crate) fn suspend(&mut self) -> Option<FinalState> {
         let is_alone = self.is_only_voter();
         self.owner.suspension = if is_alone { Suspension::Alone } else { Suspension::Off };
@@ -49,6 +56,7 @@ impl Node {
         if is_alone && has_applied_all { Some(self.final_state()) } else { None }
     }
 
+    /// Lets a suspended node promote one other voter.
     pub(crate) fn allow_partner(&mut self) {
         if self.is_suspended() {
             self.owner.suspension = Suspension::WithPartner;
@@ -70,7 +78,7 @@ impl Node {
     }
 }
 
-/// The effects.
+/// The effects of a suspension on the node.
 impl Node {
     pub(in crate::node) fn is_suspended(&self) -> bool {
         self.owner.suspension != Suspension::Off
@@ -86,8 +94,9 @@ impl Node {
         }
     }
 
-    /// Records the store of a learner in the log, which its promotion needs. The usual proposal
-    /// waits at the gate, so this one has an entry of its own, in which no time passes.
+    /// Records the id of a learner's store in the log, which its promotion needs. The usual
+    /// proposal waits at the gate, so this one has an entry of its own, which does not advance the
+    /// replicated clock.
     pub(super) fn pin_successor(&mut self) {
         // An entry that is not applied yet may be the previous proposal.
         let has_applied_all = self.log.applied >= self.consensus.last_index();

@@ -1,5 +1,9 @@
 //! Hooks for the simulator: a status that is cheap enough to check after every turn, and fault
 //! injection inside a node.
+//!
+//! An *incarnation* is a member's store together with one boot (one opening) of it. A member *pins*
+//! the incarnation of each peer in its own store, to recognize a peer whose data was wiped or
+//! rolled back.
 
 use bytes::Bytes;
 
@@ -71,7 +75,7 @@ impl Node {
         self.frame(to, Body::Raft(message)).bytes
     }
 
-    /// Flips a bit of the in-memory state.
+    /// Flips a bit of the in-memory state, as faulty memory would, so that this member diverges.
     pub(crate) fn rot_memory(&mut self) {
         self.namespace.corrupt_time();
     }

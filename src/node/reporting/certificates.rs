@@ -24,6 +24,7 @@ impl CertificateExpiry {
         let state = match days_left {
             None => "has expired, so a connection that breaks cannot be made again".to_owned(),
             Some(0) => "expires within a day".to_owned(),
+            // `days` is rounded down, so the upper bound is one more.
             Some(days) => format!("expires within {} days", days + 1),
         };
         let port = self.port;

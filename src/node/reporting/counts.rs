@@ -22,7 +22,8 @@ impl Counts {
         *self.leader_losses.entry(cause.label()).or_default() += 1;
     }
 
-    /// Records that `term` has a leader.
+    /// Records that `term` has a leader. Each term counts once, even if its leader is lost and
+    /// found again.
     pub(in crate::node) fn led(&mut self, term: u64) {
         if term > self.led_term {
             self.led_term = term;
@@ -57,7 +58,8 @@ impl Node {
         &self.counts
     }
 
-    /// Returns the time from the loss of the previous leader until the current one was known.
+    /// Returns the time from the loss of the previous leader until the current one was known, or
+    /// `None` if no leader was lost or none is known yet.
     pub(crate) fn last_election_time(&self) -> Option<Duration> {
         let (_, outage) = self.elections.recent.back()?.successor?;
         Some(outage)
@@ -80,6 +82,7 @@ impl Node {
 /// Returns the metric label for a rejection, or `None` if the request will be retried.
 fn reason(error: &SubmitError) -> Option<&'static str> {
     Some(match error {
+        // Such a request is repeated once the member has applied the zxid that it needs.
         SubmitError::Behind { .. } => return None,
         SubmitError::DiskFull => "disk_full",
         SubmitError::DiskHangs { .. } => "disk_hangs",

@@ -138,10 +138,12 @@ impl Node {
         }
     }
 
-    /// Records a write or a gap between two ticks that is long enough to matter for an election.
+    /// Records a write or a gap between two ticks that is long enough to matter for an election,
+    /// which is half an election timeout.
     pub(in crate::node) fn note_delays(&mut self, missed_ticks: u64) {
         let tick = self.clock.tick;
         let threshold = self.ticks_to_duration(u64::from(self.config.election_ticks) / 2);
+        // The ticks stop while a write blocks the node, so the caller's time is used too.
         let write_time =
             self.disk.blocked_for().max(self.ticks_to_duration(self.disk.waited(tick)));
         // The gap before the first tick is the age of the clock, and not a pause of this node.
@@ -161,6 +163,7 @@ impl Node {
 
     /// Records and logs that `leader` and `term` replace those that the node follows.
     pub(in crate::node) fn report_leader(&mut self, leader: Option<NodeId>, term: u64) {
+        // A new term ends the previous leadership even if the same member leads again.
         if let Some(previous) = self.following.leader {
             self.record_loss(previous, term);
         }
@@ -215,6 +218,7 @@ impl Node {
         });
     }
 
+    /// Returns the most likely cause for the loss of the leader `previous`. `term` is the new term.
     fn cause_of_loss(&self, previous: NodeId, term: u64) -> Cause {
         let is_same_term = term == self.following.term;
         if let Some(cause) = self.recent_likely_cause() {
@@ -224,13 +228,17 @@ impl Node {
             }
         }
 
+        // A member that is joining knows no voters yet.
         let voters = self.membership.voters();
         if !voters.is_empty() && !voters.contains(&previous) {
             return Cause::Removed;
         }
+        // A leader steps down within its term if no quorum responds. A new term comes from another
+        // member.
         if previous == self.config.id {
             return if is_same_term { Cause::NoQuorum } else { Cause::Replaced };
         }
+        // A member campaigns by itself only after an election timeout without the leader.
         let is_campaigning = matches!(self.role(), Role::PreCandidate | Role::Candidate);
         if is_campaigning || !self.is_heard_recently(previous) {
             return Cause::Silent;

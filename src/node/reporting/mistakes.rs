@@ -1,4 +1,7 @@
 //! Detection of mistakes in an application's own loop around a node or a host.
+//!
+//! A host ticks its node and returns credit by itself, so most checks apply only to a node that is
+//! not hosted. *Credit* is the number of events that a watch may still deliver.
 
 use std::{fmt, time::Duration};
 
@@ -45,9 +48,10 @@ pub(in crate::node) struct Mistakes {
     refused_since: Option<Duration>,
     /// The mistakes that stay in the status after their last occurrence, at most one of each kind.
     reports: Vec<Report>,
-    /// The earliest tick at which a lack of credit is logged.
+    /// The earliest tick at which a lack of credit is logged again.
     next_credit_warning: u64,
-    /// One sender suffices to name the mistake, so the others are not tracked meanwhile.
+    /// The current series of rejected messages. One sender suffices to name the mistake, so the
+    /// others are not tracked meanwhile.
     rejections: Option<Rejections>,
 }
 
@@ -58,6 +62,7 @@ struct Rejections {
     sender: NodeId,
     /// The name that the transport gives it.
     from: NodeId,
+    /// The cause of the latest rejection, and its remedy.
     why: &'static str,
     count: u64,
     first_tick: u64,
@@ -66,6 +71,7 @@ struct Rejections {
     next_warning: u64,
 }
 
+/// A mistake that has occurred, and the ticks at which it was last seen and logged.
 #[derive(Debug)]
 struct Report {
     mistake: Mistake,
@@ -76,7 +82,7 @@ struct Report {
 
 impl Node {
     /// Records a tick that was refused because the node was not drained.
-    pub(in crate::node) fn tick_refused(&mut self, now: Duration) {
+    pub(in crate::node) fn note_refused_tick(&mut self, now: Duration) {
         self.mistakes.refused_since.get_or_insert(now);
         self.check_for_lost_tick(now);
     }
@@ -115,7 +121,9 @@ impl Node {
 
     /// Records a message that the transport has delivered from `from`, and the node has rejected.
     pub(in crate::node) fn note_rejected(&mut self, from: NodeId, error: &StepError) {
-        // A transport may give two members one name, under which valid messages then arrive too.
+        // The series belongs to the sender that the frame itself names. A transport may give two
+        // members one name, and the valid messages of one would otherwise end the series of the
+        // other.
         let sender = match *error {
             StepError::Address { from: sender, .. } => self.addressing.address_of(sender),
             _ => from,
@@ -137,7 +145,7 @@ impl Node {
                 "they cannot be decoded: the transport must deliver each message whole and \
                  unchanged"
             }
-            // The transport has done its part.
+            // The message was delivered correctly, so these are no mistakes of the transport.
             StepError::Refused { .. }
             | StepError::Message { .. }
             | StepError::Misuse(_)
@@ -184,18 +192,21 @@ impl Node {
 
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
+        // A few ticks with the same time may come from a coarse clock, but not a whole election
+        // timeout of them.
         if !self.is_hosted && !self.tick_schedule.has_moved() && tick > election_ticks {
             self.report_mistake(Mistake::FrozenClock);
         }
 
-        // Once a wrong name is corrected, no valid message may ever come under it.
+        // A series also ends by silence. Once the transport has corrected a wrong name, no valid
+        // message may ever come under that name.
         if let Some(rejections) = &self.mistakes.rejections {
             if tick > rejections.last_tick + QUIET_ELECTIONS * election_ticks {
                 self.mistakes.rejections = None;
             }
         }
 
-        // The watches are inspected only once per election timeout.
+        // The check visits all watches, so it runs only once per election timeout.
         if tick % election_ticks != 0 || tick < self.mistakes.next_credit_warning {
             return;
         }
@@ -221,6 +232,7 @@ impl Node {
     }
 
     fn lack_of_credit(&self) -> Option<Mistake> {
+        // A host withholds credit on purpose, on behalf of slow clients.
         if self.is_hosted {
             return None;
         }

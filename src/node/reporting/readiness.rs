@@ -6,6 +6,9 @@
 //!
 //! A member whose tree is recent may still be unable to write. The node therefore also checks that
 //! the commit index advances while entries are waiting, both here and on the leader.
+//!
+//! The tree is *current* if it has all entries that were committed at a recent time. Entries have
+//! *stalled* if they have waited for longer than the same limit without any commit.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -104,7 +107,7 @@ pub(in crate::node) struct Freshness {
     /// The read indexes that have not been applied yet, each with the time at which its round
     /// began. Invariant: the times are distinct, ascending, and at most `limit` apart. Checked by
     /// `check_invariants`.
-    awaited: VecDeque<(u64, Duration)>,
+    read_indexes: VecDeque<(u64, Duration)>,
     /// The commit index at the last tick.
     commit: u64,
     /// The last time at which the commit index had advanced or covered the whole log.
@@ -120,10 +123,12 @@ pub(in crate::node) struct Freshness {
 struct Facts<'a> {
     ended: Option<&'a Ended>,
     waiting: Option<Waiting>,
+    /// Whether the member is part of a bootstrapped cluster.
     belongs: bool,
     has_leader: bool,
     is_disk_full: bool,
     lag: Option<Lag>,
+    /// Whether the member replaces a voter, and does not vote in its place yet.
     awaits_promotion: bool,
 }
 
@@ -185,6 +190,8 @@ impl Node {
     fn detect_stall(&mut self, commit: u64, has_advanced: bool) {
         // Only a standstill counts against readiness, so a backlog of writes does not.
         let is_moving = has_advanced || commit == self.consensus.last_index();
+        // The timer also starts at the first tick, so that entries from before a restart get the
+        // full limit.
         if is_moving || self.freshness.committed_at.is_none() {
             self.freshness.committed_at = Some(self.clock.now.mono);
             self.freshness.own_stall = None;
@@ -193,9 +200,12 @@ impl Node {
         let Freshness { limit, committed_at, own_stall, .. } = &mut self.freshness;
         let has_stalled = committed_at.is_some_and(|at| self.clock.now.mono - at > *limit);
         if has_stalled && own_stall.is_none() {
+            // The size is reported, because a transport that drops large messages is a likely
+            // cause.
             let sizes = self.consensus.commands_after(commit).into_iter().map(|data| data.len());
             let bytes = sizes.max().unwrap_or(0) as u64;
             *own_stall = Some(Stall { commit, bytes });
+            // Only the leader logs the stall, so that it appears once for the cluster.
             if self.leadership.is_some() {
                 slog::warn!(self.config.logger, "{}", describe_unconfirmed(*limit, Some(bytes)));
             }
@@ -251,6 +261,7 @@ impl Facts<'_> {
                 Err(NotReady::AwaitingPromotion)
             }
             None => Ok(()),
+            // The member lacks no known entry, but has no evidence that it is current or can write.
             Some(Lag { entries: 0, limit, stalled_bytes }) => {
                 Err(NotReady::Unconfirmed { limit, stalled_bytes })
             }
@@ -265,7 +276,7 @@ impl Freshness {
             limit: config.election_timeout() * LAG_ELECTIONS,
             current_at: None,
             has_been_current: false,
-            awaited: VecDeque::new(),
+            read_indexes: VecDeque::new(),
             commit: 0,
             committed_at: None,
             own_stall: None,
@@ -275,16 +286,17 @@ impl Freshness {
 
     /// Records the read index of a round that began at `began`.
     pub(in crate::node) fn confirmed(&mut self, index: u64, began: Duration) {
-        if self.awaited.back().is_none_or(|&(_, last)| last < began) {
-            self.awaited.push_back((index, began));
+        // A round that began no later than the newest recorded one adds no evidence.
+        if self.read_indexes.back().is_none_or(|&(_, last)| last < began) {
+            self.read_indexes.push_back((index, began));
         }
         // A round that began more than `limit` ago could no longer make the member ready.
         while self
-            .awaited
+            .read_indexes
             .front()
             .is_some_and(|&(_, first)| began.saturating_sub(first) > self.limit)
         {
-            self.awaited.pop_front();
+            self.read_indexes.pop_front();
         }
     }
 
@@ -295,10 +307,12 @@ impl Freshness {
 
     /// Records that the tree reflects the log up to `applied`.
     pub(in crate::node) fn applied(&mut self, applied: u64) {
-        while let Some(&(_, began)) = self.awaited.front().filter(|(index, _)| *index <= applied) {
+        while let Some(&(_, began)) =
+            self.read_indexes.front().filter(|(index, _)| *index <= applied)
+        {
             self.current_at = Some(began);
             self.has_been_current = true;
-            self.awaited.pop_front();
+            self.read_indexes.pop_front();
         }
     }
 
@@ -310,10 +324,11 @@ impl Freshness {
     /// Discards the evidence after a full disk, on which the member may have refused entries.
     pub(in crate::node) fn invalidate(&mut self) {
         self.current_at = None;
-        self.awaited.clear();
+        self.read_indexes.clear();
     }
 
-    /// Returns `true` if the member is not known to be current, or soon will not be.
+    /// Returns `true` if the member is not known to be current, or its evidence is half expired.
+    /// That leaves the other half for a read round.
     pub(in crate::node) fn needs_confirmation(&self, now: Duration) -> bool {
         self.current_at.is_none_or(|at| now.saturating_sub(at) > self.limit / 2)
     }
@@ -324,16 +339,18 @@ impl Freshness {
         if !is_old {
             return None;
         }
-        let newest_read_index = self.awaited.back().map_or(0, |&(index, _)| index);
+        let newest_read_index = self.read_indexes.back().map_or(0, |&(index, _)| index);
         Some(newest_read_index.saturating_sub(applied))
     }
 
     #[cfg(any(test, feature = "sim"))]
     pub(in crate::node) fn check_invariants(&self) -> Result<(), String> {
-        let times = self.awaited.iter().map(|&(_, began)| began);
+        let times = self.read_indexes.iter().map(|&(_, began)| began);
         let is_ascending = times.take(SCAN_MAX).is_sorted_by(|earlier, later| earlier < later);
-        ensure!(is_ascending, "the awaited read indexes are out of order: {:?}", self.awaited);
-        if let Some((&(_, first), &(_, last))) = self.awaited.front().zip(self.awaited.back()) {
+        ensure!(is_ascending, "the awaited read indexes are out of order: {:?}", self.read_indexes);
+        if let Some((&(_, first), &(_, last))) =
+            self.read_indexes.front().zip(self.read_indexes.back())
+        {
             let span = last.saturating_sub(first);
             let limit = self.limit;
             ensure!(span <= limit, "the awaited read indexes span {span:?}, more than {limit:?}");
@@ -379,8 +396,10 @@ mod tests {
             valid,
             Freshness::check_invariants,
             &[
-                ("out of order", |freshness| freshness.awaited[1].1 = freshness.awaited[0].1),
-                ("span", |freshness| freshness.awaited[1].1 += freshness.limit),
+                ("out of order", |freshness| {
+                    freshness.read_indexes[1].1 = freshness.read_indexes[0].1
+                }),
+                ("span", |freshness| freshness.read_indexes[1].1 += freshness.limit),
             ],
         );
     }

@@ -1,4 +1,8 @@
 //! The status of a node, and the reasons why it can stop.
+//!
+//! A *boot* is one opening of a member's store. A *server* is a process with a fixed number, which
+//! gets a new member id whenever it loses its store. The *anchor* is a record outside the cluster,
+//! which breaks a tie between two voters and allows an automatic recovery.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -112,17 +116,20 @@ pub struct Status {
     /// The setting of [`recover_after`](crate::member::Builder::recover_after) that is in force in
     /// the cluster, which may differ from this member's option during an update.
     pub recover_after: Option<Duration>,
-    /// The setting behind `recover_after`, which also exists while recovery is being turned off.
+    /// The replicated state behind `recover_after`. It also exists, with an endless wait, while
+    /// automatic recovery is being turned off.
     pub(crate) recovery: Option<RecoverySetting>,
-    /// `None` without that setting.
+    /// The leader's permit to serve and this member's promises, or `None` without automatic
+    /// recovery.
     pub(crate) permit: Option<PermitStatus>,
     /// Whether the member has seen no commit for some time, although there should have been one.
     pub(crate) is_stalled: bool,
     /// The term of the entry at `commit`.
     pub(crate) commit_term: u64,
-    /// The offer to claim in the anchor's record, because the other of two voters is lost.
+    /// The offer of a tie-break that this member should claim in the anchor's record, in order to
+    /// go on alone, because the other of two voters is lost.
     pub(crate) tie: Option<OfferId>,
-    /// Whether the member leads two voters, and the other one could go on without it.
+    /// Whether the member leads two voters, and the other one could go on alone by a tie-break.
     pub(crate) partner_can_claim: bool,
     /// The latest losses of a leader, oldest first. Only for the command line.
     #[doc(hidden)]
@@ -186,6 +193,8 @@ impl Status {
     /// # Ok(()) }
     /// ```
     pub fn member_id(&self, server: NodeId) -> Option<NodeId> {
+        // During a replacement, a server has two ids. Voters are searched first, and applicants
+        // last.
         let voters = self.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| id);
         let mut ids = voters.chain(self.members.keys()).chain(&self.applicants).copied();
         ids.find(|id| self.server_number(*id) == server)
@@ -503,6 +512,7 @@ impl Node {
             incarnation: self.admission.incarnation(),
             role: self.role(),
             term: self.consensus.term(),
+            // Raft is paused in these states, so the leader that it remembers may be outdated.
             leader: if self.is_stopped_or_quarantined() { None } else { self.consensus.leader() },
             commit: self.consensus.commit(),
             applied: self.log.applied,
@@ -539,7 +549,7 @@ impl Node {
             limits: self.namespace.parameters().limits(&self.config.limits),
             release: self.namespace.release(),
             upgrade: self.upgrade(),
-            recover_after: self.namespace.recovery().and_then(|setting| setting.wait.finite()),
+            recover_after: self.namespace.recovery().and_then(|current| current.wait.finite()),
             recovery: self.namespace.recovery(),
             permit: self.permit_status(),
             is_stalled: self.is_stalled(),
@@ -567,6 +577,7 @@ impl Node {
     /// Returns the condition that keeps this member from participating. If several apply, this is
     /// the one to resolve first.
     pub(in crate::node) fn waiting(&self) -> Option<Waiting> {
+        // This is an empty member that has met only a cluster which it may not join.
         if let Some(waiting) = self.waits_for_stranger() {
             return Some(waiting);
         }
@@ -589,9 +600,13 @@ impl Node {
             Some(Waiting::CatchUp) if self.has_no_leader_to_catch_up_with() => {
                 Some(Waiting::CutTail)
             }
+            // A peer that has restored a backup causes these conditions too, but needs another
+            // remedy.
             Some(waiting @ (Waiting::OtherBootstrap(_) | Waiting::Unlisted(_))) => {
                 self.waits_to_join_restored().or(Some(waiting))
             }
+            // The reasons against a bootstrap come first, then a missing quorum, and then those
+            // that only keep the member from serving clients.
             waiting => self
                 .waits_to_join_restored()
                 .or_else(|| self.waits_for_permit())
@@ -616,10 +631,13 @@ impl Node {
         let is_leaderless =
             self.clock.tick.saturating_sub(self.following.leader_known_tick) >= ticks_max;
         let silent = self.silent(&self.membership);
+        // A quorum needs more than half of the voters.
         let lacks_quorum = silent.len() * 2 >= self.membership.voters().len();
         if !is_leaderless || !lacks_quorum || self.ended.is_some() {
             return None;
         }
+        // Voters that are running may send to another process with this member's id, if this one
+        // runs on a copy of its store.
         self.waits_as_ignored(&silent)
             .or_else(|| Some(Waiting::Voters(silent.into_iter().collect())))
     }
@@ -643,6 +661,7 @@ impl Node {
 
     pub(in crate::node) fn role(&self) -> Role {
         use crate::consensus::Role as Raft;
+        // Raft has no role for learners. A member that has not been added yet counts as one too.
         let is_learner =
             !self.membership.members.get(&self.config.id).is_some_and(|member| member.voter);
         match self.consensus.role() {
@@ -656,7 +675,8 @@ impl Node {
         }
     }
 
-    /// Returns `true` if there is no leader to catch up with, and possibly none can be elected.
+    /// Returns `true` if there is no leader to catch up with, and possibly none can be elected. A
+    /// member with a truncated log does not vote, so a sole voter can never elect itself.
     fn has_no_leader_to_catch_up_with(&self) -> bool {
         let mut voters = self.membership.members.iter().filter(|(_, member)| member.voter);
         let is_only_voter = voters.all(|(&id, _)| id == self.config.id);

@@ -1,4 +1,7 @@
 //! Conditions that keep a member from participating, with messages for operators.
+//!
+//! A *founder* is one of the first voters of a new cluster, and the *bootstrap* is the step in
+//! which the founders create it together.
 
 use std::fmt;
 
@@ -91,6 +94,7 @@ impl Waiting {
         text
     }
 
+    /// Writes the message. `name` formats a list of members, by their ids or their addresses.
     fn write(&self, f: &mut impl fmt::Write, name: impl Fn(&[NodeId]) -> String) -> fmt::Result {
         match self {
             Self::Cluster(why) | Self::Told(why) => f.write_str(why),

@@ -3,6 +3,8 @@
 //! `Reads` decides when a read is ready. A *page* is the result of a read that may visit many
 //! znodes, such as a list. Pages are charged to the budget of the turn, and the page of a scan can
 //! pause and continue in a later turn (docs/design/flow-control.md, "The budget of a turn").
+//!
+//! The budget limits the work of one drain. Work is estimated from counts, and not measured.
 
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ impl Node {
             return;
         }
         let zxid = self.namespace.zxid();
+        // All reads share one view, which is created only if a read is ready.
         let mut view = None;
         loop {
             let has_budget = self.drain.budget.allows(Stage::Reads, Duration::ZERO);
@@ -42,7 +45,8 @@ impl Node {
                 // The page must be complete before the write is applied.
                 usize::MAX
             } else {
-                // The parts grow with the backlog, so that many scans do not each take many drains.
+                // The parts grow with the number of deferred reads, so that many scans do not each
+                // take many drains.
                 SCAN_PART_ZNODES * (1 + self.reads.deferred_len())
             };
             let result = self.execute_read(view, &mut pending, visits_max);
@@ -57,6 +61,7 @@ impl Node {
                 }
             }
         }
+        // Dropping the view of a finished scan can be slow.
         self.drain.garbage.add(self.scans.take_dropped());
     }
 
@@ -68,11 +73,11 @@ impl Node {
         pending: &mut PendingRead,
         visits_max: usize,
     ) -> Result<Option<ReadOutcome>, OpError> {
-        let who = match &pending.read.caller {
+        let identities = match &pending.read.caller {
             Caller::Plain(identities) => identities,
             Caller::Session(id) => self.namespace.identities(*id, pending.position.epoch)?,
         };
-        view.show_to(who.clone());
+        view.show_to(identities.clone());
 
         let outcome = match &pending.read.op {
             ReadOp::Get(path) => {
@@ -87,8 +92,8 @@ impl Node {
             }
             ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
             ReadOp::Lease(lease) => {
-                // A session sees only its own leases. One that takes over a lease relies on this to
-                // check that the lease is its own.
+                // A session sees only its own leases. A client that takes over a lease relies on
+                // this to check that the lease belongs to its session.
                 let session = pending.session();
                 let stat =
                     view.lease(*lease).filter(|stat| session.is_none_or(|own| own == stat.session));
@@ -108,7 +113,7 @@ impl Node {
                     .reader
                     .get_or_insert_with(|| Box::new(PageReader::new(List::clone(list), *snapshot)));
                 let now = self.clock.now.mono;
-                match self.scans.read(&self.namespace, who, reader, visits_max, now)? {
+                match self.scans.read(&self.namespace, identities, reader, visits_max, now)? {
                     Some((page, snapshot)) => ReadOutcome::Scanned { page, snapshot },
                     None => return Ok(None),
                 }
@@ -129,8 +134,10 @@ impl Node {
         let bytes = result.as_ref().map_or(0, |outcome| read_bytes(op, outcome));
         self.drain.budget.charge(Stage::Reads, page_time(bytes));
 
-        // A page is trimmed only after the charge, because the whole page has been read.
+        // The page is trimmed only after the charge, because all of it has been read.
         let mut result = result.map_err(RequestError::Op);
+        // A contender for a lock lists the queue only to find its own position, so it is sent only
+        // the names that decide that position.
         let contender = op.list().and_then(|list| list.range.contender());
         if let (Some(contender), Ok(ReadOutcome::Listed(page))) = (contender, &mut result) {
             trim_page(page, contender);
@@ -156,10 +163,12 @@ fn read_bytes(op: &ReadOp, outcome: &ReadOutcome) -> usize {
 
 /// Returns the time to build a page of `bytes`, and to encode it for a client.
 fn page_time(bytes: usize) -> Duration {
-    Duration::from_nanos(8 * bytes as u64)
+    Duration::from_nanos(PAGE_BYTE_NANOS * bytes as u64)
 }
 
 /// The number of znodes of a scan's page that a drain examines, if no other page waits.
 const SCAN_PART_ZNODES: usize = 512;
 /// The number of bytes in a page that take about as long as visiting one znode.
 const VISITED_BYTES: usize = 64;
+/// The estimated time to build and encode one byte of a page.
+const PAGE_BYTE_NANOS: u64 = 8;

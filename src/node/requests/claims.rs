@@ -30,6 +30,8 @@ use crate::{
 /// The tracked claims. A znode has at most one, so the limit on ephemeral znodes bounds them.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
+    /// The claims, by an id from the same counter as those of watches, so that `unwatch` can end
+    /// either.
     by_id: BTreeMap<WatchId, Claim>,
     /// This map is never iterated, so its order cannot affect a run.
     by_path: HashMap<Path, WatchId, FixedState>,
@@ -94,7 +96,8 @@ impl Claims {
         }
     }
 
-    /// Ends the claims that a new state lacks. A snapshot replaces the tree without any changes.
+    /// Ends the claims whose znodes are missing from an installed snapshot. A snapshot replaces the
+    /// tree without reporting changes, so [`record`](Self::record) does not see those deletions.
     pub(crate) fn installed(&mut self, namespace: &Namespace) {
         let mut removed = Vec::new();
         for (&id, claim) in &self.by_id {
@@ -139,8 +142,9 @@ impl Claims {
     }
 
     fn insert(&mut self, id: WatchId, claim: Claim) {
-        // Only a faulty client names one znode twice. Keeping both would let it grow the table
-        // without bound, and dropping the first silently would let its holder go on.
+        // Only a faulty client names one znode twice. Keeping both claims would let it grow the
+        // table without bound. The first one ends with an update, or its holder would keep working
+        // on a claim that is no longer tracked.
         if let Some(&earlier) = self.by_path.get(&claim.path) {
             self.end(earlier, ClaimStatus::Removed);
         }

@@ -5,6 +5,9 @@
 //! than the cluster. A request that this state would refuse waits here until the state accepts it,
 //! or until the member has caught up with a leader. A session's requests never wait, because the
 //! member has caught up in order to attach the session.
+//!
+//! The *rules* are the version of the replicated state machine, named by a release. A member has
+//! *caught up* once it has applied all entries that a leader had committed at a recent time.
 
 use std::{collections::VecDeque, mem};
 
@@ -36,25 +39,25 @@ pub(in crate::node) struct EarlyRequests {
 struct EarlyRequest {
     ticket: Ticket,
     request: Request,
+    /// The sender, whose share of the capacity the request uses once it is submitted.
     source: Source,
+    /// The size of the request's transaction, or 0 if it has none.
     bytes: usize,
+    /// The tick at which the request was submitted.
     tick: u64,
 }
 
 impl Node {
-    /// Returns whether `request` must wait. A transaction also waits behind earlier ones, so that
-    /// it does not overtake them.
-    pub(super) fn is_early(&self, request: &Request) -> bool {
-        if self.early.waiting.is_empty() {
-            !self.is_decidable(request)
-        } else {
-            sessionless_release(request).is_some() || !self.is_decidable(request)
-        }
+    /// Returns whether `request` must wait. A sessionless request that depends on the rules, such
+    /// as a transaction, also waits behind earlier requests, so that it does not overtake them.
+    pub(super) fn is_early_request(&self, request: &Request) -> bool {
+        let may_overtake = !self.early.waiting.is_empty() && sessionless_release(request).is_some();
+        may_overtake || !self.is_decidable(request)
     }
 
     /// Queues a request until it can be decided. Fails if the queue is full, or if the request
     /// fails a check that need not wait.
-    pub(super) fn hold_early(
+    pub(super) fn hold_early_request(
         &mut self,
         ticket: Ticket,
         request: Request,
@@ -72,6 +75,8 @@ impl Node {
         let max = self.config.limits.pending_count_max;
         refuse_if(early.waiting.len() >= max, "pending_count_max", max)?;
         let max = self.config.limits.pending_bytes_max;
+        // An empty queue accepts any size. A transaction that can never fit is rejected when it is
+        // submitted, with an error that is not retried.
         refuse_if(early.bytes > 0 && early.bytes + bytes > max, "pending_bytes_max", max)?;
 
         early.bytes += bytes;
@@ -81,24 +86,24 @@ impl Node {
     }
 
     /// Submits the requests that need wait no longer, and fails those that have timed out.
-    pub(in crate::node) fn release_early(&mut self) {
-        while self.may_release_early() {
-            self.submit_oldest_early();
+    pub(in crate::node) fn submit_early_requests(&mut self) {
+        while self.may_submit_early_request() {
+            self.submit_oldest_early_request();
         }
 
         let timeout_ticks = u64::from(self.config.limits.request_ticks_max);
         let now = self.clock.tick;
         while self.early.waiting.front().is_some_and(|first| now - first.tick >= timeout_ticks) {
             let ticket = self.early.pop().ticket;
-            self.fail_early(ticket);
+            self.fail_early_request(ticket);
         }
     }
 
-    fn submit_oldest_early(&mut self) {
+    fn submit_oldest_early_request(&mut self) {
         let EarlyRequest { ticket, request, source, .. } = self.early.pop();
         // The request belongs to the flow of its original sender.
         let current = mem::replace(&mut self.source, source);
-        let submitted = self.submit_as(ticket, request);
+        let submitted = self.submit_with_ticket(ticket, request);
         self.source = current;
 
         let Err(error) = submitted else { return };
@@ -106,15 +111,15 @@ impl Node {
             self.early.refused.push((ticket, error));
         } else {
             // No `Output` can carry a `SubmitError`. The caller gets the error when it retries.
-            self.fail_early(ticket);
+            self.fail_early_request(ticket);
         }
     }
 
     /// Fails all waiting requests, because the node has stopped.
-    pub(in crate::node) fn end_early(&mut self) {
+    pub(in crate::node) fn fail_early_requests(&mut self) {
         self.early.bytes = 0;
         for EarlyRequest { ticket, .. } in mem::take(&mut self.early.waiting) {
-            self.fail_early(ticket);
+            self.fail_early_request(ticket);
         }
     }
 
@@ -125,7 +130,7 @@ impl Node {
     }
 
     /// Returns whether the oldest waiting request can be submitted.
-    pub(in crate::node) fn may_release_early(&self) -> bool {
+    pub(in crate::node) fn may_submit_early_request(&self) -> bool {
         // Commands with tickets up to `last_ticket_before_snapshot` are resolved as if the
         // installed snapshot might include them. An early request has such a ticket, so it waits
         // until that is done.
@@ -141,7 +146,8 @@ impl Node {
         let lacks_rules = release < Release::NEWEST_RULES
             && sessionless_release(request).is_some_and(|needed| release < needed);
         if lacks_rules || (self.defers_limit_checks() && self.is_refused_by_state(request)) {
-            // The entry that gives a new cluster its lineage also raises its rules.
+            // Only a current state may refuse the request. A cluster without a lineage is new, and
+            // the entry that gives it one also raises its rules.
             return self.namespace.lineage() != Lineage::NONE && self.lag().is_none();
         }
         true
@@ -164,7 +170,8 @@ impl Node {
         self.is_hosted && !self.freshness.has_been_current()
     }
 
-    fn fail_early(&mut self, ticket: Ticket) {
+    /// Responds with `NoLeader`, which tells the client that the request has had no effect.
+    fn fail_early_request(&mut self, ticket: Ticket) {
         let zxid = self.namespace.zxid();
         let result = Err(RequestError::NoLeader);
         self.drain.outputs.push(Output::Reply { ticket, zxid, result });

@@ -1,4 +1,8 @@
 //! The `Endpoint` implementation of a node, which serves the handles in its own process.
+//!
+//! The trait documents the methods. Most of them call the node's method of the same name, and count
+//! the request for the load report and the metrics. Those that matter only for a remote client do
+//! nothing here.
 
 use std::time::Duration;
 
@@ -24,7 +28,8 @@ impl Endpoint for Node {
 
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.count_local(|load| load.count_request(&request));
-        let result = self.admit(request);
+        // Unlike `submit`, this does not refuse a new session on a full disk.
+        let result = self.accept_request(request);
         self.count_refusal(result)
     }
 
@@ -67,8 +72,9 @@ impl Endpoint for Node {
     }
 
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
-        // A watch from the current state must not start behind the state that the handles have
-        // already seen. The follower of a path, which asks for `content`, checks that for itself.
+        // If this node replaces one that had a newer tree, a watch from the current state must not
+        // start behind the state that the handles have already seen. The follower of a path, which
+        // asks for `content`, checks that for itself.
         #[cfg(feature = "driver")]
         if !content && watch.from.is_none() {
             self.check_floor()?;
@@ -78,6 +84,8 @@ impl Endpoint for Node {
     }
 
     fn reload(&mut self, _: WatchId) -> bool {
+        // A node returns the content as a view when the watch is registered, so the caller
+        // registers a new one.
         false
     }
 
@@ -91,6 +99,7 @@ impl Endpoint for Node {
 
     fn unwatch(&mut self, watch: WatchId) {
         Self::unwatch(self, watch);
+        // The id may be that of a claim instead.
         self.claims.remove(watch);
     }
 
@@ -106,19 +115,25 @@ impl Endpoint for Node {
         self.namespace.session_ttl_us(session).map(Duration::from_micros)
     }
 
-    fn leave_session(&mut self, _: SessionId) {}
+    fn leave_session(&mut self, _: SessionId) {
+        // The attachment stays until the session expires or is attached elsewhere.
+    }
 
     fn assign_opened(&mut self, attachment: &Attachment, opener: OpenerKind) -> Option<u64> {
         self.pending.assign_opened(attachment, opener)
     }
 
-    fn may_draw_again(&mut self, _: Ticket) {}
+    fn may_draw_again(&mut self, _: Ticket) {
+        // A node resends a request to open a session unchanged, and never needs a new secret.
+    }
 
     fn session_secret(&self, _: SessionId) -> Option<Secret> {
+        // A node always uses the requested secret.
         None
     }
 
     fn has_leader(&self) -> bool {
+        // A sole member elects itself at its next tick, so its requests can already wait for that.
         let is_only_member = self.membership.members.keys().eq([&self.config.id]);
         is_only_member || self.following.leader.is_some()
     }
@@ -129,7 +144,7 @@ impl Endpoint for Node {
 }
 
 impl Node {
-    /// Returns the requests of the handles in this process.
+    /// Returns the counts of the requests of the handles in this process.
     pub(crate) fn local_load(&self) -> Load {
         self.local_load
     }

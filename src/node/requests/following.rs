@@ -1,5 +1,10 @@
 //! Tracks the current leader, and forwards commands, read rounds and leader-only requests to it
 //! (docs/design/requests.md, "Frames of commands").
+//!
+//! Each forwarded frame has a number, by which the leader detects a duplicate. A *sessionless* or
+//! *plain* command has no sequence number, so only the frame's number keeps it from being applied
+//! twice. A *read round* is one request for the commit index, on behalf of a batch of linearizable
+//! reads.
 
 use bytes::Bytes;
 
@@ -21,6 +26,7 @@ use crate::{
 pub(in crate::node) struct Following {
     /// The current leader, which may be this member.
     pub(in crate::node) leader: Option<NodeId>,
+    /// The Raft term at the last drain.
     pub(in crate::node) term: u64,
     /// Whether this member was the leader of `term`, and has stepped down.
     pub(in crate::node) has_resigned: bool,
@@ -42,26 +48,31 @@ impl Following {
 
 impl Node {
     /// Handles a change of leader or term.
-    pub(in crate::node) fn follow_leader(&mut self) {
+    pub(in crate::node) fn handle_leader_change(&mut self) {
         let leader = self.consensus.leader();
         let term = self.consensus.term();
         if (leader, term) == (self.following.leader, self.following.term) {
             return;
         }
         self.report_leader(leader, term);
+        // A leader loses its role within its own term only by stepping down.
         self.following.has_resigned = self.leadership.is_some() && term == self.following.term;
         self.following.leader = leader;
         self.following.term = term;
+        // The previous leader will not answer the rounds in flight.
         self.reads.rounds.repeat();
 
+        // A member that leads again in a new term starts with a new `Leadership`.
         self.leadership = None;
         if leader == Some(self.config.id) {
             let has_deadlines = self.namespace.has_deadlines();
             self.leadership = Some(Leadership::begin(self.clock.tick, has_deadlines));
-            self.find_unapplied_setting();
+            // Under automatic recovery, these two steps decide whether the new leader may serve
+            // before it has renewed the anchor's record.
+            self.find_unapplied_cluster_wait();
             self.inherit_permit();
             self.tick_releases();
-            // Store ids must be proposed before any other command.
+            // The ids of the members' stores must be proposed before any other command.
             self.pin_members();
         } else {
             self.reads.rounds.drop_remote();
@@ -77,6 +88,7 @@ impl Node {
     /// Logs a warning, once, if there has been no leader for a long time.
     pub(in crate::node) fn tick_leaderless(&mut self) {
         let timeout_ticks = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
+        // The difference equals the timeout at only one tick of each period without a leader.
         if self.clock.tick - self.following.leader_known_tick != timeout_ticks
             || self.is_stopped_or_quarantined()
         {
@@ -102,15 +114,18 @@ impl Node {
     }
 
     /// Forwards commands and read rounds to the leader, if this member is a follower.
-    pub(in crate::node) fn follow(&mut self) {
+    pub(in crate::node) fn forward_to_leader(&mut self) {
         let leader = match self.following.leader {
             Some(leader) if leader != self.config.id => leader,
             _ => return,
         };
+        // A cluster that was restored from a backup takes no writes until it has enough voters.
         if self.pending.has_outbox() && self.waits_after_restore().is_none() {
             self.forward_outbox(leader);
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
+            // Under automatic recovery, the request also carries this voter's promise, which
+            // extends the leader's permit to serve.
             let promise = self.promises.latest();
             self.send(leader, Body::ReadIndex { context, is_deferrable, promise });
         }
@@ -123,8 +138,10 @@ impl Node {
             self.send_forward(leader, number, commands.concat().into());
         }
 
+        // A follower cannot see the leader's buffer, so only its own window limits it.
+        let leader_has_room = true;
         let Outbox { commands, keep_alives, plain } =
-            self.pending.take_outbox(term, true, &mut self.reads);
+            self.pending.take_outbox(term, leader_has_room, &mut self.reads);
         for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
             let command = Command::KeepAlives(items.to_vec()).encode();
             let number = self.following.next_number();
@@ -145,7 +162,7 @@ impl Node {
 
             // A sessionless command must be retransmitted under the same frame number.
             let (sent, later) = plain.split_at(plain.partition_point(|&(index, _)| index < end));
-            self.pending.sent_in(number, sent);
+            self.pending.note_frame(number, sent);
             start = end;
             plain = later;
         }
@@ -155,6 +172,7 @@ impl Node {
     /// The request is repeated at each heartbeat until it has been applied
     /// (docs/design/sessions.md, "Short sessions").
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
+        // Members of releases before 0.5 could not apply the command.
         let is_due = self.config.fast_takeover.is_some()
             && !self.namespace.allows_short_sessions()
             && self.namespace.release() >= Release::V0_5
@@ -174,6 +192,8 @@ impl Node {
                 let number = self.following.next_number();
                 self.send_forward(leader, number, command);
             }
+            // The buffer is full, or this member has just lost its leadership. The next heartbeat
+            // tries again.
             _ => {}
         }
     }

@@ -1,5 +1,8 @@
 //! Answers the admin requests of remote clients, and converts a member's [`Status`] and [`Image`]
 //! to and from the chunks of those responses.
+//!
+//! The records are defined in `proto/quorate.proto`. In them, a member id of 0 stands for `None`,
+//! as do empty bytes and a release of 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +36,7 @@ impl Node {
             }
             AdminRequest::Image => {
                 let image = self.image();
+                // The first chunk describes the image, and the others are its content.
                 Chunks::new(std::iter::once(image.head()).chain(image.into_chunks()))
             }
             AdminRequest::Loads => unreachable!("the server knows the clients, and answers itself"),
@@ -43,11 +47,13 @@ impl Node {
         })
     }
 
-    /// Encodes the status for a remote client. While the member cannot serve, its owner's
-    /// `explanation` replaces the node's own, whose remedy ignores recoveries and tie-breaks.
+    /// Encodes the status for a remote client. `explanation` comes from the `Member` that owns the
+    /// node. While the member cannot serve, it replaces the node's own reason, whose remedy does
+    /// not consider automatic recovery or a tie-break.
     pub(crate) fn encode_status(&self, explanation: Option<&str>) -> Bytes {
         let mut status = self.status();
-        // The explanation may be a turn of the owner old, and must not make a ready member unready.
+        // The owner updates its explanation only periodically, and an outdated one must not make a
+        // ready member unready.
         let cannot_serve = status.waiting.is_some()
             || status.leader.is_none()
             || status.is_stalled
@@ -63,16 +69,17 @@ impl Node {
 
 impl Status {
     /// Decodes the chunks of a response. Returns `None` if they are invalid.
-    pub(crate) fn from_pieces(pieces: Vec<Bytes>) -> Option<Self> {
-        from_record(proto::StatusRecord::decode(&pieces.concat()[..]).ok()?)
+    pub(crate) fn from_pieces(chunks: Vec<Bytes>) -> Option<Self> {
+        from_record(proto::StatusRecord::decode(&chunks.concat()[..]).ok()?)
     }
 }
 
 impl Image {
     /// Decodes the chunks of a response. Returns `None` if they are invalid.
-    pub(crate) fn from_pieces(mut pieces: Vec<Bytes>) -> Option<Self> {
-        let chunks = pieces.split_off(1.min(pieces.len()));
-        Self::received(pieces.first()?, chunks)
+    pub(crate) fn from_pieces(chunks: Vec<Bytes>) -> Option<Self> {
+        let mut chunks = chunks.into_iter();
+        let head = chunks.next()?;
+        Self::received(&head, chunks.collect())
     }
 }
 
@@ -94,6 +101,7 @@ fn to_record(status: Status) -> proto::StatusRecord {
         store: Bytes::copy_from_slice(status.incarnation.store.as_bytes()),
         boot: status.incarnation.boot.counter,
         nonce: status.incarnation.boot.nonce,
+        // These numbers are part of the protocol.
         role: match status.role {
             Role::Follower => 1,
             Role::PreCandidate => 2,
@@ -134,6 +142,7 @@ fn to_record(status: Status) -> proto::StatusRecord {
         log_room_bytes: status.disk.log_room_bytes,
         free_bytes: status.disk.free_bytes,
         full_disks: encode_ids(&status.full_disks),
+        // `encode_status` adds the replicated limits.
         limits: None,
         recover_after_seconds: status.recover_after.map_or(0, |wait| wait.as_secs()),
         release: status.release.to_u32(),
@@ -167,10 +176,13 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         .rejected_messages
         .iter()
         .map(|rejected| (decode_text(&rejected.why), rejected.count));
+    // The record has only the replicated limits, so the member's local ones appear as their
+    // defaults.
     let limits = record
         .limits
         .map(Parameters::from_record)
         .map(|parameters| parameters.limits(&Limits::default()));
+    // The condition travels as text, so a client can show one that its release does not know.
     let waiting = if record.waiting.is_empty() {
         None
     } else {
@@ -289,15 +301,15 @@ fn divergence_to_record(divergence: Divergence) -> proto::DivergenceRecord {
                 .iter()
                 .map(|(node, &digest)| proto::NodeDigest { node: node.as_u64(), digest });
             proto::DivergenceRecord {
-                kind: 1,
+                kind: UNRESOLVED,
                 index,
                 digests: digests.collect(),
                 ..proto::DivergenceRecord::default()
             }
         }
-        Divergence::Quarantined(mismatch) => mismatch_to_record(2, mismatch),
+        Divergence::Quarantined(mismatch) => mismatch_to_record(QUARANTINED, mismatch),
         Divergence::Replaced { mismatch, index } => {
-            proto::DivergenceRecord { replaced_at: index, ..mismatch_to_record(3, mismatch) }
+            proto::DivergenceRecord { replaced_at: index, ..mismatch_to_record(REPLACED, mismatch) }
         }
     }
 }
@@ -319,15 +331,15 @@ fn divergence_from_record(record: proto::DivergenceRecord) -> Option<Divergence>
         first_bad: record.first_bad.map(Zxid::new),
     };
     Some(match record.kind {
-        1 => {
+        UNRESOLVED => {
             let digests = record
                 .digests
                 .iter()
                 .filter_map(|vote| Some((NodeId::new(vote.node)?, vote.digest)));
             Divergence::Unresolved { index: record.index, digests: digests.collect_map() }
         }
-        2 => Divergence::Quarantined(mismatch),
-        3 => Divergence::Replaced { mismatch, index: record.replaced_at },
+        QUARANTINED => Divergence::Quarantined(mismatch),
+        REPLACED => Divergence::Replaced { mismatch, index: record.replaced_at },
         _ => return None,
     })
 }
@@ -348,3 +360,8 @@ fn encode_ids(ids: &BTreeSet<NodeId>) -> Vec<u64> {
 fn decode_ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().filter_map(NodeId::new).collect_set()
 }
+
+// The values of `DivergenceRecord::kind`, one for each variant of `Divergence`.
+const UNRESOLVED: u32 = 1;
+const QUARANTINED: u32 = 2;
+const REPLACED: u32 = 3;

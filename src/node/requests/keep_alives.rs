@@ -2,6 +2,10 @@
 //!
 //! The log acknowledges a keep-alive by its number. The guaranteed lifetime is measured from the
 //! time at which that keep-alive was first submitted (docs/design/sessions.md, "Keep-alives").
+//!
+//! A session is *attached* to the member that serves it, and each new attachment has a higher
+//! *epoch*. Besides its own lease, a session can have additional leases, each with its own TTL and
+//! keep-alives.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,22 +33,25 @@ pub(crate) struct KeepAlives {
     /// The scheduled resends, earliest first. Invariant: exactly the `resend_at` of each entry of
     /// `renewals` that has one. Checked by `check_invariants`.
     resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
-    /// The time within which a keep-alive commits, unless it is lost.
+    /// The time within which a keep-alive commits, unless it is lost. The leader holds it for up to
+    /// one renewal interval, and an election timeout allows for the commit.
     commit_timeout: Duration,
-    /// Whether the log may contain a request for a short TTL.
+    /// Whether the cluster allows TTLs below its usual minimum, for a fast takeover. Until then, a
+    /// request for one is left out of the log, because an earlier release would not apply it.
     allows_short_sessions: bool,
 }
 
 /// The keep-alives of one session or lease.
 #[derive(Debug)]
 struct Renewals {
+    /// The epoch of the attachment that submits the keep-alives.
     epoch: u64,
     ttl_us: u64,
     /// The short TTL that the client has asked for.
     short_ttl_us: Option<NonZeroU64>,
     /// The number of the newest keep-alive.
     number: u64,
-    /// The number and submission time of each uncommitted keep-alive.
+    /// The number and submission time of each uncommitted keep-alive, oldest first.
     uncommitted: VecDeque<(u64, Duration)>,
     /// The sequence number up to which the newest keep-alive acknowledges the session's replies.
     acked: u64,
@@ -87,11 +94,13 @@ impl KeepAlives {
     #[cfg(feature = "driver")]
     pub(crate) fn shorten(&mut self, session: SessionId, ttl_us: u64) {
         if let Some(renewals) = self.renewals.get_mut(&(session, None)) {
+            // A TTL of 0 would mean that none is requested.
             renewals.short_ttl_us = NonZeroU64::new(ttl_us.max(1));
         }
     }
 
     /// Numbers and queues a keep-alive. Does nothing if the session or lease is not tracked.
+    /// `acked` is the sequence number up to which the client has received the session's replies.
     pub(crate) fn submit(
         &mut self,
         session: SessionId,
@@ -143,7 +152,10 @@ impl KeepAlives {
         }
         let &(_, submitted_at) = renewals.uncommitted.back()?;
         let ttl = Duration::from_micros(renewals.ttl_us);
-        let next = now.saturating_add(self.commit_timeout.min(ttl / 6).max(RESEND_DELAY_MIN));
+        // A client submits a keep-alive every third of the TTL. A copy after half of that time
+        // comes before the next one, however short the TTL is.
+        let delay = self.commit_timeout.min(ttl / 6).max(RESEND_DELAY_MIN);
+        let next = now.saturating_add(delay);
 
         // Within half a TTL, a client that is alive submits another keep-alive. The lease of a
         // client that has died must not be renewed long afterwards.
@@ -174,7 +186,8 @@ impl KeepAlives {
         }
     }
 
-    /// Queues the newest uncommitted keep-alive of each session and lease for a new leader.
+    /// Queues the newest uncommitted keep-alive of each session and lease for a new leader. `acked`
+    /// returns the sequence number up to which a session's client has received its replies.
     pub(crate) fn resend_uncommitted(&mut self, acked: impl Fn(SessionId) -> u64) {
         for (&(session, lease), renewals) in &self.renewals {
             if let Some(&(number, _)) = renewals.uncommitted.back() {
@@ -197,6 +210,7 @@ impl KeepAlives {
             if let Some((number, _)) = renewals.uncommitted.back_mut() {
                 renewals.number += 1;
                 *number = renewals.number;
+                // A keep-alive that is no longer resent is old, and its client may have died.
                 if renewals.resend_at.is_some() {
                     repeated.push(key);
                 }

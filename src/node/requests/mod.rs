@@ -7,6 +7,10 @@
 //! - A read waits in [`reads`], if it is linearizable also for one of the [`rounds`], and is
 //!   executed by [`answers`].
 //! - [`watches`] and [`claims`] report later changes of the tree.
+//! - [`capacity`] and [`rate`] limit the requests, and [`early`] holds those that a member cannot
+//!   judge before it has caught up. On the leader, [`replay`] detects a forwarded duplicate.
+//! - `endpoint`, `serving` and `inquiry` are the interfaces for handles, for the server of remote
+//!   clients, and for admin requests.
 
 mod answers;
 mod capacity;

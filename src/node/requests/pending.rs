@@ -7,6 +7,10 @@
 //!
 //! This module tracks the commands and produces their responses, and [`outbox`] sends them to the
 //! leader. All collections are ordered by id, so that runs are deterministic.
+//!
+//! A session is *attached* to the member that serves it, and each new attachment has a higher
+//! *epoch*. A *flow* is the requests of one session, or the sessionless ones of one sender, and
+//! each flow gets a fair share of the capacity.
 
 #[cfg(feature = "driver")]
 mod openings;
@@ -38,7 +42,7 @@ use crate::{
     node::{
         cluster::changes::PendingChange,
         requests::{
-            capacity::{Held, check_bytes, check_count},
+            capacity::{FlowUsage, check_bytes, check_count},
             keep_alives::KeepAlives,
         },
         run_loop::clock::Clock,
@@ -53,11 +57,11 @@ pub(crate) struct PendingCommands {
     /// The queues of the sessions attached to this member.
     sessions: BTreeMap<SessionId, SessionQueue>,
     /// Invariant: exactly the sessions that have pending commands. Checked by `check_invariants`.
-    waiting: BTreeSet<SessionId>,
+    with_commands: BTreeSet<SessionId>,
     /// Sessionless commands, by ticket.
     plain: BTreeMap<u64, PlainCommand>,
     /// The part of `plain` that each flow holds.
-    plain_held: BTreeMap<Flow, Held>,
+    plain_usage: BTreeMap<Flow, FlowUsage>,
     /// The pending membership change.
     pub(in crate::node) change: Option<PendingChange>,
     /// Invariant: the number and total size of the commands in `sessions` and `plain`. Checked by
@@ -74,10 +78,12 @@ pub(crate) struct PendingCommands {
     /// The tickets of unsent commands that attach a session. They bypass `outbox`, because a
     /// session that has moved is not renewed until it is attached.
     unsent_attaches: BTreeSet<u64>,
+    /// The limit on the commands that have been sent and have not appeared in the log.
     window: Window,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
-    /// The highest number of a frame of which a sessionless command was answered.
+    /// The number of the newest frame that had a sessionless command which has been answered. An
+    /// unanswered command in an earlier frame is probably lost.
     answered_frame: u64,
     /// The latest tick at which any of the answered commands was sent. An unanswered command that
     /// was sent earlier has been overtaken, and is probably lost.
@@ -93,6 +99,7 @@ pub(crate) struct PendingCommands {
     /// The last ticket issued before a snapshot was installed. Commands up to this ticket are
     /// answered from the snapshot once the watches have caught up.
     pub(in crate::node) last_ticket_before_snapshot: Option<u64>,
+    /// The current tick.
     tick: u64,
     /// The age from which a sessionless command is no longer sent, because it would time out before
     /// its answer. `None` until the first tick under the current leader.
@@ -111,6 +118,7 @@ pub(crate) struct PlainCommand {
     command: Bytes,
     /// The estimated time to apply the command.
     work: Duration,
+    /// `None` while no leader can have the command.
     sent: Option<Sent>,
     /// The tick at which the command was submitted.
     tick: u64,
@@ -146,29 +154,30 @@ impl PendingCommands {
         bytes: usize,
         limits: &Limits,
     ) -> Result<(), SubmitError> {
-        check_count(self.count, limits, || self.held_with(flow, bytes))?;
-        check_bytes(self.bytes + bytes, limits, || self.held_with(flow, bytes))
+        check_count(self.count, limits, || self.usage_with(flow, bytes))?;
+        check_bytes(self.bytes + bytes, limits, || self.usage_with(flow, bytes))
     }
 
     /// Returns whether `flow` may use the reserve beyond the limits, and a command of `bytes` fits.
     #[cfg(feature = "driver")]
     pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize, limits: &Limits) -> bool {
-        self.held_with(flow, bytes).may_use_reserve(limits)
+        self.usage_with(flow, bytes).may_use_reserve(limits)
             && self.check_room(flow, bytes, limits).is_ok()
     }
 
     /// Returns the number and size of the pending commands of `flow`, with `bytes` added to the
     /// size.
-    fn held_with(&self, flow: Flow, bytes: usize) -> Held {
-        let plain = self.plain_held.get(&flow).copied().unwrap_or_default();
+    fn usage_with(&self, flow: Flow, bytes: usize) -> FlowUsage {
+        let plain = self.plain_usage.get(&flow).copied().unwrap_or_default();
         let (count, own_bytes) = match flow {
             Flow::Session(session) => self.session(session).map_or((0, 0), SessionQueue::totals),
             Flow::Sessionless(_) | Flow::Openings(_) => (0, 0),
         };
-        Held { count: plain.count + count, bytes: plain.bytes + own_bytes + bytes }
+        FlowUsage { count: plain.count + count, bytes: plain.bytes + own_bytes + bytes }
     }
 
-    /// Returns the most znodes that the pending commands are likely to create.
+    /// Returns a rough upper bound on the znodes that the pending commands create. A later command
+    /// may have to visit them, which counts towards its estimated work.
     pub(crate) fn creations_max(&self) -> u64 {
         (self.bytes / CREATION_BYTES_MIN) as u64
     }
@@ -183,20 +192,28 @@ impl PendingCommands {
         }
     }
 
-    /// Stores a validated session command and queues it for sending.
-    pub(crate) fn push_seq(&mut self, ticket: Ticket, place: &Seq, command: Bytes, work: Duration) {
-        let &Seq { session, seq, .. } = place;
+    /// Stores a validated session command and queues it for sending. `work` is the estimated time
+    /// to apply it.
+    pub(crate) fn push_seq(
+        &mut self,
+        ticket: Ticket,
+        numbering: &Seq,
+        command: Bytes,
+        work: Duration,
+    ) {
+        let &Seq { session, seq, .. } = numbering;
+        // The caller has checked that the session is attached.
         let Some(queue) = self.sessions.get_mut(&session) else {
             return;
         };
-        if !queue.is_waiting() {
-            self.waiting.insert(session);
+        if !queue.has_commands() {
+            self.with_commands.insert(session);
         }
         self.count += 1;
         self.bytes += command.len();
         let load = Load { bytes: command.len() as u64, work };
         self.outbox.push(Flow::Session(session), load.cost(), CommandKey::Session { session, seq });
-        queue.push(ticket, place, command, work, self.tick);
+        queue.push(ticket, numbering, command, work, self.tick);
     }
 
     /// Exempts the newest command of a session from the request timeout.
@@ -218,10 +235,12 @@ impl PendingCommands {
     ) {
         self.count += 1;
         self.bytes += command.len();
-        let held = self.plain_held.entry(flow).or_default();
-        held.count += 1;
-        held.bytes += command.len();
+        let usage = self.plain_usage.entry(flow).or_default();
+        usage.count += 1;
+        usage.bytes += command.len();
 
+        // Without a sequence number, the only command in the flow of a session is a request to
+        // attach it.
         let session_requested_at = match flow {
             Flow::Session(_) | Flow::Openings(_) => Some(now),
             Flow::Sessionless(_) => None,
@@ -239,7 +258,8 @@ impl PendingCommands {
         self.queue_plain(ticket.0);
     }
 
-    /// Queues a keep-alive for a session.
+    /// Queues a keep-alive for a session. `acked` is the sequence number up to which the client has
+    /// received the replies.
     pub(crate) fn keep_alive(
         &mut self,
         session: SessionId,
@@ -251,6 +271,7 @@ impl PendingCommands {
         let queue = attached.ok_or(SubmitError::NotAttached { session, epoch })?;
         queue.acknowledge(acked);
         self.keep_alives.submit(session, None, queue.acked(), now);
+        // If the session was paused for too many unacknowledged replies, there may be room now.
         self.resume(session);
         Ok(())
     }
@@ -268,6 +289,7 @@ impl PendingCommands {
             return Err(SubmitError::NotAttached { session, epoch });
         }
         self.keep_alives.begin(session, Some(lease), epoch, ttl_us);
+        // Only the keep-alives of the session itself acknowledge replies.
         self.keep_alives.submit(session, Some(lease), 0, now);
         Ok(())
     }
@@ -294,39 +316,43 @@ impl PendingCommands {
         self.window.set_queue_time(queue_time);
     }
 
-    /// Schedules retries for commands unanswered after `resend`, with backoff, and fails
-    /// those that have timed out. `resend` is `None` on the leader, which cannot lose its own
-    /// commands.
+    /// Schedules retries for the unanswered commands, with backoff, and fails those that have timed
+    /// out. `timing` is `None` on the leader, which cannot lose its own commands.
     pub(crate) fn tick(
         &mut self,
         clock: &Clock,
-        resend: Option<outbox::Resend>,
-        give_up_ticks: u64,
+        timing: Option<outbox::ResendTiming>,
+        timeout_ticks: u64,
         zxid: Zxid,
         out: &mut Vec<Output>,
     ) {
-        debug_assert!(self.count >= self.plain.len() + self.waiting.len(), "count is too low");
+        debug_assert!(
+            self.count >= self.plain.len() + self.with_commands.len(),
+            "count is too low"
+        );
         debug_assert!(self.count > 0 || self.bytes == 0, "bytes are counted without a command");
 
         self.tick = clock.tick;
         self.window.tick(clock.now.mono);
+        // The window may admit a waiting flow just because time has passed.
         self.outbox.unpark();
 
         // Reserve twice the last latency for the answer, but at most half of the timeout.
-        let answer_ticks = (2 * self.latency_ticks).min(give_up_ticks / 2);
-        self.unsent_ticks_max = Some(give_up_ticks - answer_ticks);
+        let answer_ticks = (2 * self.latency_ticks).min(timeout_ticks / 2);
+        self.unsent_ticks_max = Some(timeout_ticks - answer_ticks);
 
-        if let Some(resend) = resend {
-            self.schedule_resends(resend);
+        if let Some(timing) = timing {
+            self.schedule_resends(timing);
         }
-        self.time_out_session_commands(give_up_ticks, zxid, out);
-        self.time_out_plain_commands(give_up_ticks, zxid, out);
+        self.time_out_session_commands(timeout_ticks, zxid, out);
+        self.time_out_plain_commands(timeout_ticks, zxid, out);
         self.prune_outbox();
     }
 
-    /// Reports an unknown outcome for the session commands that have timed out. They stay pending.
+    /// Reports an unknown outcome for the session commands that have timed out. They stay pending,
+    /// because later sequence numbers cannot be applied without them.
     fn time_out_session_commands(&mut self, timeout_ticks: u64, zxid: Zxid, out: &mut Vec<Output>) {
-        for session in &self.waiting {
+        for session in &self.with_commands {
             let Some(queue) = self.sessions.get_mut(session) else {
                 continue;
             };
@@ -356,12 +382,13 @@ impl PendingCommands {
         }
     }
 
-    /// Attaches a session to this member.
+    /// Attaches a session to this member. `last_seq` is the sequence number of its last applied
+    /// command.
     pub(crate) fn attach(&mut self, session: SessionId, epoch: u64, ttl_us: u64, last_seq: u64) {
         self.keep_alives.end_session(session);
         self.keep_alives.begin(session, None, epoch, ttl_us);
         let previous = self.sessions.insert(session, SessionQueue::new(epoch, last_seq));
-        debug_assert!(previous.is_none_or(|queue| !queue.is_waiting()), "it was not detached");
+        debug_assert!(previous.is_none_or(|queue| !queue.has_commands()), "it was not detached");
     }
 
     /// Detaches a session, and fails its pending commands with an unknown outcome. Returns the
@@ -375,7 +402,7 @@ impl PendingCommands {
     ) -> Option<u64> {
         let queue = self.sessions.remove(&session)?;
         self.keep_alives.end_session(session);
-        self.waiting.remove(&session);
+        self.with_commands.remove(&session);
         let epoch = queue.epoch;
         for pending in queue.into_commands() {
             self.count -= 1;
@@ -408,8 +435,8 @@ impl PendingCommands {
     ) -> Option<Output> {
         let queue = self.sessions.get_mut(&session).filter(|queue| queue.epoch == epoch)?;
         let pending = queue.answer(seq, self.tick)?;
-        if !queue.is_waiting() {
-            self.waiting.remove(&session);
+        if !queue.has_commands() {
+            self.with_commands.remove(&session);
         }
         self.count -= 1;
         self.bytes -= pending.command.len();
@@ -434,11 +461,11 @@ impl PendingCommands {
     fn remove_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.plain.remove(&ticket)?;
         self.unsent_attaches.remove(&ticket);
-        let held = self.plain_held.get_mut(&plain.flow).expect("`push_plain` has counted it");
-        held.count -= 1;
-        held.bytes -= plain.command.len();
-        if held.count == 0 {
-            self.plain_held.remove(&plain.flow);
+        let usage = self.plain_usage.get_mut(&plain.flow).expect("`push_plain` has counted it");
+        usage.count -= 1;
+        usage.bytes -= plain.command.len();
+        if usage.count == 0 {
+            self.plain_usage.remove(&plain.flow);
         }
         self.count -= 1;
         self.bytes -= plain.command.len();
@@ -518,6 +545,7 @@ impl PendingCommands {
             let error = RequestError::Unknown(Unknown::NodeEnded);
             self.fail_plain(ticket, error, zxid, out);
         }
+        // This also drops the outbox and the pending membership change.
         *self = Self::default();
     }
 
@@ -527,6 +555,7 @@ impl PendingCommands {
 
     /// Returns the queue of a session, or an error if it is not attached to this member.
     pub(crate) fn attached(&self, session: SessionId) -> Result<&SessionQueue, SubmitError> {
+        // The callers have named no epoch, and no attachment has epoch 0.
         self.sessions.get(&session).ok_or(SubmitError::NotAttached { session, epoch: 0 })
     }
 
@@ -551,14 +580,15 @@ impl PendingCommands {
         self.window.check_invariants()?;
         self.keep_alives.check_invariants()?;
         for (session, queue) in self.sessions.iter().take(SCAN_MAX) {
-            let is_missing = queue.is_waiting() && !self.waiting.contains(session);
+            let is_missing = queue.has_commands() && !self.with_commands.contains(session);
             ensure!(!is_missing, "session {session} has commands, but is not listed as waiting");
         }
 
         let mut count = self.plain.len();
         let mut bytes = 0;
-        for session in self.waiting.iter().take(SCAN_MAX) {
-            let Some(queue) = self.sessions.get(session).filter(|queue| queue.is_waiting()) else {
+        for session in self.with_commands.iter().take(SCAN_MAX) {
+            let Some(queue) = self.sessions.get(session).filter(|queue| queue.has_commands())
+            else {
                 return Err(format!("session {session} is listed as waiting, but has no command"));
             };
             queue.check_invariants().map_err(|why| format!("session {session}: {why}"))?;
@@ -568,7 +598,7 @@ impl PendingCommands {
         }
 
         // The totals can be compared only if the loop has visited all sessions.
-        if self.waiting.len() > SCAN_MAX {
+        if self.with_commands.len() > SCAN_MAX {
             return Ok(());
         }
         ensure!(count == self.count, "{count} commands are pending, not {}", self.count);
@@ -620,7 +650,7 @@ mod tests {
             valid,
             PendingCommands::check_invariants,
             &[
-                ("is not listed as waiting", |pending| pending.waiting.clear()),
+                ("is not listed as waiting", |pending| pending.with_commands.clear()),
                 ("has no command", |pending| pending.sessions.clear()),
                 ("2 commands are pending, not 3", |pending| pending.count += 1),
                 ("5 bytes are pending, not 4", |pending| pending.bytes -= 1),

@@ -10,12 +10,15 @@ use crate::{
 pub(crate) struct Bucket {
     /// The tokens missing from a full bucket at `tick`, in millionths of an operation.
     missing: u64,
+    /// The tick of the last operation.
     tick: u64,
 }
 
 impl Bucket {
     /// Returns the number of ticks until the next operation is allowed, or 0 if it is allowed now.
     pub(crate) fn wait_ticks(&self, rate: &SessionRate, config: &Config, tick: u64) -> u64 {
+        // A full bucket has tokens for `burst` operations. The wait lasts until the refills cover
+        // the part of the next operation that exceeds it.
         let missing = self.missing_at(rate, config, tick) + TOKENS_PER_OPERATION;
         let excess = missing.saturating_sub(u64::from(rate.burst) * TOKENS_PER_OPERATION);
         excess.div_ceil(refill_per_tick(rate, config))
@@ -35,10 +38,12 @@ impl Bucket {
     }
 }
 
-/// Returns the refill per tick, in millionths of an operation. It is at least 1.
+/// Returns the refill per tick, in millionths of an operation. It is at least 1, because a valid
+/// configuration has a positive rate and tick interval.
 fn refill_per_tick(rate: &SessionRate, config: &Config) -> u64 {
     u64::from(rate.per_second) * as_micros(config.tick_interval)
 }
 
-/// The cost of one operation.
+/// The cost of one operation. With a million tokens for each, a rate per second equals the tokens
+/// per microsecond.
 const TOKENS_PER_OPERATION: u64 = 1_000_000;

@@ -9,6 +9,13 @@
 //!   read for a read round and the index of that round, and an `AtLeast` read for its zxid.
 //! - It is then *ready* to be executed. A read that may visit many znodes (a *page*) is *deferred*
 //!   if the budget of the turn is used up.
+//!
+//! A *read round* is one request for the leader's commit index, on behalf of a batch of
+//! linearizable reads. A *flow* is the requests of one session, or the sessionless ones of one
+//! sender.
+//!
+//! A `Member` can replace its node while its handles live on. The *read floor* is then the newest
+//! state that they have seen, below which the new node answers no local read.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,7 +32,7 @@ use crate::{
     node::{
         Node,
         requests::{
-            capacity::{Held, check_count},
+            capacity::{FlowUsage, check_count},
             rounds::{Context, ReadRounds, RoundRequest},
         },
     },
@@ -42,6 +49,7 @@ pub(crate) struct PendingRead {
     pub(crate) position: SessionPosition,
     /// The partial page of a scan, once reading has begun.
     pub(crate) reader: Option<Box<PageReader>>,
+    /// The tick at which the read was submitted.
     tick: u64,
 }
 
@@ -83,7 +91,8 @@ impl PendingRead {
     }
 
     /// Returns whether the read must be answered before the next write of `session` is applied. A
-    /// linearizable read need not be, because the write can also overtake its round.
+    /// linearizable read need not be: it waits for its round, and may see any write that is applied
+    /// meanwhile.
     fn precedes_write_of(&self, session: SessionId) -> bool {
         self.session() == Some(session) && self.read.consistency != Consistency::Linearizable
     }
@@ -118,6 +127,7 @@ pub(crate) struct Reads {
     pages: BTreeMap<(SessionId, u64), usize>,
     /// Whether a read of a session has ended since the last call of `take_has_fewer_reads`.
     has_fewer_reads: bool,
+    /// The number of pending reads in all stages.
     count: usize,
     /// The newest state that the handles have seen on the node that this one replaces. Local reads
     /// wait for it, so that they never go back in time.
@@ -129,7 +139,7 @@ impl Node {
     #[cfg(feature = "driver")]
     pub(crate) fn read_position(&self) -> (Lineage, Zxid) {
         match self.reads.floor {
-            Some(floor) if self.unreached_floor().is_some() => floor,
+            Some(floor) if self.unreached_read_floor().is_some() => floor,
             _ => (self.namespace.lineage(), self.namespace.zxid()),
         }
     }
@@ -142,7 +152,7 @@ impl Node {
 
     /// Returns the zxid that a local read must wait for, if this node has not reached the floor
     /// yet.
-    pub(in crate::node) fn unreached_floor(&self) -> Option<Zxid> {
+    pub(in crate::node) fn unreached_read_floor(&self) -> Option<Zxid> {
         let (lineage, zxid) = self.reads.floor?;
         // The zxids of different lineages cannot be compared. A node without a lineage may still
         // get that of the floor.
@@ -153,7 +163,7 @@ impl Node {
     /// Fails while the tree is older than one that the handles have seen.
     #[cfg(feature = "driver")]
     pub(crate) fn check_floor(&self) -> Result<(), SubmitError> {
-        match self.unreached_floor() {
+        match self.unreached_read_floor() {
             Some(from) => Err(SubmitError::Behind { from, applied: self.namespace.zxid() }),
             None => Ok(()),
         }
@@ -161,8 +171,8 @@ impl Node {
 
     /// Drops the floor once it is reached or turns out to belong to another lineage, and releases
     /// the reads that wait for it.
-    pub(in crate::node) fn tick_floor(&mut self) {
-        if self.unreached_floor().is_some() {
+    pub(in crate::node) fn tick_read_floor(&mut self) {
+        if self.unreached_read_floor().is_some() {
             return;
         }
         let Some((_, zxid)) = self.reads.floor.take() else { return };
@@ -173,13 +183,15 @@ impl Node {
 
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
+        // Even without reads, a member needs rounds to show that its tree is recent, and to carry
+        // its promises, which extend the leader's permit under automatic recovery.
         let needs_confirmation =
             self.freshness.needs_confirmation(self.clock.now.mono) || self.is_promise_overdue();
         self.reads.rounds.begin(&self.clock, needs_confirmation)
     }
 
-    /// Handles the read index of a round. Its reads then wait for `index` to be applied.
-    /// Returns the time at which the round began, unless it is not in flight.
+    /// Handles the read index of a round. Its reads then wait for `index` to be applied. Returns
+    /// the time at which the round began, or `None` if the round is not in flight.
     pub(in crate::node) fn confirm_round(
         &mut self,
         context: Context,
@@ -192,7 +204,8 @@ impl Node {
             self.reads.at_index.entry(index).or_default().extend(confirmed.reads);
         }
 
-        // On the leader, the round also confirms the rounds that followers have requested.
+        // On the leader, the round also confirms the rounds that followers have requested. The
+        // replies tell them whether commits have stalled, and how long the leader may serve.
         let term = self.consensus.term();
         let stalled_bytes = self.stalled_bytes();
         for (follower, context) in confirmed.remote {
@@ -233,7 +246,7 @@ impl Reads {
                 _ if self.has_deferred() => self.deferred.len_of(flow),
                 _ => self.count,
             };
-            Held { count, bytes: 0 }
+            FlowUsage { count, bytes: 0 }
         })
     }
 
@@ -281,13 +294,13 @@ impl Reads {
     }
 
     /// Removes and returns the reads that have timed out.
-    pub(crate) fn tick(&mut self, tick: u64, give_up_ticks: u64) -> Vec<PendingRead> {
+    pub(crate) fn tick(&mut self, tick: u64, timeout_ticks: u64) -> Vec<PendingRead> {
         self.rounds.tick(tick);
-        let mut timed_out = self.take_timed_out_running(tick, give_up_ticks);
+        let mut timed_out = self.take_timed_out_running(tick, timeout_ticks);
         for pending in &timed_out {
             self.finish(pending);
         }
-        for pending in self.take_timed_out_blocked(tick, give_up_ticks) {
+        for pending in self.take_timed_out_blocked(tick, timeout_ticks) {
             self.count_removed(&pending);
             timed_out.push(pending);
         }
@@ -359,6 +372,7 @@ impl Reads {
             if is_urgent || !self.must_defer(&pending, has_budget) {
                 return Some(pending);
             }
+            // Each read has the same cost, so the flows take turns.
             self.deferred.push(pending.flow, 1, pending);
             self.deferred.separate_flows();
         }
@@ -400,6 +414,8 @@ impl Reads {
     /// Returns whether `session` has a pending read that was submitted before its write `seq`.
     pub(crate) fn has_any_before(&self, session: SessionId, seq: u64) -> bool {
         let blocked = self.blocked.get(&session).and_then(VecDeque::front);
+        // A running read counts whatever its position, because a read that follows the unanswered
+        // write `seq` would still be blocked.
         self.running.contains_key(&session)
             || blocked.is_some_and(|first| first.position.after_seq < seq)
     }
@@ -409,7 +425,8 @@ impl Reads {
         mem::take(&mut self.has_fewer_reads)
     }
 
-    /// Removes and returns the blocked reads of a session that was detached.
+    /// Removes and returns the blocked reads of a session that was detached. Its running reads fail
+    /// when they are executed.
     pub(crate) fn drain_session(&mut self, session: SessionId) -> Vec<PendingRead> {
         let blocked: Vec<PendingRead> =
             self.blocked.remove(&session).into_iter().flatten().collect();
@@ -478,6 +495,7 @@ impl Reads {
             .entry(session)
             .or_insert(Running { count: 0, are_linearizable: linearizable });
         running.count += 1;
+        debug_assert!(running.are_linearizable || running.count == 1, "a weaker read runs alone");
     }
 
     /// Makes a read wait for the state that its consistency requires.

@@ -2,10 +2,11 @@
 //! commands").
 //!
 //! A follower retransmits an unanswered frame under the same number. The leader must accept each
-//! number only once, or a sessionless command could be applied twice.
+//! number only once, or a command without a session, which has no sequence number, could be applied
+//! twice. Numbers count from 1 in each *boot*, which is one opening of the sender's store.
 //!
-//! This state belongs to the Raft term, not to a `Leadership`: a leader whose state is replaced
-//! after a quarantine can go on in the same term.
+//! This state belongs to the Raft term, not to a `Leadership`. A leader whose state has diverged
+//! loses its `Leadership` until that state is replaced, and can then go on in the same term.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +40,7 @@ impl ReplayWindows {
         nonce: u64,
         number: u64,
     ) -> bool {
+        // A frame names its term, and is accepted only in that term.
         if self.term != term {
             *self = Self { term, windows: SmallMap::new() };
         }
@@ -48,6 +50,8 @@ impl ReplayWindows {
         }
 
         if number > window.highest {
+            // The skipped frames may still arrive. Only the newest are remembered, which bounds the
+            // memory whatever number a peer sends.
             let skipped = number - window.highest - 1;
             window.missing.extend(number - skipped.min(MISSING_MAX)..number);
             while window.missing.len() as u64 > MISSING_MAX {

@@ -5,6 +5,10 @@
 //! acknowledged before it. The response to a round also confirms all earlier ones, because its
 //! request was sent after theirs. A retransmission is therefore just another round, and the rounds
 //! before it stay valid however long their responses take.
+//!
+//! A follower sends its request to the leader, which answers it with a round of its own. A round is
+//! *deferrable* if nothing waits for it, so the leader may answer it with its next round instead of
+//! starting one. A *boot* is one opening of the member's store, and has a random nonce.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -36,6 +40,7 @@ pub(in crate::node) struct ReadRounds {
     /// The unconfirmed rounds. Invariant: in the order of their numbers. Checked by
     /// `check_invariants`.
     in_flight: VecDeque<Round>,
+    /// The number of the last round that began.
     last_number: u64,
     /// The tick at which the last round began.
     last_tick: u64,
@@ -49,7 +54,9 @@ pub(in crate::node) struct ReadRounds {
 #[derive(Debug)]
 struct Round {
     number: u64,
+    /// The tick at which the round began.
     tick: u64,
+    /// The time of `tick`.
     began: Duration,
     is_deferrable: bool,
     reads: Vec<PendingRead>,
@@ -101,6 +108,7 @@ impl ReadRounds {
 
     /// Adds a follower's request to the leader's next round.
     pub(in crate::node) fn push_remote(&mut self, from: NodeId, request: RoundRequest) {
+        // The bound keeps senders that are not members from growing the map.
         if self.forming_remote.len() < MEMBERS_MAX || self.forming_remote.contains_key(&from) {
             keep_newest(&mut self.forming_remote, from, request.context);
             self.is_due |= !request.is_deferrable;
@@ -125,7 +133,7 @@ impl ReadRounds {
     }
 
     /// Begins a round if one is due. `needs_confirmation` says whether the member itself is waiting
-    /// for one, to become or stay ready.
+    /// for one, for example to become or stay ready.
     pub(in crate::node) fn begin(
         &mut self,
         clock: &Clock,
@@ -168,7 +176,8 @@ impl ReadRounds {
     /// in flight.
     pub(in crate::node) fn confirm(&mut self, context: Context, tick: u64) -> Option<Confirmed> {
         let (nonce, number) = split_context(context);
-        // A response to an earlier boot says nothing about the reads of this one.
+        // A response to an earlier boot says nothing about the reads of this one, and a number that
+        // was never used is invalid.
         if nonce != self.nonce || number > self.last_number {
             return None;
         }
@@ -219,7 +228,8 @@ impl ReadRounds {
         self.confirmed_tick
     }
 
-    /// Returns the ticks without a response after which another round begins.
+    /// Returns the ticks without a response after which another round begins: just over half an
+    /// election timeout.
     fn repeat_ticks(&self) -> u64 {
         self.election_ticks / 2 + 1
     }
@@ -260,7 +270,8 @@ fn split_context(context: Context) -> (u64, u64) {
 
 /// The interval between the rounds of a member without reads, in election timeouts.
 const IDLE_ELECTIONS: u64 = 2;
-/// The election timeouts for which a round without reads waits for its response.
+/// The election timeouts for which a round without reads waits for its response. A later response
+/// could no longer show that the member is ready.
 const KEPT_ELECTIONS: u64 = 20;
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The state of a node that its host needs to serve gateway and remote clients.
+//! The state of a node that its host needs to serve remote clients and gateways, such as the
+//! ZooKeeper listener.
+//!
+//! A *lineage* identifies the history of a cluster. A restore, a rescue or an automatic recovery
+//! starts a new one, and the earlier ones are its *predecessors*.
 
 use std::time::Duration;
 
@@ -13,8 +17,8 @@ impl Node {
         (self.namespace.lineage(), &self.namespace.ancestry().predecessors)
     }
 
-    /// Returns the number of predecessors whose tree the cluster continues, if it was founded with
-    /// automatic recovery.
+    /// Returns the number of predecessors whose tree the cluster continues, which is 0 if it began
+    /// with an empty tree. Returns `None` unless it was founded with automatic recovery.
     pub(crate) fn inherited_lineages(&self) -> Option<u32> {
         self.namespace.ancestry().inherited
     }
@@ -38,7 +42,8 @@ impl Node {
         self.waits_to_serve().map(|waiting| waiting.to_string())
     }
 
-    /// Returns whether this member has resigned as the leader, and knows of no election since.
+    /// Returns whether this member has stepped down as the leader, as it does if no quorum
+    /// responds, and knows of no election since.
     pub(crate) fn has_lost_quorum(&self) -> bool {
         self.following.has_resigned
     }
@@ -54,7 +59,7 @@ impl Node {
         self.namespace.lease(lease).map(|(_, ttl_us)| Duration::from_micros(ttl_us))
     }
 
-    /// Returns the time that is recorded for a request submitted now.
+    /// Returns the time of the last tick, which is recorded for a request that is submitted now.
     pub(crate) fn now(&self) -> Duration {
         self.clock.now.mono
     }

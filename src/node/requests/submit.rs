@@ -2,6 +2,11 @@
 //! `PendingCommands`.
 //!
 //! A request that is rejected here has no effect (docs/design/requests.md, "One write").
+//!
+//! A *session command* has a sequence number, by which the cluster applies it once and in order. A
+//! *plain* command has none. The *rules* are the version of the replicated state machine, named by
+//! a release. The *work* of a command is the estimated time to apply it, which limits how many are
+//! sent at once.
 
 use std::time::Duration;
 
@@ -36,33 +41,37 @@ impl Node {
     ///
     /// Returns a [`SubmitError`] if the request was rejected. It then has no effect and never will.
     pub fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        // A new session grows the state. The other reasons for a refusal take precedence, because
+        // freeing space would not help against them.
         if self.disk.usage.is_full && matches!(request, Request::OpenSession { .. }) {
             self.check_running()?;
             self.check_no_conflict()?;
             return Err(SubmitError::DiskFull);
         }
-        self.admit(request)
+        self.accept_request(request)
     }
 
     /// Like [`submit`](Self::submit), but opens a session even if the disk is full.
-    pub(super) fn admit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+    pub(super) fn accept_request(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.check_running()?;
+        // If a peer has another history under the cluster's name, serving clients would cause split
+        // brain. An operator's requests still pass.
         if request.is_client_work() {
             self.check_no_conflict()?;
         }
         // The ticket is used up only if the request is accepted.
         let ticket = self.pending.next_ticket();
-        if self.is_early(&request) {
-            self.hold_early(ticket, request)?;
+        if self.is_early_request(&request) {
+            self.hold_early_request(ticket, request)?;
         } else {
-            self.submit_as(ticket, request)?;
+            self.submit_with_ticket(ticket, request)?;
         }
         self.drain.is_due = true;
         Ok(self.pending.take_ticket())
     }
 
     /// Validates a request, and queues its command under `ticket`.
-    pub(super) fn submit_as(
+    pub(super) fn submit_with_ticket(
         &mut self,
         ticket: Ticket,
         request: Request,
@@ -78,22 +87,28 @@ impl Node {
             Request::SessionTxn { seq, txn } => {
                 let txn = self.prepare_txn(txn, Some(seq.session))?;
                 let work = self.work_of(&txn);
-                self.submit_seq(ticket, seq, true, work, |numbered| Command::SessionTxn {
-                    session: numbered.session,
-                    epoch: numbered.epoch,
-                    seq: numbered.seq,
-                    acked: numbered.acked,
-                    txn,
+                let has_session_limits = true;
+                self.submit_seq(ticket, seq, has_session_limits, work, |numbering| {
+                    Command::SessionTxn {
+                        session: numbering.session,
+                        epoch: numbering.epoch,
+                        seq: numbering.seq,
+                        acked: numbering.acked,
+                        txn,
+                    }
                 })?;
             }
             Request::CloseSession { seq } => {
                 let work = self.namespace.work_of_closing(seq.session);
-                self.submit_seq(ticket, seq, false, work, |numbered| Command::CloseSession {
-                    session: numbered.session,
-                    epoch: numbered.epoch,
-                    seq: numbered.seq,
+                let has_session_limits = false;
+                self.submit_seq(ticket, seq, has_session_limits, work, |numbering| {
+                    Command::CloseSession {
+                        session: numbering.session,
+                        epoch: numbering.epoch,
+                        seq: numbering.seq,
+                    }
                 })?;
-                self.pending.closes_at(seq.session, seq.seq);
+                self.pending.note_close(seq.session, seq.seq);
             }
             Request::Txn { identities, txn } => {
                 let txn = self.prepare_txn(txn, None)?;
@@ -104,6 +119,8 @@ impl Node {
             }
             Request::OpenSession { secret, ttl, identities } => {
                 let origin = self.origin_id(ticket);
+                // Only the hash enters the log, so that a copy of the log does not reveal the
+                // secret.
                 let secret = secret.hash();
                 let ttl_us = as_micros(ttl);
                 let command = Command::OpenSession { origin, secret, ttl_us, identities };
@@ -128,6 +145,8 @@ impl Node {
                 self.submit_change(ticket, MembershipChange::AddLearner(id), false);
             }
             Request::Promote(id) => {
+                // A `Member` chooses the voters itself, and would undo a change that a client
+                // requests.
                 self.check_role_change(id)?;
                 self.submit_change(ticket, MembershipChange::Promote(id), false);
             }
@@ -138,7 +157,8 @@ impl Node {
             }
             Request::Remove(id) => self.submit_change(ticket, MembershipChange::Remove(id), false),
             Request::ForceRemove(id) => {
-                self.submit_change(ticket, MembershipChange::Remove(id), true);
+                let is_forced = true;
+                self.submit_change(ticket, MembershipChange::Remove(id), is_forced);
             }
             Request::SetLimits(limits) => self.submit_limits(ticket, limits)?,
             Request::FinishUpgrade => self.submit_finish_upgrade(ticket)?,
@@ -146,7 +166,8 @@ impl Node {
         Ok(())
     }
 
-    /// Adapts a transaction of the session `writer` to the rules in force, and checks it.
+    /// Adapts a transaction of the session `writer`, so that its deletions spare the reserved
+    /// subtree and it follows the rules in force, and checks it.
     fn prepare_txn(&self, txn: Txn, writer: Option<SessionId>) -> Result<Txn, SubmitError> {
         let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
         self.check_txn(&txn, writer)?;
@@ -158,20 +179,21 @@ impl Node {
     /// commands. The original may have been answered by another member. Returns whether the command
     /// was a duplicate.
     fn answer_duplicate(&mut self, ticket: Ticket, request: &Request) -> Result<bool, SubmitError> {
-        let (place, txn) = match request {
+        let (numbering, txn) = match request {
             Request::SessionTxn { seq, txn } => (seq, Some(txn)),
             Request::CloseSession { seq } => (seq, None),
             _ => return Ok(false),
         };
-        let &Seq { session, epoch, seq, .. } = place;
+        let &Seq { session, epoch, seq, .. } = numbering;
         let Some(queue) = self.pending.session(session) else { return Ok(false) };
         let position = queue.position();
         if queue.epoch != epoch || seq > position.answered {
             return Ok(false);
         }
 
-        // The reply to another command would acknowledge this one, which is never applied.
         let cached = self.namespace.cached_reply(session, seq);
+        // The client may have reused the number for another command. The cached reply would then
+        // acknowledge a command that is never applied.
         let is_other_command = match txn {
             Some(txn) => {
                 let as_logged = txn.clone().sparing_reserved();
@@ -185,6 +207,7 @@ impl Node {
             return Err(SubmitError::OutOfSequence { expected, actual: seq });
         }
 
+        // A reply leaves the cache only once the client has acknowledged it.
         let (zxid, result) = match cached {
             Some(reply) => (reply.zxid, reply.result),
             None => (self.namespace.zxid(), Err(OpError::AlreadyAcknowledged { seq })),
@@ -235,7 +258,7 @@ impl Node {
             queue.check_rate(session, &self.config, self.clock.tick)?;
         }
 
-        let command = encode(&command(&seq), &mut self.drain.block);
+        let command = encode(&command(&seq), &mut self.drain.command_block);
         self.check_length(&command)?;
         self.pending.check_room(Flow::Session(session), command.len(), &self.config.limits)?;
         if has_session_limits {
@@ -254,7 +277,7 @@ impl Node {
         work: Duration,
         command: &Command,
     ) -> Result<(), SubmitError> {
-        let command = encode(command, &mut self.drain.block);
+        let command = encode(command, &mut self.drain.command_block);
         self.check_length(&command)?;
         self.pending.check_room(flow, command.len(), &self.config.limits)?;
         self.pending.push_plain(ticket, flow, self.clock.now.mono, command, work);
@@ -280,9 +303,9 @@ impl Node {
     ) -> Result<(), SubmitError> {
         self.check_txn_locally(txn, writer)?;
         if let Some(path) = txn.foreign_creation(writer) {
-            // The transaction creates a znode among the records of another session. Earlier
-            // releases allow this. Unless an ACL protects the records, any client can delete them,
-            // so a refusal would protect nothing.
+            // The transaction creates a znode among the records that the reserved subtree has for
+            // another session. Earlier releases allow this. Unless an ACL protects the records, any
+            // client can delete them, so a refusal would protect nothing.
             if self.namespace.protects_session_records() {
                 return Err(SubmitError::Reserved { path: path.to_owned() });
             }
@@ -290,7 +313,8 @@ impl Node {
         if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
             return Err(SubmitError::Limit { limit, value, max });
         }
-        // Check before encoding, because one long path may be repeated many times.
+        // Every member must be able to decode the command. The size is checked before encoding,
+        // because one long path may be repeated many times.
         refuse_above(COMMAND_NAMES_MAX, txn.bytes())
     }
 
@@ -377,6 +401,8 @@ fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
 
 /// Encodes a command into `block`. Every member must be able to decode the result.
 fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
+    // Commands are split off the front of the block. The next one would probably not fit into so
+    // small a rest.
     if block.capacity() < BLOCK_BYTES / 8 {
         *block = BytesMut::with_capacity(BLOCK_BYTES);
     }

@@ -1,10 +1,13 @@
 //! Watches: cursors over the history of changes (docs/design/watches.md).
 //!
 //! Credit is the number of events that a watch may still deliver. An up-to-date watch is notified
-//! of each transaction as it is applied, by [`Watches::fire`]. A watch without credit *lags*: it
+//! of each transaction as it is applied, by [`Watches::notify`]. A watch without credit *lags*: it
 //! stays at its position, and [`Watches::catch_up`] advances it through the bounded history when it
 //! gets more. If the history no longer reaches back that far, the watch ends with `Compacted`, so
 //! events are never skipped silently.
+//!
+//! A lagging watch that has credit is *runnable*. A *progress notification* tells a client the zxid
+//! up to which its watch has missed nothing, and costs one credit.
 
 mod runnable;
 mod sharing;
@@ -51,7 +54,9 @@ pub(crate) struct Watches {
     /// A reusable buffer for the filters that a transaction matches, each with the index of the
     /// matching change. A filter is represented by the lowest id among its watches.
     matches: Vec<(WatchId, usize)>,
+    /// The long lists of events that several watches have in common.
     pub(in crate::node) sharing: Sharing,
+    /// The current tick.
     tick: u64,
 }
 
@@ -61,12 +66,13 @@ struct Cursor {
     watch: Watch,
     /// The identities for ACL checks. A session's identities do not change during an attachment,
     /// and the watch ends with the attachment.
-    who: Identities,
+    identities: Identities,
     /// Every event up to this zxid has been delivered or does not match.
-    last: Zxid,
+    position: Zxid,
     /// Whether the watch must catch up from the history before it gets the events of new
     /// transactions.
     lags: bool,
+    /// The client whose share of the budget the watch uses to catch up.
     flow: Flow,
     /// Whether this is a one-shot watch that has fired.
     fired: bool,
@@ -74,19 +80,19 @@ struct Cursor {
     progress_requested: bool,
     /// The zxid of the last event or progress notification.
     notified: Zxid,
-    /// The tick of the last event or progress notification.
+    /// The tick at which the interval for progress notifications has last restarted.
     notified_tick: u64,
     /// The tick under which the watch is stored in `by_progress`.
     progress_due: Option<u64>,
 }
 
 impl Watches {
-    /// Adds a watch for the changes after `from`.
+    /// Adds a watch for the changes after `from`. `identities` are those of its caller.
     pub(crate) fn insert(
         &mut self,
         id: WatchId,
         watch: Watch,
-        who: Identities,
+        identities: Identities,
         from: Zxid,
         flow: Flow,
         namespace: &Namespace,
@@ -108,8 +114,8 @@ impl Watches {
 
         let cursor = Cursor {
             watch,
-            who,
-            last: from,
+            identities,
+            position: from,
             lags,
             flow,
             fired: false,
@@ -155,7 +161,7 @@ impl Watches {
         if cursor.watch.credit == 0 && !cursor.lags {
             // The notification needs credit. Marking the watch as lagging lets new credit make it
             // runnable, so that it then catches up and reports its progress.
-            cursor.last = cursor.last.max(zxid);
+            cursor.position = cursor.position.max(zxid);
             cursor.lags = true;
         }
         cursor.send_progress(id, zxid, self.tick, out);
@@ -186,7 +192,7 @@ impl Watches {
 
     /// Delivers one transaction to the matching watches, subject to ACLs. All `changes` must have
     /// the same zxid.
-    pub(crate) fn fire(
+    pub(crate) fn notify(
         &mut self,
         changes: &[Change],
         namespace: &Namespace,
@@ -203,6 +209,7 @@ impl Watches {
         for (at, change) in changes.iter().enumerate() {
             let Some(kind) = change.kind else { continue };
             self.each_match(kind, &change.path, |ids| {
+                // All watches in `ids` have the same filter, so one id stands for them.
                 if let Some(&first) = ids.first() {
                     matches.push((first, at));
                 }
@@ -211,10 +218,10 @@ impl Watches {
 
         // Sorting groups the changes by filter, and keeps those of each filter in their order.
         matches.sort_unstable();
-        let txn = Transaction { zxid, lists: TxnAcls::new(changes), namespace };
+        let txn = Transaction { zxid, acls: TxnAcls::new(changes), namespace };
         for matched in matches.chunk_by(|one, next| one.0 == next.0) {
             let selected = matched.iter().map(|&(_, at)| &changes[at]);
-            self.fire_filter(matched[0].0, &txn, &selected, out);
+            self.notify_filter(matched[0].0, &txn, &selected, out);
         }
 
         matches.clear();
@@ -222,7 +229,7 @@ impl Watches {
     }
 
     /// Delivers `changes` to all watches that have the filter of the watch `first`.
-    fn fire_filter<'a>(
+    fn notify_filter<'a>(
         &mut self,
         first: WatchId,
         txn: &Transaction<'_>,
@@ -272,6 +279,7 @@ impl Watches {
         while budget.allows(Stage::Events, began.elapsed()) {
             let Some(id) = self.runnable.pop() else { break };
             if self.advance(id, namespace, budget, began, out) {
+                // A watch that has run out of credit must not hold up reads and applying either.
                 self.resuming.remove(&id);
             } else {
                 self.runnable.insert(id, self.cursors[&id].flow);
@@ -292,14 +300,15 @@ impl Watches {
         out: &mut Vec<Output>,
     ) -> bool {
         let Some(cursor) = self.cursors.get_mut(&id) else { return true };
-        let Some(history) = namespace.changes_after(cursor.last) else {
+        // The history no longer has the changes that follow the watch's position.
+        let Some(history) = namespace.changes_after(cursor.position) else {
             self.remove(id);
             let cause = WatchEnd::Compacted { resume_at: namespace.watch_floor() };
             out.push(Output::WatchEnded { watch: id, cause });
             return true;
         };
 
-        if !has_no_events(&cursor.watch.filter, cursor.last, namespace) {
+        if !has_no_events(&cursor.watch.filter, cursor.position, namespace) {
             let mut history = history.peekable();
             while let Some(zxid) = history.peek().map(|change| change.zxid) {
                 if cursor.watch.credit == 0 {
@@ -308,10 +317,12 @@ impl Watches {
                 if !budget.allows(Stage::Events, began.elapsed()) {
                     return false;
                 }
+                // A transaction is delivered whole, even if it has more events than the watch has
+                // credit.
                 let changes = iter::from_fn(|| history.next_if(|change| change.zxid == zxid));
                 let events =
                     cursor.past_events(zxid, changes.collect(), namespace, &mut self.sharing);
-                cursor.last = zxid;
+                cursor.position = zxid;
                 cursor.deliver(id, zxid, events, self.tick, &mut self.sharing, out);
                 if cursor.fired {
                     self.end_fired(id, out);
@@ -320,7 +331,7 @@ impl Watches {
             }
         }
 
-        cursor.last = cursor.last.max(namespace.zxid());
+        cursor.position = cursor.position.max(namespace.zxid());
         // A watch that owes a progress notification keeps lagging, so that new credit runs it.
         cursor.lags = cursor.progress_requested && cursor.watch.credit == 0;
         cursor.send_progress(id, namespace.zxid(), self.tick, out);
@@ -346,6 +357,8 @@ impl Watches {
                 _ => None,
             };
             if let Some(path) = created.as_ref().or(changed_path(op)) {
+                // A creation matches the filters on the znode, its parent and its ancestors, so it
+                // serves as the estimate for every kind of change.
                 self.each_match(EventKind::Created, path, |ids| events += ids.len());
             }
         }
@@ -364,7 +377,7 @@ impl Watches {
             // An up-to-date watch has seen everything up to `zxid`, although its position moves
             // only when it gets an event.
             if !cursor.lags && !Mutant::EventTwice.active() {
-                cursor.last = cursor.last.max(zxid);
+                cursor.position = cursor.position.max(zxid);
             }
             let was_current = !mem::replace(&mut cursor.lags, true);
             if cursor.watch.credit > 0 {
@@ -483,15 +496,15 @@ impl Cursor {
         if Mutant::EventsLate.active() {
             self.lags = true;
         }
-        if self.lags || self.last >= txn.zxid {
+        if self.lags || self.position >= txn.zxid {
             return;
         }
-        let events = sharing.events(txn, changes.clone(), &self.watch, &self.who);
+        let events = sharing.events(txn, changes.clone(), &self.watch, &self.identities);
         if self.watch.credit > 0 {
             self.deliver(id, txn.zxid, events, tick, sharing, out);
         } else if !events.is_empty() {
             // An up-to-date watch has already processed everything before this transaction.
-            self.last = self.last.max(txn.zxid.before());
+            self.position = self.position.max(txn.zxid.before());
             self.lags = true;
         }
     }
@@ -506,9 +519,9 @@ impl Cursor {
         sharing: &mut Sharing,
     ) -> EventList {
         cost::count(Unit::Visit, changes.len());
-        let txn = Transaction { zxid, lists: TxnAcls::new(changes.iter().copied()), namespace };
+        let txn = Transaction { zxid, acls: TxnAcls::new(changes.iter().copied()), namespace };
         changes.retain(|change| self.watch.sees(change));
-        sharing.events(&txn, changes.into_iter(), &self.watch, &self.who)
+        sharing.events(&txn, changes.into_iter(), &self.watch, &self.identities)
     }
 
     /// Sends a periodic progress notification, if the watch has been idle for its interval and the
@@ -520,6 +533,7 @@ impl Cursor {
                 self.progress_requested = true;
                 self.send_progress(id, zxid, tick, out);
             }
+            // The interval restarts even if there was nothing to report.
             self.notified_tick = tick;
         }
         let due = self.notified_tick + interval;
@@ -540,7 +554,7 @@ impl Cursor {
         if events.is_empty() {
             return;
         }
-        self.last = if Mutant::EventTwice.active() { zxid.before() } else { zxid };
+        self.position = if Mutant::EventTwice.active() { zxid.before() } else { zxid };
         self.notified = zxid;
         self.notified_tick = tick;
         self.fired = self.watch.once;
@@ -559,7 +573,7 @@ impl Cursor {
             return;
         }
         self.progress_requested = false;
-        self.last = self.last.max(zxid);
+        self.position = self.position.max(zxid);
         self.notified = zxid;
         self.notified_tick = tick;
         self.watch.credit -= 1;

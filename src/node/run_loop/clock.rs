@@ -1,5 +1,9 @@
 //! The node's clock, which only the driver advances, and the time that counts against leases
 //! (docs/design/sessions.md, "Slow loops").
+//!
+//! A *bare* node runs on the application's own loop, which may call `tick` too often or with a
+//! wrong time. A *hosted* node runs in a `Host`, which schedules the ticks itself, and also reports
+//! when its input has arrived.
 
 use std::time::Duration;
 
@@ -18,10 +22,11 @@ pub(in crate::node) struct Clock {
     pub(in crate::node) now: Now,
     /// The number of ticks so far. Timeouts are measured in ticks.
     pub(in crate::node) tick: u64,
-    /// The last log index at the latest tick.
+    /// The last log index at the latest tick. A new entry since then keeps the node from sleeping
+    /// through the next tick.
     pub(in crate::node) last_index: u64,
     /// The time up to which elapsed time has been counted against leases. A host keeps it within
-    /// one tick of the arrival of any input.
+    /// one tick of the arrival of any input, so it can be later than `now`.
     pub(in crate::node) counted_until: Duration,
 }
 
@@ -30,11 +35,11 @@ pub(in crate::node) struct Clock {
 pub(in crate::node) struct TickSchedule {
     /// The time of the last call of `tick`.
     last_call: Option<Duration>,
-    /// Whether two calls have had different times.
+    /// Whether any two calls have had different times. Until then, every call counts as a tick.
     has_moved: bool,
-    /// The number of calls in a row that have repeated the time of the one before.
+    /// The number of calls in a row that have had the same time as the previous one.
     repeats: u64,
-    /// The time from which the next tick counts.
+    /// The earliest time at which a call counts as the next tick.
     earliest: Duration,
 }
 
@@ -75,10 +80,11 @@ impl Clock {
     /// Returns the number of ticks that were due between the last one and the one at `now`.
     pub(in crate::node) fn missed_ticks(&self, now: Now, tick_interval: Duration) -> u64 {
         let passed = now.mono.saturating_sub(self.now.mono);
+        // The tick at `now` is one of those that were due, and is not missed.
         (as_micros(passed) / as_micros(tick_interval)).saturating_sub(1)
     }
 
-    /// Advances by one tick.
+    /// Advances by one tick. The monotonic time stands still if the caller's clock has gone back.
     pub(in crate::node) fn advance(&mut self, now: Now) {
         self.now = Now { mono: now.mono.max(self.now.mono), wall_ms: now.wall_ms };
         self.tick += 1;
@@ -86,11 +92,11 @@ impl Clock {
 }
 
 impl Config {
-    /// Returns the longest gap between two ticks that is attributed to a slow loop. A longer gap
-    /// is treated as a pause of the process, of which only this much counts against leases.
+    /// Returns the longest gap between two ticks that is attributed to a slow loop. A longer gap is
+    /// treated as a pause of the process, of which only this much counts against leases.
     ///
-    /// The limit equals the longest election timeout, so a leader that exceeds it may have been
-    /// replaced.
+    /// Election timeouts are randomized up to twice the configured one. A leader that exceeds this
+    /// limit may therefore have been replaced.
     pub(crate) fn turn_time_max(&self) -> Duration {
         self.election_timeout().saturating_mul(2)
     }
@@ -101,6 +107,7 @@ impl Node {
     /// it drains that input, so that no lease begins earlier than its request.
     #[cfg(feature = "driver")]
     pub(crate) fn input_arrived_by(&mut self, time: Duration) {
+        // Every deadline has a margin of one tick, so a smaller lag is harmless.
         if time > self.clock.counted_until.saturating_add(self.config.tick_interval) {
             self.count_time(time);
         }
@@ -113,8 +120,9 @@ impl Node {
     }
 
     /// Handles a call of `tick` that is too early to count as one.
-    pub(in crate::node) fn tick_early(&mut self, now: Duration) {
-        // The gap between two ticks may exceed the interval, which is all that a tick counts.
+    pub(in crate::node) fn handle_early_tick(&mut self, now: Duration) {
+        // A tick counts at most one interval against leases, but the gap between two ticks that
+        // count may be longer. The early calls count the rest.
         self.count_time(now);
         if self.tick_schedule.repeats >= REPEATS_MAX {
             self.report_mistake(Mistake::FrozenClock);
@@ -128,9 +136,9 @@ impl Node {
 
         // The caller of a bare node does not report when its input has arrived. A renewal may have
         // arrived at the very end of a long gap, so counting all of the gap would end it early.
-        let counts_all = self.is_hosted && !Mutant::CountsOneTick.active();
+        let knows_arrival = self.is_hosted && !Mutant::CountsOneTick.active();
         let counted_max =
-            if counts_all { self.config.turn_time_max() } else { self.config.tick_interval };
+            if knows_arrival { self.config.turn_time_max() } else { self.config.tick_interval };
         let counted = passed.min(counted_max);
         if let Some(leadership) = &mut self.leadership {
             leadership.elapse(as_micros(counted), &self.config);

@@ -4,6 +4,11 @@
 //! token. The node is blocked, and accepts no input, in three cases: a barrier is in flight (a
 //! write such as a vote, on which any later step could depend), too many writes are in flight, or a
 //! write takes too long (docs/design/run-loop.md, "Writes behind the loop").
+//!
+//! A write is *collected* during a drain, *held* until the outputs before it have been returned,
+//! and then *issued* to the caller. A snapshot is *staged* while it is being written and is not yet
+//! the current one. In this file, a *commit* is a write of entries to the disk, and not Raft's
+//! commit.
 
 use std::{
     collections::VecDeque,
@@ -36,7 +41,7 @@ pub(in crate::node) struct Disk {
     pub(in crate::node) usage: DiskUse,
     /// The earliest tick at which to stage a snapshot, after the last one ran out of space.
     pub(in crate::node) next_staging_tick: u64,
-    /// The member and boot whose tokens are valid.
+    /// The member and the boot (one opening of its store) whose tokens are valid.
     owner: (NodeId, Boot),
     election_ticks: u64,
     /// The ticks that the last commits to the disk (writes of entries) took, newest first.
@@ -52,8 +57,9 @@ pub(in crate::node) struct Disk {
     token_dropped: Arc<AtomicBool>,
     /// While the node is blocked, the times at which this was first and last observed.
     blocked: Option<(Duration, Duration)>,
-    /// Whether the node stays blocked even if its hung write completes. The driver sets this when
-    /// the member has been allowed to stop.
+    /// Whether the node stays blocked even if its stalled write completes. The driver sets this
+    /// when the member has been allowed to stop because of its disk, so that no other voter counts
+    /// on it again.
     pub(in crate::node) is_withdrawn: bool,
 }
 
@@ -62,7 +68,7 @@ pub(in crate::node) struct Disk {
 struct InFlightWrite {
     number: u64,
     /// The tick at which it was issued, or at which the write before it completed.
-    tick: u64,
+    started_tick: u64,
     /// Whether it was issued behind another write, and so may share its fsync.
     was_queued: bool,
     /// The size of its entries.
@@ -79,9 +85,9 @@ pub(in crate::node) struct Effects {
     pub(in crate::node) own_snapshot: bool,
     /// Raft must be notified once the write is durable.
     pub(in crate::node) raft: bool,
-    /// The write replaces the member's local record.
+    /// The write replaces the member's local record, which has its identity and those of its peers.
     pub(in crate::node) local_record: bool,
-    /// The write completes the incoming snapshot.
+    /// The write completes the staging of a snapshot that is being received.
     pub(in crate::node) staged: bool,
     /// The leader's snapshot that the write installs. The node then switches to its state.
     pub(in crate::node) install: Option<SnapshotMeta>,
@@ -128,7 +134,8 @@ impl Disk {
         let number = self.last_write_number;
         let bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
         let was_queued = !self.in_flight.is_empty();
-        self.in_flight.push_back(InFlightWrite { number, tick, was_queued, bytes, effects });
+        let issued = InFlightWrite { number, started_tick: tick, was_queued, bytes, effects };
+        self.in_flight.push_back(issued);
         let (node, boot) = self.owner;
         Some((write, Token::new(node, boot, number, self.token_dropped.clone())))
     }
@@ -136,6 +143,7 @@ impl Disk {
     /// Consumes a token, and returns the effects of its write. Fails unless that is the oldest
     /// write in flight.
     pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
+        // The token of another node is dropped unspent, which stops that node.
         if (token.node, token.boot) != self.owner {
             self.blocked = None;
             return Err(Misuse::ForeignToken);
@@ -149,6 +157,7 @@ impl Disk {
 
         token.spend();
         self.blocked = None;
+        // The write was forgotten after a failure, so its token no longer matters.
         if oldest != Some(number) {
             return Err(Misuse::ForeignToken);
         }
@@ -161,7 +170,7 @@ impl Disk {
         let is_timed = self.in_flight.back().is_some_and(|last| !last.effects.barrier);
         let done = self.in_flight.pop_front().expect("the token belongs to a write in flight");
         if done.bytes > 0 && is_timed {
-            let ticks = tick - done.tick;
+            let ticks = tick - done.started_tick;
             // A queued write that took no time has probably shared the fsync of its predecessor.
             if ticks > 0 || !done.was_queued {
                 self.commit_ticks.push_front(ticks);
@@ -171,7 +180,7 @@ impl Disk {
 
         if let Some(next) = self.in_flight.front_mut() {
             // Time in the queue does not show that the disk has stalled.
-            next.tick = tick;
+            next.started_tick = tick;
         }
         done.effects
     }
@@ -210,10 +219,10 @@ impl Disk {
     pub(in crate::node) fn is_blocked(&self, tick: u64) -> bool {
         let barrier = self.in_flight.back().is_some_and(|write| write.effects.barrier);
         let is_backed_up = self.in_flight.len() >= WRITES_IN_FLIGHT_MAX;
-        barrier || is_backed_up || self.is_stalled(tick) || self.is_withdrawn
+        barrier || is_backed_up || self.is_write_stalled(tick) || self.is_withdrawn
     }
 
-    fn is_stalled(&self, tick: u64) -> bool {
+    fn is_write_stalled(&self, tick: u64) -> bool {
         // The first comparison is the cheaper one, and this runs for every input.
         let waited = self.waited(tick);
         waited >= self.election_ticks && waited >= self.stall_ticks()
@@ -231,7 +240,8 @@ impl Disk {
         commits.sort_unstable();
         let median = commits.get(commits.len().saturating_sub(1) / 2).copied().unwrap_or(0);
         let is_too_slow = commits.first().is_some_and(|fastest| *fastest >= self.election_ticks);
-        // One tick is subtracted, because even the shortest commit may span a tick.
+        // This is the time for each further fsync. One tick is subtracted, because even the
+        // shortest commit may span a tick.
         let allowance =
             if is_too_slow { 0 } else { median.min(self.election_ticks).saturating_sub(1) };
         self.election_ticks + SYNCS_PER_WRITE_MAX * allowance
@@ -242,16 +252,17 @@ impl Disk {
         self.usage.log_room_bytes == Some(0)
     }
 
-    /// Returns `true` if the leader may propose. Otherwise commands are batched into a larger
-    /// entry.
+    /// Returns `true` if few enough writes are in flight for the leader to propose. Otherwise
+    /// commands are batched into a larger entry.
     pub(in crate::node) fn has_room(&self) -> bool {
-        self.in_flight.len() < PROPOSALS_AHEAD
+        self.in_flight.len() < PROPOSAL_WRITES_MAX
     }
 
     /// Returns the number of entry bytes that the log can accept. On a full disk, the remaining
     /// space is reserved for terms and votes, because a write that does not fit would block the
     /// node.
     pub(in crate::node) fn room_for_entries(&self) -> usize {
+        // The driver reports the room only while the disk is full.
         let Some(room) = self.usage.log_room_bytes else {
             return usize::MAX;
         };
@@ -296,7 +307,7 @@ impl Disk {
 
     /// Returns the number of ticks for which the disk has been working on the oldest write.
     pub(in crate::node) fn waited(&self, tick: u64) -> u64 {
-        self.in_flight.front().map_or(0, |write| tick - write.tick)
+        self.in_flight.front().map_or(0, |write| tick - write.started_tick)
     }
 
     #[cfg(any(test, feature = "sim"))]
@@ -323,8 +334,9 @@ const WRITES_IN_FLIGHT_MAX: usize = 2_048;
 const COMMITS_KEPT: usize = 8;
 /// The fsyncs of a write that installs a snapshot and starts a segment.
 const SYNCS_PER_WRITE_MAX: u64 = 8;
-/// The number of writes in flight at which a leader stops proposing.
-const PROPOSALS_AHEAD: usize = 2;
+/// The number of writes in flight at which a leader stops proposing: one on which the disk works,
+/// and one that is ready to follow it.
+const PROPOSAL_WRITES_MAX: usize = 2;
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,14 @@
 //! Inputs mostly just record work. [`Node::ready`] does that work, and returns the messages, the
 //! write and the outputs that result. [`Node::confirm`] then releases whatever depended on the
 //! write being durable. This file also has the ways in which a node stops.
+//!
+//! A *drain* is the series of calls of [`Node::ready`] until it returns `None`. A *barrier* is a
+//! write, such as a vote, that blocks the node until it is durable. A write is *held* if the batch
+//! has outputs, and is returned by the next call. A batch goes *ahead* if its messages and its
+//! write are passed to the caller before the committed entries are applied.
+//!
+//! A *quarantined* member has a state that differs from that of most voters, and neither votes nor
+//! serves until that state is replaced.
 
 use std::mem;
 
@@ -31,9 +39,10 @@ pub(in crate::node) struct Drain {
     pub(in crate::node) messages: Vec<Message>,
     /// In apply order. The events of a transaction precede its response.
     pub(in crate::node) outputs: Vec<Output>,
+    /// Obsolete state, which the caller drops on another thread.
     pub(in crate::node) garbage: Garbage,
-    /// A buffer for encoding commands.
-    pub(in crate::node) block: BytesMut,
+    /// The allocation that the next encoded commands share.
+    pub(in crate::node) command_block: BytesMut,
     /// The work that this drain has done.
     pub(in crate::node) budget: Budget,
     /// Whether there has been input since the last drain. If so, the next tick requires a drain.
@@ -69,6 +78,7 @@ impl Node {
         self.process_requests();
         let writes_in_flight = self.disk.writes_in_flight();
         let raft = self.drain_consensus(ahead);
+        // Only a batch that has gone ahead can have issued a write so far.
         let went_ahead = self.disk.writes_in_flight() > writes_in_flight;
         self.serve_applied_state();
         self.collect_write(raft);
@@ -83,11 +93,13 @@ impl Node {
 
         let is_empty =
             messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
-        // In these cases the next call may have work even though this batch is empty.
+        // The next call may have work although this batch is empty: Raft may have another batch
+        // after one that went ahead, and applying may have unblocked requests that
+        // `process_requests` has already passed over.
         let is_drained = is_empty
             && !went_ahead
             && !self.may_answer_from_snapshot()
-            && !self.may_release_early();
+            && !self.may_submit_early_request();
         if is_drained {
             self.drain.is_due = false;
             self.drain.budget = Budget::default();
@@ -98,19 +110,21 @@ impl Node {
 
     /// Moves the pending requests on: proposes them on the leader, and forwards them elsewhere.
     fn process_requests(&mut self) {
-        self.release_early();
+        // This also runs in a quarantine, so that the waiting requests time out.
+        self.submit_early_requests();
         if self.is_stopped_or_quarantined() {
             return;
         }
         self.answer_from_snapshot();
         self.break_tie();
-        self.follow_leader();
+        self.handle_leader_change();
         self.propose_comparison();
-        // The confirmation goes first, because no loss can be survived until it is applied.
+        // Of two voters, one can go on alone only after this confirmation of the tie-break has been
+        // applied, so it precedes all other proposals.
         self.confirm_offer();
         self.send_pending_change();
         self.lead();
-        self.follow();
+        self.forward_to_leader();
     }
 
     /// Serves watches, reads and the local snapshot from the state that has been applied.
@@ -121,6 +135,7 @@ impl Node {
         if self.watches.is_resuming() && !self.is_stopped_or_quarantined() {
             self.catch_up_watches();
         }
+        // If the budget did not suffice for those events, the reads wait for a later drain.
         if !self.watches.is_resuming() {
             self.answer_reads();
         }
@@ -183,10 +198,10 @@ impl Node {
     pub fn confirm(&mut self, token: Token) -> Result<(), Misuse> {
         let effects = self.disk.redeem(token, self.clock.tick)?;
         if effects.raft && self.ended.is_none() {
-            let acknowledged = self.consensus.persisted();
+            let released = self.consensus.persisted();
             // A quarantined member must neither vote nor acknowledge entries.
             if !self.is_quarantined() {
-                for (to, message) in acknowledged {
+                for (to, message) in released {
                     self.send(to, Body::Raft(message));
                 }
             }
@@ -213,7 +228,8 @@ impl Node {
         if is_writing { self.disk.blocked_for() } else { std::time::Duration::ZERO }
     }
 
-    /// Sets whether the node stays blocked, whatever its disk does.
+    /// Sets whether the node stays blocked, whatever its disk does. A member that was allowed to
+    /// stop because of a hung disk must not take part again if that disk recovers.
     #[cfg(feature = "driver")]
     pub(crate) fn set_withdrawn(&mut self, is_withdrawn: bool) {
         self.disk.is_withdrawn = is_withdrawn;
@@ -229,6 +245,7 @@ impl Node {
     /// The node stops: it no longer votes or acknowledges entries, and every pending request fails
     /// with `Unknown`. The tokens of later writes become invalid.
     pub fn failed(&mut self, token: Token, why: impl Into<DiskError>) {
+        // The token of another node, or of a forgotten write, says nothing new about this disk.
         if self.disk.redeem(token, self.clock.tick).is_ok() {
             self.disk.forget_writes();
             self.end_with_disk(why.into());
@@ -273,8 +290,9 @@ impl Node {
             return;
         }
 
-        // With an anchor, every orderly stop ends in a removal or a succession, so these are not
-        // logged as errors. If they have another cause, the instance reports it.
+        // With an anchor, every orderly stop ends with the member's removal or the replacement of
+        // its cluster (`Succeeded`), so these are not logged as errors. If they have another cause,
+        // the `Member` reports it. Neither is a stop after which the host rejoins by itself.
         let is_routine = self.namespace.ancestry().is_anchored
             && matches!(ended, Ended::Removed { .. } | Ended::Succeeded);
         if !is_routine && !self.rejoins_after(&ended) {
@@ -285,12 +303,13 @@ impl Node {
             self.drain.messages.clear();
         }
 
+        // A member that removes itself may learn only by this stop that its request has succeeded.
         self.change_ended(&ended);
         self.ended = Some(ended);
         self.leadership = None;
 
         let zxid = self.namespace.zxid();
-        self.end_early();
+        self.fail_early_requests();
         self.pending.fail_all(zxid, &mut self.drain.outputs);
         for waiting in self.reads.drain_all() {
             let result = Err(RequestError::Unknown(Unknown::NodeEnded));
@@ -335,6 +354,7 @@ impl Node {
     /// Processes one Raft batch: queues its messages, applies its committed entries, and returns
     /// the state to persist.
     fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
+        // A founder must not vote or acknowledge entries before its bootstrap is complete.
         if self.is_stopped_or_quarantined() || !self.admission.takes_part() {
             return None;
         }
@@ -354,11 +374,12 @@ impl Node {
             self.offer_snapshot(to, &meta);
         }
         if let Some(ahead) = ahead {
+            // Without entries to apply, there is no work that the write could overlap with.
             if !batch.committed.is_empty() && self.may_go_ahead() {
-                // A barrier is never issued early. It would block the node while the caller
-                // delivers responses, to which clients may react with new requests at once.
+                // A barrier never goes ahead. It would block the node while the caller delivers
+                // responses, to which clients may react with new requests at once.
                 let write = batch.write.take_if(|write| !write.barrier && write.install.is_none());
-                ahead(self.take_early_batch(write));
+                ahead(self.take_batch_ahead(write));
             }
         }
 
@@ -376,14 +397,15 @@ impl Node {
 
     /// Returns the queued messages and the write of `raft`, for the caller to start on while the
     /// committed entries are applied.
-    fn take_early_batch(&mut self, raft: Option<RaftWrite>) -> Ready {
+    fn take_batch_ahead(&mut self, raft: Option<RaftWrite>) -> Ready {
         self.collect_write(raft);
         let messages = mem::take(&mut self.drain.messages);
         let write = self.disk.issue_held(self.clock.tick);
         Ready { messages, write, ..Ready::default() }
     }
 
-    /// Returns `true` if the next write would contain only Raft state and would not block the node.
+    /// Returns `true` if messages may be sent, the next write would contain only Raft state, and
+    /// few writes are in flight.
     fn may_go_ahead(&self) -> bool {
         self.admission.may_send()
             && !self.admission.has_record()
@@ -394,11 +416,13 @@ impl Node {
     /// Combines the pending snapshot steps, the local record and `raft` into the next write, and
     /// holds it until it is issued.
     fn collect_write(&mut self, raft: Option<RaftWrite>) {
+        // A node that has stopped for another reason still writes, because its last write may
+        // record that reason.
         let has_failed = matches!(self.ended, Some(Ended::TokenDropped | Ended::DiskFailed { .. }));
         if has_failed || self.violation.is_some() {
             return;
         }
-        if let Err(violation) = self.admit_write(raft.as_ref()) {
+        if let Err(violation) = self.check_and_record_write(raft.as_ref()) {
             self.end_with_violation(violation);
             return;
         }
@@ -406,6 +430,8 @@ impl Node {
         let mut write = mem::take(&mut self.disk.next);
         let staged = self.transfers.incoming.is_some()
             && write.snapshot.iter().any(|step| matches!(step, SnapshotWrite::Finish { .. }));
+        // A message can depend on any other write outside the log, so those are barriers. The log
+        // still has the entries that the member's own snapshot covers.
         let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
         let barrier = !(write.is_empty() || own_snapshot) || self.admission.needs_barrier();
         let record = self.admission.take_record();

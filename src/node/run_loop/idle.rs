@@ -1,4 +1,8 @@
 //! Deferral of the ticks of an idle node (docs/design/run-loop.md, "Idle members").
+//!
+//! Waking up costs an idle member more than its work, so its driver sleeps through the ticks at
+//! which nothing is due. A *renewal* is the periodic entry by which the leader advances the
+//! replicated clock, and extends or expires leases.
 
 use crate::{node::Node, time::as_micros};
 
@@ -9,12 +13,13 @@ impl Node {
     /// whose deadline allows for only one tick of clock lag.
     pub(crate) fn idle_ticks(&self) -> u32 {
         let last_index = self.consensus.last_index();
-        let is_idle = last_index == self.clock.last_index
-            && last_index == self.consensus.applied_index()
-            && self.pending.len() + self.reads.len() + self.disk.writes_in_flight() == 0
-            && self.transfers.is_empty()
-            && self.admission.takes_part()
-            && !self.is_stopped_or_quarantined();
+        let has_new_entry = last_index != self.clock.last_index;
+        let has_work = last_index != self.consensus.applied_index()
+            || self.pending.len() + self.reads.len() + self.disk.writes_in_flight() > 0
+            || !self.transfers.is_empty();
+        // A bootstrap and a quarantine have timers of their own, which Raft does not know.
+        let is_running = self.admission.takes_part() && !self.is_stopped_or_quarantined();
+        let is_idle = is_running && !has_new_entry && !has_work;
         if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }
     }
 
@@ -25,9 +30,11 @@ impl Node {
         if !self.namespace.has_deadlines() {
             return u32::MAX;
         }
+        // The leader removes a batch of expired znodes on every tick, until none is left.
         if leadership.reaper.is_active() {
             return 0;
         }
+        // The extra microsecond keeps a tick that falls exactly on the renewal from being deferred.
         let left_us = self.renewal_due_us().saturating_sub(leadership.since_renewal_us + 1);
         u32::try_from(left_us / as_micros(self.config.tick_interval)).unwrap_or(u32::MAX)
     }

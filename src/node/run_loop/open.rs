@@ -4,6 +4,11 @@
 //! store builds the bootstrap snapshot, which is identical on all founders, and persists it with
 //! its first write (docs/design/identity.md, "Founding"). A member that joins starts empty, and
 //! later receives a snapshot from the leader.
+//!
+//! A *founder* is one of the first voters of a new cluster. A *boot* is one opening of a store. The
+//! *local record* is the part of the store that is not replicated: the member's identity, and the
+//! stores of its peers. A log has a *cut tail* if its damaged last record was truncated. The member
+//! is then *recovering*, and does not vote until it has caught up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -151,8 +156,9 @@ impl Node {
 
         let own = Incarnation { store: restored.store, boot: restored.boot };
         let backup = config.backup.take();
+        // A node stores its local record with its first write.
         let was_used = restored.local.is_some();
-        let of_backup = backup.as_ref().map(|backup| backup.crc);
+        let backup_crc = backup.as_ref().map(|backup| backup.crc);
         // A backup is restored only into a new store. Later starts use the store's own snapshot.
         let to_restore = if was_used { None } else { backup.as_ref() };
         let founding = match &config.founders {
@@ -163,9 +169,10 @@ impl Node {
             None => None,
         };
 
-        let bootstrap = founding.as_ref().map_or(0, |founding| founding.crc);
+        // Founders compare this checksum, so that they never start from different states.
+        let bootstrap_crc = founding.as_ref().map_or(0, |founding| founding.crc);
         let founders = config.founders.clone();
-        let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders);
+        let mut identity = Identity::new(config.id, own, bootstrap_crc, backup_crc, founders);
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
         }
@@ -180,9 +187,10 @@ impl Node {
         if restored.tail_cut {
             identity.set_tail_cut();
         }
-        let accepts = config.accept_cut_tail && identity.is_recovering();
-        let raised_hard_state =
-            if accepts { accept_cut_tail(&config, &mut identity, &mut restored) } else { None };
+        let mut raised_hard_state = None;
+        if config.accept_cut_tail && identity.is_recovering() {
+            raised_hard_state = accept_cut_tail(&config, &mut identity, &mut restored);
+        }
 
         // Entries always follow a snapshot, and a founder stores one with its first write.
         let needs_snapshot = !restored.entries.is_empty() || (was_used && founding.is_some());
@@ -195,13 +203,17 @@ impl Node {
             initial_state(&config, &mut restored, founding, &mut identity)?;
         let hard_state = raised_hard_state.or(next_write.hard_state);
         let next_write = Write { hard_state, ..next_write };
+        // The local record may still list members whose removal is part of the snapshot.
         identity.forget(&membership.removed);
 
         let snapshot = match (&restored.snapshot, &config.founders) {
             (Some(snapshot), _) => SnapshotId { index: snapshot.index, term: snapshot.term },
             (None, Some(_)) => FOUNDING,
+            // A member that joins has no snapshot until it receives one from the leader.
             (None, None) => SnapshotId { index: 0, term: 0 },
         };
+        // The recovered entries count towards the next snapshot, or a member that restarts often
+        // would never take one.
         let mut schedule = Schedule::new(snapshot_bytes, 0);
         schedule.growth.add(restored.entries.iter().filter(|entry| entry.index > snapshot.index));
         let log = RestoredLog {
@@ -215,6 +227,7 @@ impl Node {
         };
 
         let state = (namespace, membership, AppliedLog::new(snapshot.index, schedule));
+        // The backlog has the committed entries that were too many to load at once.
         let mut node = match restored.backlog {
             None => {
                 let consensus = open_consensus(&config, own.boot, log)?;
@@ -237,6 +250,8 @@ impl Node {
         };
 
         let consensus = &node.consensus;
+        // Peers compare this state with the one that the member has confirmed to them, to detect a
+        // store that was rolled back.
         node.admission.set_start(consensus.term(), consensus.vote(), consensus.last_index());
         node.log_end = LogEnd::of(consensus);
         node.unapplied.restored_through = consensus.commit();
@@ -318,6 +333,7 @@ fn founding_namespace(config: &Config, backup: Option<&Backup>) -> Result<Namesp
         Some(backup) => read_backup(config, backup)?,
         None => Namespace::new(config.parameters()),
     };
+    // With an anchor, the initial state also records the cluster's place in the anchor's history.
     let Some(start) = &config.anchored else {
         return Ok(namespace);
     };
@@ -351,12 +367,12 @@ fn initial_state(
         return Err(OpenError::OtherParameters(other));
     }
 
-    let is_new = restored.entries.is_empty() && !identity.takes_part();
-    let configured = match founding {
-        Some(founding) if is_new && !founding.is_stored(identity, &namespace, &membership) => {
-            founding
-        }
-        _ => return Ok((namespace, membership, Write::default())),
+    let is_bootstrapping = restored.entries.is_empty() && !identity.takes_part();
+    let changed_founding = founding.filter(|founding| {
+        is_bootstrapping && !founding.is_stored(identity, &namespace, &membership)
+    });
+    let Some(configured) = changed_founding else {
+        return Ok((namespace, membership, Write::default()));
     };
 
     // The bootstrap has not completed, so the current configuration replaces the stored one. The
@@ -375,6 +391,7 @@ fn initial_state(
 fn ignore_unused_bootstrap(restored: &mut Restored) {
     if restored.has_only_bootstrap() {
         restored.snapshot = None;
+        // Without the snapshot, nothing is committed. The term and the vote must stay.
         restored.hard_state =
             restored.hard_state.map(|state| HardState::new(state.term, state.vote, 0));
     }
@@ -420,8 +437,8 @@ impl Founding {
         namespace: &Namespace,
         membership: &Membership,
     ) -> bool {
-        let limits = namespace.parameters().difference(self.namespace.parameters());
-        *membership == self.membership && (limits.is_none() || identity.is_of_backup())
+        let difference = namespace.parameters().difference(self.namespace.parameters());
+        *membership == self.membership && (difference.is_none() || identity.is_of_backup())
     }
 
     /// Encodes `namespace` as the bootstrap snapshot of a cluster whose voters are `founders`.
@@ -433,6 +450,7 @@ impl Founding {
         let SnapshotId { index, term } = FOUNDING;
         let mut local = Local::new(FOUNDING, &source, FOUNDING_CHUNK_BYTES);
         let mut snapshot = Vec::new();
+        // Each call encodes one chunk, and the last one appends `Finish` and returns `true`.
         while !local.write(1, FOUNDING_CHUNK_BYTES, &mut snapshot) {}
         let crc = match snapshot.last() {
             Some(SnapshotWrite::Finish { crc, .. }) => *crc,
@@ -496,7 +514,8 @@ fn options(config: &Config, boot: Boot) -> Options {
 pub(super) const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
 /// The chunk size in which the bootstrap snapshot is written.
 const FOUNDING_CHUNK_BYTES: usize = 1 << 20;
-/// The number of terms that a member skips if it may have lost a vote.
+/// The number of terms that a member skips if it may have lost a vote. The term of that vote is
+/// unknown, so the number is far more than one lost batch is likely to span.
 const TERMS_SKIPPED: u64 = 1_000;
 /// The maximum size of the committed entries that one drain applies.
 const COMMITTED_BYTES_MAX: usize = 4 << 20;

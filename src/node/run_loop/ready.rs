@@ -1,6 +1,11 @@
 //! The types that a node exchanges with its caller: a batch of messages, writes and outputs
 //! ([`Ready`]), the token that confirms a write, and the state that a store returns after a restart
 //! ([`Restored`]).
+//!
+//! A snapshot is *staged* while it is written beside the current one, and is then *installed* in
+//! its place. The *local record* is the part of a store that is not replicated. It says whether the
+//! member is a founder, and has a *pin* for each known member: the store and the boot under which
+//! that member was last seen.
 
 use std::{
     fmt,
@@ -99,7 +104,7 @@ impl Write {
     }
 
     /// Returns `true` if the write has steps of a snapshot that the log already covers, and nothing
-    /// on which a message could depend.
+    /// on which a message could depend. Such a write need not block the node.
     pub(in crate::node) fn only_takes_snapshot(&self) -> bool {
         let has_state = self.local.is_some() || self.hard_state.is_some();
         let resets_or_discards = self.snapshot.iter().any(|step| {
@@ -268,6 +273,7 @@ impl Restored {
     /// has reported [`Waiting::RestoredPeer`](crate::node::Waiting::RestoredPeer).
     pub fn abandon_bootstrap(&mut self) {
         let Some(mut record) = self.record() else { return };
+        // `founded` is set once the bootstrap has completed.
         if !record.founder || record.founded {
             return;
         }
@@ -307,6 +313,8 @@ impl Restored {
     /// Returns `true` if the store holds cluster state. Otherwise it can be discarded without loss.
     pub fn has_state(&self) -> bool {
         match self.record() {
+            // A founder stores its initial snapshot before the bootstrap completes, so a snapshot
+            // proves nothing.
             Some(record) if record.founder => record.founded,
             // A founder that has abandoned its bootstrap still has the snapshot of that bootstrap.
             Some(_) if self.has_only_bootstrap() => false,
@@ -398,6 +406,7 @@ impl Garbage {
         self.items.is_empty()
     }
 
+    /// Takes over `old`, if there is a value.
     pub(crate) fn add<T: std::any::Any + Send>(&mut self, old: Option<T>) {
         if let Some(old) = old {
             self.items.push(Box::new(old));

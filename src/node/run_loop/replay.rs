@@ -1,6 +1,7 @@
 //! The replay of a log that is too long to be loaded at once (docs/design/storage.md, "Opening").
 //!
-//! The backlog consists of committed entries. Applying a piece of it gives the state that a
+//! The store then loads only the last entries, and reads the earlier ones, the *backlog*, in
+//! pieces. The backlog consists of committed entries. Applying a piece of it gives the state that a
 //! snapshot at its last entry would have, so Raft then starts as if from that snapshot.
 
 use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
@@ -12,6 +13,9 @@ use crate::{
 };
 
 /// A reader for the committed entries between a snapshot and the entries that were loaded.
+///
+/// It is a field of the public `Restored`, which must stay unwind-safe, cloneable and comparable
+/// although a function is none of these.
 pub(crate) struct Backlog(AssertUnwindSafe<Arc<ReadPieces>>);
 
 /// A function that passes consecutive, non-empty pieces of the log to its argument.
@@ -60,18 +64,20 @@ impl Node {
         backlog: &Backlog,
         mut log: RestoredLog,
     ) -> Result<Consensus, OpenError> {
-        let mut loaded = Vec::new();
+        let mut unapplied = Vec::new();
+        // The callback cannot stop the reader, so it keeps the first error and skips the rest.
         let mut result = Ok(());
         backlog.read(&mut |entries| {
+            // These entries count towards the next snapshot.
             self.log.schedule.growth.add(&entries);
             if self.is_stopped_or_quarantined() || !self.admission.takes_part() {
-                loaded.extend(entries);
+                unapplied.extend(entries);
             } else if result.is_ok() {
                 result = self.replay_piece(entries, &mut log);
             }
         })?;
         result?;
-        log.entries.splice(..0, loaded);
+        log.entries.splice(..0, unapplied);
         open_consensus(&self.config, self.admission.incarnation().boot, log)
     }
 
@@ -91,6 +97,7 @@ impl Node {
             may_vote: false,
         };
         self.consensus = open_consensus(&self.config, self.admission.incarnation().boot, piece)?;
+        // This exempts the piece from the budget of a drain, so that it is applied completely.
         self.unapplied.restored_through = index;
         self.unapplied.extend(entries);
         self.apply_committed();

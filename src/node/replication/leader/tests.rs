@@ -137,7 +137,7 @@ fn a_renewal_has_the_newest_keep_alive_whatever_the_order_of_arrival() {
 fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first_commit() {
     let is_queued_at_once = |leadership: &mut Leadership| {
         leadership.hold_keep_alive(keep_alive(1, 1));
-        leadership.renew_resent(RENEWAL_US);
+        leadership.queue_resent_keep_alives(RENEWAL_US);
         !take_commands(leadership, NOW).is_empty()
     };
     let mut leadership = Leadership::begin(0, true);
@@ -145,7 +145,7 @@ fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first
         tick(&mut leadership, false);
     }
     // A drain without keep-alives does not use up the tick.
-    leadership.renew_resent(RENEWAL_US);
+    leadership.queue_resent_keep_alives(RENEWAL_US);
     assert!(is_queued_at_once(&mut leadership));
 
     for _ in 0..10 {

@@ -1,5 +1,10 @@
 //! Decides whether a client may use the attachment that its request to open a session has returned
 //! (docs/design/sessions.md, "A repeated secret").
+//!
+//! An *attachment* binds a session to one member, under an *epoch* that rises with each new
+//! attachment. The upper bits of the epoch number the *holder*, which is the client that uses the
+//! session. A retried open returns the existing attachment. If two clients shared it, they would
+//! use the same sequence numbers.
 
 use super::PendingCommands;
 use crate::{
@@ -11,7 +16,9 @@ use crate::{
 };
 
 impl PendingCommands {
-    /// Implements [`Endpoint::assign_opened`](crate::request::Endpoint::assign_opened).
+    /// Gives `attachment` to the client that has opened the session, and returns `None`. If an
+    /// earlier client may still use it, returns instead the epoch of a new holder, with which the
+    /// client must attach the session first.
     pub(crate) fn assign_opened(
         &mut self,
         attachment: &Attachment,

@@ -5,6 +5,11 @@
 //! Retransmissions keep the frame's number, so that the leader accepts it only once. The command is
 //! sent to a later leader only when it is certain that it was never applied
 //! (docs/design/requests.md, "Frames of commands").
+//!
+//! Unsent commands wait in a fair queue, in which each *flow* (a session, or the sessionless
+//! commands of one sender) gets an equal share. The *window* limits the commands in flight. There
+//! is a *backlog* if more is in flight than the window of an idle member admits, so that a late
+//! answer may just be queued. A command is *answered* when this member applies it.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -35,7 +40,7 @@ pub(crate) struct Outbox {
 
 /// The times after which an unanswered command is resent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Resend {
+pub(crate) struct ResendTiming {
     /// The first timeout, which doubles with each retry.
     pub(crate) first_ticks: u64,
     /// The expected time of an answer. No timeout is shorter.
@@ -60,23 +65,26 @@ pub(super) struct Sent {
     term: u64,
     /// The frame number, by which the leader deduplicates, or 0 if this member is the leader.
     pub(super) frame: u64,
+    /// The tick of the first transmission to that leader.
     pub(super) first_tick: u64,
     pub(super) position: Position,
     /// The tick of the last transmission.
     tick: u64,
-    repeats: u32,
+    /// The number of retransmissions so far.
+    resends: u32,
 }
 
 /// The retry state of an unanswered command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
+    /// The tick at which the window admitted the command.
     pub(super) first_tick: u64,
     /// The tick at which the retry timer started.
     pub(super) tick: u64,
     /// The number of resends so far.
-    pub(super) repeats: u32,
+    pub(super) resends: u32,
     /// The size of the largest command in the last resend.
-    pub(super) repeated_bytes: usize,
+    pub(super) resent_bytes: usize,
 }
 
 impl PendingCommands {
@@ -106,13 +114,14 @@ impl PendingCommands {
         // The commands in doubt still count as in flight, so the rest of a burst waits until they
         // are answered or queued again.
         self.window.restart(in_doubt_bytes);
+        // The latency under the previous leader says nothing about this one.
         self.latency_ticks = 0;
         self.unsent_ticks_max = None;
 
         // Sequence numbers reveal duplicates, so all session commands can be sent again.
-        for &session in &self.waiting {
+        for &session in &self.with_commands {
             let Some(queue) = self.sessions.get_mut(&session) else { continue };
-            queue.restart();
+            queue.mark_all_unsent();
             for (tick, seq) in queue.submissions() {
                 unsent.push((tick, CommandKey::Session { session, seq }));
             }
@@ -151,9 +160,10 @@ impl PendingCommands {
     ///
     /// [`answer_installed`]: Self::answer_installed
     pub(crate) fn earlier_terms_ended(&mut self, term: u64) {
-        let known_from = self.last_ticket_before_snapshot.map_or(0, |ticket| ticket + 1);
+        // The fate of a command is known only if no installed snapshot may include it.
+        let first_known_ticket = self.last_ticket_before_snapshot.map_or(0, |ticket| ticket + 1);
         // Each command goes to the front of its flow, so reverse iteration preserves their order.
-        for (&ticket, plain) in self.plain.range_mut(known_from..).rev() {
+        for (&ticket, plain) in self.plain.range_mut(first_known_ticket..).rev() {
             if plain.session_requested_at.is_none()
                 && plain.sent.is_some_and(|sent| sent.term < term)
             {
@@ -162,6 +172,7 @@ impl PendingCommands {
                 self.outbox.push_front(plain.flow, CommandKey::Plain { ticket });
             }
         }
+        // The same holds for a membership change.
         if let Some(change) = &mut self.change {
             change.sent = change.sent.filter(|sent| sent.term >= term);
         }
@@ -169,7 +180,7 @@ impl PendingCommands {
 
     /// Queues the commands of a session again after one arrived out of order and had no effect.
     /// Does nothing if a resend from the same sequence number is in flight.
-    pub(crate) fn gap(&mut self, session: SessionId) {
+    pub(crate) fn handle_gap(&mut self, session: SessionId) {
         let Some(queue) = self.sessions.get_mut(&session) else { return };
         // Every command behind a lost one reports the gap, and one resend answers them all.
         if queue.is_resending_from_oldest() {
@@ -177,22 +188,24 @@ impl PendingCommands {
         }
         // The copies must be admitted by the window again. Otherwise it would admit new commands
         // behind the gap.
-        for seq in queue.rewind(&mut self.window).rev() {
+        for seq in queue.mark_lost(&mut self.window).rev() {
             self.outbox.push_front(Flow::Session(session), CommandKey::Session { session, seq });
         }
     }
 
     /// Records that the command `seq`, which was just submitted, closes the session.
-    pub(crate) fn closes_at(&mut self, session: SessionId, seq: u64) {
+    pub(crate) fn note_close(&mut self, session: SessionId, seq: u64) {
         if let Some(queue) = self.sessions.get_mut(&session) {
             queue.closing_seq.get_or_insert(seq);
         }
     }
 
-    /// Pauses a session whose command `seq` had no effect because its window of replies is full.
+    /// Pauses a session whose command `seq` had no effect, because the cluster already caches as
+    /// many unacknowledged replies for the session as it may.
     pub(crate) fn pause(&mut self, session: SessionId, seq: u64) {
         let Some(queue) = self.sessions.get_mut(&session) else { return };
         let Some(position) = queue.position_of(seq) else { return };
+        // The command has appeared in the log, so it is no longer in flight.
         self.window.release(position);
         let has_newer_acknowledgement = queue.pause();
         if has_newer_acknowledgement {
@@ -213,15 +226,15 @@ impl PendingCommands {
     }
 
     /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. Commands
-    /// stay queued while the window is full, or the leader has no `room`.
-    pub(crate) fn take_outbox(&mut self, term: u64, room: bool, reads: &mut Reads) -> Outbox {
+    /// stay queued while the window is full, or the leader has no room. Keep-alives never wait.
+    pub(crate) fn take_outbox(&mut self, term: u64, has_room: bool, reads: &mut Reads) -> Outbox {
         let keep_alives = mem::take(&mut self.keep_alives.outbox).into_values().collect();
         let mut outbox = Outbox { keep_alives, ..Outbox::default() };
-        if !room {
+        if !has_room {
             return outbox;
         }
 
-        self.take_repeats(&mut outbox.commands);
+        self.take_session_resends(&mut outbox.commands);
         for ticket in mem::take(&mut self.unsent_attaches) {
             self.send_plain(ticket, term, &mut outbox);
         }
@@ -230,15 +243,16 @@ impl PendingCommands {
         let mut queue = mem::take(&mut self.outbox);
         let has_released_work = self.window.take_has_released_work();
         let has_fewer_reads = reads.take_has_fewer_reads();
+        // These are the two conditions for which `admission` parks a flow.
         if has_released_work || has_fewer_reads {
             queue.unpark();
         }
         while let Some(key) = queue.pop(|_, key| self.admission(*key, reads)) {
             match key {
                 CommandKey::Session { session, seq } => {
-                    let reading = reading_time(reads, session, seq);
+                    let read_time = reading_time(reads, session, seq);
                     let queue = self.sessions.get_mut(&session).expect("it was admitted");
-                    outbox.commands.push(queue.send(&mut self.window, reading, self.tick));
+                    outbox.commands.push(queue.send(&mut self.window, read_time, self.tick));
                 }
                 CommandKey::Plain { ticket } => self.send_plain(ticket, term, &mut outbox),
             }
@@ -256,6 +270,8 @@ impl PendingCommands {
     }
 
     fn session_admission(&self, session: SessionId, seq: u64, reads: &Reads) -> Admission {
+        // The key is stale if the session was detached, or the command is no longer the next to
+        // send. A paused session queues its commands again when it resumes.
         let Some(queue) = self.sessions.get(&session) else { return Admission::Discard };
         let Some(load) = queue.sendable(seq) else { return Admission::Discard };
         // Closing a session removes its identities, which its earlier reads still need.
@@ -278,8 +294,8 @@ impl PendingCommands {
     /// Decides whether the window has room for a command. Too much work holds back only the
     /// command's own flow, because commands without work may still pass. Too many bytes hold back
     /// all flows.
-    fn window_admission(&self, load: Load, reading: Duration) -> Admission {
-        if !self.window.admits_work(load.work, reading) {
+    fn window_admission(&self, load: Load, read_time: Duration) -> Admission {
+        if !self.window.admits_work(load.work, read_time) {
             Admission::Park
         } else if !self.window.admits(load.bytes) {
             Admission::Stop
@@ -292,22 +308,24 @@ impl PendingCommands {
         let Some(plain) = self.plain.get_mut(&ticket) else { return };
         let position = self.window.send(plain.load());
         let tick = self.tick;
-        plain.sent = Some(Sent { term, frame: 0, first_tick: tick, position, tick, repeats: 0 });
+        // A follower records the frame's number afterwards, with `note_frame`.
+        plain.sent = Some(Sent { term, frame: 0, first_tick: tick, position, tick, resends: 0 });
         outbox.plain.push((outbox.commands.len(), ticket));
         outbox.commands.push(plain.command.clone());
     }
 
     /// Takes the copies of session commands in flight, which the window has already admitted.
-    fn take_repeats(&mut self, commands: &mut Vec<Bytes>) {
+    fn take_session_resends(&mut self, commands: &mut Vec<Bytes>) {
+        // A resend of all commands of a session includes its newest one.
         for session in mem::take(&mut self.resend_newest).difference(&self.resend) {
             let Some(queue) = self.sessions.get_mut(session) else { continue };
-            if let Some(command) = queue.repeat_newest(self.tick) {
+            if let Some(command) = queue.resend_newest(self.tick) {
                 commands.push(command);
             }
         }
         for session in mem::take(&mut self.resend) {
             if let Some(queue) = self.sessions.get_mut(&session) {
-                commands.extend(queue.repeat(self.tick));
+                commands.extend(queue.resend_in_flight(self.tick));
             }
         }
     }
@@ -315,16 +333,18 @@ impl PendingCommands {
     /// Drops the keys of commands that are no longer pending. Sending discards such keys, so they
     /// pile up only while nothing is sent.
     pub(super) fn prune_outbox(&mut self) {
+        // Waiting until most keys are stale amortizes the cost of the scan.
         if self.outbox.len() > 2 * self.count {
             self.outbox.extract(|key| match key {
-                CommandKey::Session { session, .. } => !self.waiting.contains(session),
+                CommandKey::Session { session, .. } => !self.with_commands.contains(session),
                 CommandKey::Plain { ticket } => !self.plain.contains_key(ticket),
             });
         }
     }
 
-    /// Records the frame in which sessionless commands were sent.
-    pub(crate) fn sent_in(&mut self, frame: u64, plain: &[(usize, u64)]) {
+    /// Records the frame in which sessionless commands were sent. `plain` is a part of
+    /// [`Outbox::plain`].
+    pub(crate) fn note_frame(&mut self, frame: u64, plain: &[(usize, u64)]) {
         for (_, ticket) in plain {
             if let Some(sent) = self.plain.get_mut(ticket).and_then(|plain| plain.sent.as_mut()) {
                 sent.frame = frame;
@@ -343,7 +363,7 @@ impl PendingCommands {
     /// Schedules a resend of all unanswered commands, which the leader may have rejected or never
     /// received.
     pub(crate) fn resend_all(&mut self) {
-        self.resend.extend(&self.waiting);
+        self.resend.extend(&self.with_commands);
         let sent = self.plain.iter().filter(|(_, plain)| plain.sent.is_some());
         self.retransmits.extend(sent.map(|(&ticket, _)| ticket));
     }
@@ -360,7 +380,7 @@ impl PendingCommands {
             // Only the leader that was sent the frame can recognize a copy by its number.
             if sent.term == term && sent.frame > 0 {
                 sent.tick = self.tick;
-                sent.repeats += 1;
+                sent.resends += 1;
                 frames.entry(sent.frame).or_default().push(plain.command.clone());
             }
         }
@@ -369,26 +389,26 @@ impl PendingCommands {
 
     /// Returns whether any command or keep-alive is waiting to be sent or resent.
     pub(crate) fn has_outbox(&self) -> bool {
-        let has_repeats = !(self.resend.is_empty()
+        let has_resends = !(self.resend.is_empty()
             && self.resend_newest.is_empty()
             && self.retransmits.is_empty());
         let has_unsent = !(self.outbox.is_empty() && self.unsent_attaches.is_empty());
-        has_repeats || has_unsent || !self.keep_alives.outbox.is_empty()
+        has_resends || has_unsent || !self.keep_alives.outbox.is_empty()
     }
 
     /// Schedules a resend of the commands that have been unanswered for too long.
-    pub(super) fn schedule_resends(&mut self, resend: Resend) {
-        self.schedule_session_resends(resend);
-        self.schedule_retransmits(resend);
+    pub(super) fn schedule_resends(&mut self, timing: ResendTiming) {
+        self.schedule_session_resends(timing);
+        self.schedule_retransmits(timing);
     }
 
-    fn schedule_session_resends(&mut self, resend: Resend) {
+    fn schedule_session_resends(&mut self, timing: ResendTiming) {
         // Visit only the sessions with pending commands, because a million may be attached.
-        for &session in &self.waiting {
+        for &session in &self.with_commands {
             let attempt = self.sessions.get(&session).and_then(SessionQueue::attempt);
             let Some(attempt) = attempt else { continue };
             let may_be_queued = attempt.first_tick >= self.answered_sent_tick;
-            if !self.is_resend_due(resend, attempt, may_be_queued) {
+            if !self.is_resend_due(timing, attempt, may_be_queued) {
                 continue;
             }
             // A large backlog is more likely queued than lost. The answer to a copy of the newest
@@ -401,11 +421,11 @@ impl PendingCommands {
         }
     }
 
-    fn schedule_retransmits(&mut self, resend: Resend) {
+    fn schedule_retransmits(&mut self, timing: ResendTiming) {
         let has_backlog = self.window.has_backlog();
         let newest_frame = self.plain.values().filter_map(|plain| Some(plain.sent?.frame)).max();
         for (&ticket, plain) in &self.plain {
-            let Some(Sent { frame, first_tick, tick, repeats, .. }) = plain.sent else { continue };
+            let Some(Sent { frame, first_tick, tick, resends, .. }) = plain.sent else { continue };
             let may_be_queued =
                 frame >= self.answered_frame && first_tick >= self.answered_sent_tick;
             // Of a large backlog, only the newest frame is retransmitted. Its answer shows whether
@@ -413,9 +433,8 @@ impl PendingCommands {
             if has_backlog && may_be_queued && newest_frame.is_some_and(|newest| frame < newest) {
                 continue;
             }
-            let attempt =
-                Attempt { first_tick, tick, repeats, repeated_bytes: plain.command.len() };
-            if self.is_resend_due(resend, attempt, may_be_queued)
+            let attempt = Attempt { first_tick, tick, resends, resent_bytes: plain.command.len() };
+            if self.is_resend_due(timing, attempt, may_be_queued)
                 && !Mutant::PlainNotRepeated.active()
             {
                 self.retransmits.insert(ticket);
@@ -425,16 +444,16 @@ impl PendingCommands {
 
     /// Returns whether the retry timer of a command has expired. `may_be_queued` is set if no
     /// command that was sent later has been answered.
-    fn is_resend_due(&self, resend: Resend, attempt: Attempt, may_be_queued: bool) -> bool {
+    fn is_resend_due(&self, timing: ResendTiming, attempt: Attempt, may_be_queued: bool) -> bool {
         let mut since_tick = attempt.tick;
         let mut timeout_ticks =
-            resend.timeout_ticks(attempt.repeats) + resend.copying_ticks(attempt);
+            timing.timeout_ticks(attempt.resends) + timing.copying_ticks(attempt);
         if may_be_queued {
             // While earlier commands are being answered, this one is probably queued behind them,
             // and a copy would only lengthen the queue.
             since_tick = since_tick.max(self.answered_tick);
             if self.window.has_backlog() {
-                timeout_ticks += BACKLOG_TIMEOUTS * resend.first_ticks;
+                timeout_ticks += BACKLOG_TIMEOUTS * timing.first_ticks;
             }
         }
         self.tick - since_tick >= timeout_ticks
@@ -448,10 +467,10 @@ fn reading_time(reads: &Reads, session: SessionId, seq: u64) -> Duration {
     PAGE_TIME_MAX.saturating_mul(pages)
 }
 
-impl Resend {
-    /// Returns the timeout after `repeats` resends, with exponential backoff.
-    fn timeout_ticks(self, repeats: u32) -> u64 {
-        let timeout = self.first_ticks << repeats.min(DOUBLINGS_MAX);
+impl ResendTiming {
+    /// Returns the timeout after `resends` resends, with exponential backoff.
+    fn timeout_ticks(self, resends: u32) -> u64 {
+        let timeout = self.first_ticks << resends.min(DOUBLINGS_MAX);
         timeout.max(self.answer_ticks)
     }
 
@@ -463,18 +482,19 @@ impl Resend {
         // left. The round may still have overtaken one copy that the receiver is pulling in parts,
         // or that has a stream of its own.
         let is_confirmed = attempt.tick < self.confirmed_tick;
-        let copies = if is_confirmed { attempt.repeats.min(1) } else { attempt.repeats };
-        let copying = window::excess_time(attempt.repeated_bytes).saturating_mul(copies);
+        let copies = if is_confirmed { attempt.resends.min(1) } else { attempt.resends };
+        let copying = window::excess_time(attempt.resent_bytes).saturating_mul(copies);
         copying.min(COPYING_MAX).div_duration_f64(self.tick_interval) as u64
     }
 }
 
 /// About the time to read the largest page.
 const PAGE_TIME_MAX: Duration = Duration::from_millis(4);
-/// The multiple of [`Resend::first_ticks`] that is added to a timeout while there is a backlog,
-/// which the window lets queue for seconds.
+/// The multiple of [`ResendTiming::first_ticks`] that is added to a timeout while there is a
+/// backlog, which the window lets queue for seconds.
 const BACKLOG_TIMEOUTS: u64 = 5;
-/// The maximum number of times that the retry interval doubles.
+/// The maximum number of times that the retry interval doubles. The limit keeps retries frequent
+/// enough to succeed before the request times out.
 const DOUBLINGS_MAX: u32 = 2;
 /// The most time that is added to a timeout for the copies of a large command.
 const COPYING_MAX: Duration = Duration::from_secs(30);

@@ -4,6 +4,10 @@
 //! Two windows appear here. [`Window`] limits the commands in flight from this member to the log.
 //! The *reply window* is replicated state, and limits the replies that the cluster caches for a
 //! session until the client acknowledges them.
+//!
+//! A session is *attached* to the member that serves it, and each new attachment has a higher
+//! *epoch*. A command is *answered* when this member applies it. A command that is applied before
+//! its predecessor has no effect, and reports a *gap*.
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
@@ -29,7 +33,8 @@ use crate::{
 pub(crate) struct SessionQueue {
     /// The epoch of the session's attachment to this member.
     pub(crate) epoch: u64,
-    /// The kind of client that has got this attachment by opening the session, if any has.
+    /// The kind of client that has got this attachment by opening the session, if any has. It
+    /// decides whether a retried open may share the attachment.
     #[cfg(feature = "driver")]
     pub(super) opener: Option<crate::request::OpenerKind>,
     /// The sequence number that the next submitted command must have.
@@ -41,6 +46,7 @@ pub(crate) struct SessionQueue {
     /// The unanswered commands, oldest first. Invariant: the sequence numbers are consecutive.
     /// Checked by `check_invariants`.
     pending: VecDeque<SessionCommand>,
+    /// The total size of `pending`.
     pending_bytes: usize,
     /// The number of commands at the front of `pending` that were sent to the current leader.
     in_flight: usize,
@@ -55,11 +61,12 @@ pub(crate) struct SessionQueue {
     /// reply.
     sent_tick: u64,
     /// The number of resends since the last reply.
-    repeats: u32,
-    /// The first sequence number of the last resend.
-    repeated_from: u64,
+    resends: u32,
+    /// The first sequence number of the last resend of all commands in flight, or 0 if the last
+    /// resend was not of that kind. A gap at this number needs no further resend.
+    resent_from: u64,
     /// The size of the largest command in the last resend.
-    repeated_bytes: usize,
+    resent_bytes: usize,
 }
 
 /// An unanswered command of a session.
@@ -80,7 +87,8 @@ pub(super) struct SessionCommand {
     tick: u64,
     /// The tick at which the window last admitted the command, and its position there.
     pub(super) sent: Option<(u64, Position)>,
-    /// Whether the request timeout applies to the command.
+    /// Whether the request timeout applies to the command. The host exempts a write whose outcome
+    /// it must learn, however long that takes.
     times_out: bool,
 }
 
@@ -95,6 +103,7 @@ impl SessionCommand {
             unreachable!("a validated command is decodable");
         };
         self.acked = newest;
+        // A command that closes the session carries no acknowledgement.
         if let Command::SessionTxn { acked, .. } = &mut command {
             *acked = newest.max(*acked);
         }
@@ -114,8 +123,8 @@ impl SessionQueue {
     }
 
     /// Checks that a command has the next sequence number and fits into the reply window.
-    pub(crate) fn check_seq(&self, place: &Seq, window_max: u64) -> Result<(), SubmitError> {
-        let &Seq { seq, acked, .. } = place;
+    pub(crate) fn check_seq(&self, numbering: &Seq, window_max: u64) -> Result<(), SubmitError> {
+        let &Seq { seq, acked, .. } = numbering;
         if seq != self.next_seq {
             return Err(SubmitError::OutOfSequence { expected: self.next_seq, actual: seq });
         }
@@ -130,15 +139,16 @@ impl SessionQueue {
         Ok(())
     }
 
-    /// Returns `true` if `place` is the next command, and the reply window is full of replies that
-    /// were delivered but not acknowledged.
-    pub(crate) fn lacks_acknowledgement(&self, place: &Seq, window_max: u64) -> bool {
-        let unacknowledged = self.answered.saturating_sub(self.acked.max(place.acked));
-        place.seq == self.next_seq && unacknowledged >= window_max
+    /// Returns `true` if `numbering` is the next command, and the reply window is full of replies
+    /// that were delivered but not acknowledged.
+    pub(crate) fn lacks_acknowledgement(&self, numbering: &Seq, window_max: u64) -> bool {
+        let unacknowledged = self.answered.saturating_sub(self.acked.max(numbering.acked));
+        numbering.seq == self.next_seq && unacknowledged >= window_max
     }
 
     /// Checks the per-session limits, which reserve capacity for other sessions. The byte limit
-    /// does not apply if the queue is empty.
+    /// does not apply if the queue is empty. A session can therefore always send one command,
+    /// however large.
     pub(crate) fn check_room(&self, bytes: usize, limits: &Limits) -> Result<(), SubmitError> {
         let max = limits.session_pending_count_max;
         refuse_if(self.pending.len() >= max, "session_pending_count_max", max)?;
@@ -175,12 +185,12 @@ impl SessionQueue {
     pub(super) fn push(
         &mut self,
         ticket: Ticket,
-        place: &Seq,
+        numbering: &Seq,
         command: Bytes,
         work: Duration,
         tick: u64,
     ) {
-        let &Seq { seq, acked, .. } = place;
+        let &Seq { seq, acked, .. } = numbering;
         debug_assert_eq!(seq, self.next_seq, "sequence numbers must be consecutive");
         self.next_seq = seq + 1;
         self.acknowledge(acked);
@@ -208,12 +218,13 @@ impl SessionQueue {
     }
 
     /// Counts the next unsent command as in flight, and returns it. There must be such a command.
-    /// `reading` is the time for the pages that this member must read before it applies the
+    /// `read_time` is the time for the pages that this member must read before it applies the
     /// command.
-    pub(super) fn send(&mut self, window: &mut Window, reading: Duration, tick: u64) -> Bytes {
+    pub(super) fn send(&mut self, window: &mut Window, read_time: Duration, tick: u64) -> Bytes {
         let next = &mut self.pending[self.in_flight];
         let load = next.load();
-        next.sent = Some((tick, window.send(Load { work: load.work + reading, ..load })));
+        next.sent = Some((tick, window.send(Load { work: load.work + read_time, ..load })));
+        // The retry timer belongs to the oldest command in flight, so later ones do not restart it.
         if self.in_flight == 0 {
             self.sent_tick = tick;
         }
@@ -226,7 +237,7 @@ impl SessionQueue {
     /// that command did.
     pub(super) fn pause(&mut self) -> bool {
         let in_flight = self.in_flight;
-        self.restart();
+        self.mark_all_unsent();
         self.is_paused = true;
         for pending in self.pending.range_mut(..in_flight) {
             pending.was_paused = true;
@@ -235,7 +246,7 @@ impl SessionQueue {
         let Some(first) = self.pending.front() else { return false };
         // The later commands in flight are about to report a gap, which must not cause another
         // resend.
-        self.repeated_from = first.seq;
+        self.resent_from = first.seq;
         self.acked > first.acked
     }
 
@@ -270,14 +281,18 @@ impl SessionQueue {
         }
         let pending = self.pending.pop_front()?;
         self.pending_bytes -= pending.command.len();
-        debug_assert!(self.is_waiting() || self.pending_bytes == 0, "an empty queue has no bytes");
+        debug_assert!(
+            self.has_commands() || self.pending_bytes == 0,
+            "an empty queue has no bytes"
+        );
 
         // The command may have been sent only to an earlier leader, and so may not count as in
         // flight.
         self.in_flight = self.in_flight.saturating_sub(1);
         self.answered = seq;
+        // An answer shows that the leader receives the commands, so the backoff starts over.
         self.sent_tick = tick;
-        self.repeats = 0;
+        self.resends = 0;
         Some(pending)
     }
 
@@ -294,44 +309,44 @@ impl SessionQueue {
     }
 
     /// Records a resend, and returns the commands in flight in order.
-    pub(super) fn repeat(&mut self, tick: u64) -> impl Iterator<Item = Bytes> + '_ {
+    pub(super) fn resend_in_flight(&mut self, tick: u64) -> impl Iterator<Item = Bytes> + '_ {
         if self.in_flight > 0 {
             self.sent_tick = tick;
-            self.repeats += 1;
-            self.repeated_from = self.pending[0].seq;
+            self.resends += 1;
+            self.resent_from = self.pending[0].seq;
             let sizes = self.pending.range(..self.in_flight).map(|sent| sent.command.len());
-            self.repeated_bytes = sizes.max().unwrap_or(0);
+            self.resent_bytes = sizes.max().unwrap_or(0);
         }
         self.pending.range(..self.in_flight).map(|sent| sent.command.clone())
     }
 
     /// Records a resend of only the newest command in flight, and returns that command. If earlier
     /// commands were lost, applying it reports the gap.
-    pub(super) fn repeat_newest(&mut self, tick: u64) -> Option<Bytes> {
+    pub(super) fn resend_newest(&mut self, tick: u64) -> Option<Bytes> {
         let newest = &self.pending[self.in_flight.checked_sub(1)?];
         self.sent_tick = tick;
-        self.repeats += 1;
-        self.repeated_from = 0;
-        self.repeated_bytes = newest.command.len();
+        self.resends += 1;
+        self.resent_from = 0;
+        self.resent_bytes = newest.command.len();
         Some(newest.command.clone())
     }
 
     /// Marks the commands in flight as lost, and returns their sequence numbers.
-    pub(super) fn rewind(&mut self, window: &mut Window) -> Range<u64> {
+    pub(super) fn mark_lost(&mut self, window: &mut Window) -> Range<u64> {
         let newest = self.pending.range(..self.in_flight).next_back();
         let Some(&SessionCommand { seq: last, sent: Some((_, position)), .. }) = newest else {
             return 0..0;
         };
         window.lose(position);
         self.in_flight = 0;
-        self.repeated_from = self.pending[0].seq;
-        self.repeated_from..last + 1
+        self.resent_from = self.pending[0].seq;
+        self.resent_from..last + 1
     }
 
     /// Marks all commands as unsent.
-    pub(super) fn restart(&mut self) {
-        self.repeats = 0;
-        self.repeated_from = 0;
+    pub(super) fn mark_all_unsent(&mut self) {
+        self.resends = 0;
+        self.resent_from = 0;
         self.in_flight = 0;
     }
 
@@ -349,19 +364,20 @@ impl SessionQueue {
         Some(Attempt {
             first_tick,
             tick: self.sent_tick,
-            repeats: self.repeats,
-            repeated_bytes: self.repeated_bytes,
+            resends: self.resends,
+            resent_bytes: self.resent_bytes,
         })
     }
 
     /// Returns whether the last resend started at the oldest pending command, or no command is
     /// pending.
     pub(super) fn is_resending_from_oldest(&self) -> bool {
-        self.pending.front().is_none_or(|request| request.seq == self.repeated_from)
+        self.pending.front().is_none_or(|request| request.seq == self.resent_from)
     }
 
     /// Records that the client has received all replies up to `acked`.
     pub(super) fn acknowledge(&mut self, acked: u64) {
+        // A client cannot acknowledge a reply that it has not been given.
         self.acked = self.acked.max(acked.min(self.answered));
     }
 
@@ -370,7 +386,7 @@ impl SessionQueue {
     }
 
     /// Returns whether any command is pending.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(super) fn has_commands(&self) -> bool {
         !self.pending.is_empty()
     }
 

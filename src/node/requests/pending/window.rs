@@ -32,9 +32,12 @@ pub(super) struct Window {
     has_released_work: bool,
     /// The bytes of the recently answered commands, which determine the size of the window.
     throughput: Throughput,
+    /// The time for which the commands in flight may delay a keep-alive that is sent after them.
+    /// Short TTLs lower it.
     queue_time: QueueTime,
     /// The last time at which a command was sent or appeared in the log.
     active_at: Duration,
+    /// The time of the last tick.
     now: Duration,
 }
 
@@ -48,9 +51,9 @@ pub(in crate::node) struct Load {
 
 impl Load {
     /// Returns the cost of the command in the outbox's fair queue. Work counts as the bytes that a
-    /// link of 100 Mbit/s carries in that time, which is one byte in 80 ns.
+    /// link of 100 Mbit/s carries in that time.
     pub(super) fn cost(self) -> u64 {
-        self.bytes + (self.work.as_nanos() / 80) as u64
+        self.bytes + (self.work.as_nanos() / BYTE_NANOS) as u64
     }
 }
 
@@ -85,21 +88,23 @@ impl Window {
         self.idle_time() >= IDLE_TIMEOUT + LinkSpeed::SLOWEST.time(bytes)
     }
 
-    /// Returns whether a command with `work` may be sent. `reading` is the time for the pages that
-    /// this member must read before it applies the command.
+    /// Returns whether a command with `work` may be sent. `read_time` is the time for the pages
+    /// that this member must read before it applies the command, because the command's session has
+    /// requested those lists earlier.
     ///
     /// A window that is not full admits any amount of `work`, because waiting would not reduce it.
-    /// `reading` must fit, because it shrinks as the pages are read.
-    pub(super) fn admits_work(&self, work: Duration, reading: Duration) -> bool {
-        if work.is_zero() && reading.is_zero() {
+    /// `read_time` must fit, because it shrinks as the pages are read.
+    pub(super) fn admits_work(&self, work: Duration, read_time: Duration) -> bool {
+        if work.is_zero() && read_time.is_zero() {
             return true;
         }
         let in_flight = self.sent_work - self.released_work;
         let work_max = self.queue_time.shared_by(WORK_WINDOWS).limit(WORK_MAX);
-        if reading >= work_max {
+        if read_time >= work_max {
             return false;
         }
-        in_flight + reading < work_max || self.idle_time() >= IDLE_TIMEOUT + work
+        // As in `admits`, the timeout opens a window whose commands were all lost.
+        in_flight + read_time < work_max || self.idle_time() >= IDLE_TIMEOUT + work
     }
 
     /// Returns whether [`admits_work`](Self::admits_work) may have changed since the last call,
@@ -108,7 +113,8 @@ impl Window {
         mem::take(&mut self.has_released_work)
     }
 
-    /// Returns whether so much is in flight that an answer may be queued for seconds.
+    /// Returns whether more is in flight than the smallest window admits, so that an answer may be
+    /// queued for seconds.
     pub(super) fn has_backlog(&self) -> bool {
         self.in_flight() > WINDOW_BYTES_MIN
     }
@@ -152,7 +158,8 @@ impl Window {
         self.active_at = self.now;
     }
 
-    /// Stops counting `bytes` that are known to be lost.
+    /// Stops counting `bytes` that [`restart`](Self::restart) has left in flight, and that are now
+    /// known to be lost.
     pub(super) fn withdraw(&mut self, bytes: usize) {
         self.released = self.sent.min(self.released + bytes as u64);
     }
@@ -186,8 +193,11 @@ pub(super) fn excess_time(bytes: usize) -> Duration {
 /// The most work in flight before further commands with work have to wait. The commands of all
 /// members are applied one after another, and three full windows still take less than a second.
 const WORK_MAX: Duration = Duration::from_millis(200);
-/// The number of full windows whose work must together fit into the queue time of a short TTL.
+/// The number of full windows whose work must together fit into the queue time of a short TTL: one
+/// for each member of a typical cluster.
 const WORK_WINDOWS: u32 = 3;
+/// The time for one byte on a link of 100 Mbit/s.
+const BYTE_NANOS: u128 = 80;
 /// The time without an answer after which a full window admits one more small command.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(250);
 

@@ -1,4 +1,8 @@
 //! The order in which lagging watches catch up (docs/design/flow-control.md, "Events").
+//!
+//! A watch *lags* if it has to read its next events from the history. It is *runnable* if it also
+//! has credit, which is the number of events that it may deliver. A *flow* is one session, or the
+//! sessionless requests of one sender.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +24,7 @@ impl Runnable {
     /// Queues a watch, unless it is already queued.
     pub(super) fn insert(&mut self, id: WatchId, flow: Flow) {
         if self.ids.insert(id) {
+            // Each watch has the same cost, so the flows take turns.
             self.queue.push(flow, 1, id);
         }
     }
@@ -38,6 +43,7 @@ impl Runnable {
 
     /// Removes and returns the next watch to advance.
     pub(super) fn pop(&mut self) -> Option<WatchId> {
+        // The queue would otherwise serve the watches in the order of their arrival.
         self.queue.separate_flows();
         let ids = &mut self.ids;
         self.queue.pop(|_, id| if ids.remove(id) { Admission::Take } else { Admission::Discard })

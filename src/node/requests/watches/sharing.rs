@@ -54,7 +54,8 @@ struct Selection {
 /// A transaction whose events are being built.
 pub(super) struct Transaction<'a> {
     pub(super) zxid: Zxid,
-    pub(super) lists: TxnAcls<'a>,
+    /// The ACLs of the changed znodes as of this transaction, which later ones may have replaced.
+    pub(super) acls: TxnAcls<'a>,
     pub(super) namespace: &'a Namespace,
 }
 
@@ -66,11 +67,11 @@ impl Sharing {
         txn: &Transaction<'_>,
         changes: impl ExactSizeIterator<Item = &'a Change>,
         watch: &Watch,
-        who: &Identities,
+        identities: &Identities,
     ) -> EventList {
         let is_short = changes.len() <= OWN_EVENTS_MAX || Mutant::TurnsUnbounded.active();
         let selected = changes.filter(|change| watch.sees(change));
-        let events = selected.filter_map(|change| txn.event(change, watch.detail, who));
+        let events = selected.filter_map(|change| txn.event(change, watch.detail, identities));
         if is_short {
             return EventList::Own(events.collect());
         }
@@ -79,7 +80,7 @@ impl Sharing {
             filter: watch.filter.clone(),
             kinds: watch.kinds.clone(),
             detail: watch.detail,
-            visibility: txn.namespace.visibility_key(&txn.lists, txn.zxid, who),
+            visibility: txn.namespace.visibility_key(&txn.acls, txn.zxid, identities),
         };
         let known = self.lists.entry((txn.zxid, watch.filter.path().clone())).or_default();
         let mut same = known.iter().filter(|(other, _)| *other == selection);
@@ -128,6 +129,7 @@ impl Sharing {
                 break;
             }
             let Output::Events { events, .. } = output else { continue };
+            // Only a placeholder has no events.
             if !events.is_empty() {
                 continue;
             }
@@ -167,14 +169,16 @@ impl Sharing {
 }
 
 impl Transaction<'_> {
-    /// Returns the event for a change, if the ACLs allow `who` to see it.
-    fn event(&self, change: &Change, detail: Detail, who: &Identities) -> Option<Event> {
+    /// Returns the event for a change, if the ACLs allow `identities` to see it.
+    fn event(&self, change: &Change, detail: Detail, identities: &Identities) -> Option<Event> {
         cost::count(Unit::Event, 1);
-        let allowed = self.namespace.visible_detail(&self.lists, change, who)?;
+        let allowed = self.namespace.visible_detail(&self.acls, change, identities)?;
         let mut event = change.event(detail.min(allowed))?;
-        if who.is_super() {
+        // A superuser, such as the ZooKeeper listener, may pass the event on to other clients, and
+        // needs the ACLs to decide which of them may see it.
+        if identities.is_super() {
             event.acl = change.acl().cloned();
-            let above = self.namespace.acl_above(&self.lists, change);
+            let above = self.namespace.acl_above(&self.acls, change);
             event.acl_above = if event.kind.is_of_parent() { above.cloned() } else { None };
         }
         Some(event)

@@ -10,7 +10,7 @@ use crate::{
     time::Now,
 };
 
-const RESEND: Resend = Resend {
+const RESEND: ResendTiming = ResendTiming {
     first_ticks: 10,
     answer_ticks: 0,
     confirmed_tick: 0,
@@ -96,7 +96,7 @@ fn send_in_frame(pending: &mut PendingCommands, frame: u64, ticket: u64, bytes: 
     push_plain(pending, LOCAL, ticket, bytes);
     let outbox = pending.take(1, true);
     assert_eq!(outbox.plain.len(), 1);
-    pending.sent_in(frame, &outbox.plain);
+    pending.note_frame(frame, &outbox.plain);
 }
 
 /// Ticks until commands are sent again. Returns that tick and their numbers.
@@ -146,13 +146,13 @@ fn a_repeat_has_each_command_once_and_one_gap_asks_for_one() {
     for seq in 4..=6 {
         push(&mut pending, session, seq);
     }
-    pending.gap(session);
+    pending.handle_gap(session);
     assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
     // The others that were behind the gap: the repeat is on its way.
-    pending.gap(session);
+    pending.handle_gap(session);
     assert!(sent(&mut pending).is_empty());
     answer(&mut pending, session, 1);
-    pending.gap(session);
+    pending.handle_gap(session);
     assert_eq!(sent(&mut pending), [2, 3, 4, 5, 6]);
 }
 
@@ -164,8 +164,8 @@ fn a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
     }
     let outbox = pending.take(1, true);
     assert_eq!(outbox.plain, [(0, 1), (1, 2), (2, 3)]);
-    pending.sent_in(7, &outbox.plain[..2]);
-    pending.sent_in(8, &outbox.plain[2..]);
+    pending.note_frame(7, &outbox.plain[..2]);
+    pending.note_frame(8, &outbox.plain[2..]);
     assert!(pending.take_retransmits(1).is_empty());
     pending.take_plain(1);
     let mut repeated = Vec::new();
@@ -192,7 +192,7 @@ fn a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
     for ticket in 1..=30 {
         pending.push_sessionless(Ticket(ticket), Bytes::new());
         let outbox = pending.take(1, true);
-        pending.sent_in(ticket, &outbox.plain);
+        pending.note_frame(ticket, &outbox.plain);
     }
     for ticket in (1..=30).filter(|&ticket| ticket != 28) {
         tick(&mut pending, 2 * ticket);
@@ -300,7 +300,7 @@ fn commands_that_time_out_without_a_leader_leave_nothing_behind() {
     push_plain(&mut pending, Flow::Session(session), 20, SMALL);
     tick(&mut pending, 200);
     assert!(!pending.has_outbox());
-    assert!(pending.plain_held.is_empty());
+    assert!(pending.plain_usage.is_empty());
 }
 
 #[test]
@@ -431,10 +431,10 @@ fn the_timeout_of_a_command_that_was_sent_with_an_answered_one_counts_from_that_
 #[test]
 fn a_read_round_that_began_after_the_copies_of_a_large_command_leaves_at_most_one_on_the_link() {
     // Each copy takes a second on the slowest link.
-    let repeated_bytes = WINDOW_BYTES_MIN as usize + 128_000;
-    for (repeats, confirmed_tick, ticks) in [(3, 5, 60), (3, 6, 20), (0, 6, 0)] {
-        let attempt = Attempt { first_tick: 0, tick: 5, repeats, repeated_bytes };
-        assert_eq!(Resend { confirmed_tick, ..RESEND }.copying_ticks(attempt), ticks);
+    let resent_bytes = WINDOW_BYTES_MIN as usize + 128_000;
+    for (resends, confirmed_tick, ticks) in [(3, 5, 60), (3, 6, 20), (0, 6, 0)] {
+        let attempt = Attempt { first_tick: 0, tick: 5, resends, resent_bytes };
+        assert_eq!(ResendTiming { confirmed_tick, ..RESEND }.copying_ticks(attempt), ticks);
     }
 }
 
