@@ -7,6 +7,7 @@
 /// The additional time that a node without a leader waits in a term.
 #[derive(Debug)]
 pub(super) struct Backoff {
+    /// The configured election timeout. raft waits for between one and two of these.
     election_ticks: u64,
     /// The number of elections since the last known leader in which a vote arrived too late.
     failures: u32,
@@ -32,12 +33,15 @@ impl Backoff {
         }
     }
 
-    /// Records that a candidate of `term` was held up for `ticks`, usually by writing its own vote.
-    /// The voters may need as long.
-    pub(super) fn held_up(&mut self, term: u64, ticks: u64) {
+    /// Records that this node, a candidate in `term`, has missed `ticks` ticks, usually while it
+    /// wrote its own vote. The voters may need as long for theirs.
+    pub(super) fn own_delay(&mut self, term: u64, ticks: u64) {
+        // Every candidate gets half an election timeout in addition (see `grace`), which covers a
+        // shorter delay.
         if ticks > self.election_ticks / 2 {
             self.enter_term(term);
-            self.ticks_left = self.ticks_left.max(ticks.min(HELD_UP_MAX * self.election_ticks));
+            let delay_ticks = ticks.min(OWN_DELAY_ELECTIONS_MAX * self.election_ticks);
+            self.ticks_left = self.ticks_left.max(delay_ticks);
         }
     }
 
@@ -53,17 +57,19 @@ impl Backoff {
     fn enter_term(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
-            // This doubles the longest election timeout for each failure.
+            // raft waits for at most 2 election timeouts. The skipped ticks raise that to 4, 8, 16
+            // and so on, which doubles it for each failure.
             self.ticks_left = ((2 << self.failures) - 2) * self.election_ticks;
         }
     }
 }
 
-/// The limit of the backoff, which adds 30 election timeouts.
+/// The limit of the backoff, which then adds 30 election timeouts. That allows for votes that take
+/// 15 s with the default intervals.
 const FAILURES_MAX: u32 = 4;
 /// The most election timeouts that a candidate's own delay adds. There is a limit because the
 /// process may merely have been paused, which says nothing about the voters.
-const HELD_UP_MAX: u64 = 6;
+const OWN_DELAY_ELECTIONS_MAX: u64 = 6;
 
 #[cfg(test)]
 mod tests {
@@ -92,7 +98,7 @@ mod tests {
     fn a_long_delay_lengthens_its_own_election_up_to_a_limit() {
         let mut backoff = Backoff::new(10);
         for (term, (ticks, expected)) in (1..).zip([(24, 24), (1, 0), (1_000, 60), (5, 0)]) {
-            backoff.held_up(term, ticks);
+            backoff.own_delay(term, ticks);
             assert_eq!(skipped(&mut backoff, term), expected);
         }
     }

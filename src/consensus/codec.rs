@@ -5,7 +5,7 @@
 //! and `--cfg quorate_prost` forces the latter (docs/building.md). All of `consensus` compiles with
 //! either codec, without conditional compilation.
 
-#![allow(clippy::useless_conversion, reason = "a conversion does nothing with one of the two")]
+#![allow(clippy::useless_conversion, reason = "with `protobuf-codec`, the types are equal")]
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message};

@@ -2,6 +2,11 @@
 //!
 //! raft reports most rejections with one generic error, or not at all. Here each cause has its own
 //! error and is checked before calling raft (L6 in docs/design/raft.md, "Hazards").
+//!
+//! A *barrier* is a write of a term, a vote or a snapshot, during which raft must get no input. An
+//! *offer* is an entry in the anchor's record, with which one of two voters may go on alone, and a
+//! *confirmation* is a membership entry that names it (see `tie_break`). Ids such as C3 refer to
+//! the table of hazards.
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -42,7 +47,7 @@ pub(crate) enum ProposeError {
     },
     /// A barrier write is in flight.
     #[error("a disk write is in flight")]
-    WriteOut,
+    BarrierInFlight,
     /// Consensus has stopped.
     #[error("Raft has stopped on this member after a fatal error")]
     Ended,
@@ -116,7 +121,7 @@ pub(crate) enum ReadError {
     },
     /// A barrier write is in flight.
     #[error("a disk write is in flight")]
-    WriteOut,
+    BarrierInFlight,
     /// Consensus has stopped.
     #[error("Raft has stopped on this member after a fatal error")]
     Ended,
@@ -137,7 +142,7 @@ pub(crate) enum TransferError {
     NotAnotherVoter(NodeId),
     /// A barrier write is in flight.
     #[error("a disk write is in flight")]
-    WriteOut,
+    BarrierInFlight,
     /// Consensus has stopped.
     #[error("Raft has stopped on this member after a fatal error")]
     Ended,
@@ -155,7 +160,7 @@ pub(crate) enum CampaignError {
     MayNotVote,
     /// A write is in flight or has not been drained yet.
     #[error("the latest log entries are not durable yet: retry once they are persisted")]
-    WriteOut,
+    NotDurable,
     /// Consensus has stopped.
     #[error("Raft has stopped on this member after a fatal error")]
     Ended,
@@ -207,6 +212,7 @@ impl Consensus {
         change: MembershipChange,
         context: Bytes,
     ) -> Result<(), ChangeError> {
+        // The promotion of a second voter also prepares the tie-break between the two.
         let confirmation = self.confirmation_for(change);
         let data = MembershipEntry { change: Some(change), confirmation, context }.encode();
         self.check_propose(data.len())?;
@@ -223,6 +229,8 @@ impl Consensus {
         self.check_no_change_pending()?;
         self.raw.store().members().check(change)?;
         match change {
+            // raft panics if its leader is no voter (C5), so the leadership must be transferred
+            // first.
             MembershipChange::Remove(node) | MembershipChange::Demote(node) if node == self.id => {
                 return Err(ChangeError::RemovesLeader);
             }
@@ -260,7 +268,7 @@ impl Consensus {
             return Err(ReadError::Ended);
         }
         if self.is_blocked() {
-            return Err(ReadError::WriteOut);
+            return Err(ReadError::BarrierInFlight);
         }
         if self.role() != Role::Leader {
             return Err(ReadError::NotLeader { leader: self.leader() });
@@ -268,6 +276,7 @@ impl Consensus {
         if !self.committed_in_term() {
             return Err(ReadError::NotReady);
         }
+        // raft matches the responses to its heartbeats with a read only by the context (H2).
         if self.read_contexts.contains(&context) && !Mutant::ContextReused.active() {
             return Err(ReadError::UsedContext);
         }
@@ -293,7 +302,7 @@ impl Consensus {
             return Err(TransferError::Ended);
         }
         if self.is_blocked() {
-            return Err(TransferError::WriteOut);
+            return Err(TransferError::BarrierInFlight);
         }
         if self.role() != Role::Leader {
             return Err(TransferError::NotLeader { leader: self.leader() });
@@ -304,9 +313,11 @@ impl Consensus {
         if !self.is_transferring() {
             // raft gives up a transfer after an election timeout, which is too short on a long
             // link. The target needs about its current lag for the remaining entries, and then as
-            // long again for its campaign.
-            let lag_ticks = self.lag_ticks(to).unwrap_or(0);
-            self.grace.extend(2 * lag_ticks.min(2 * self.options.election_ticks));
+            // long again for its campaign. The lag counts only up to a limit, because the leader
+            // accepts no writes meanwhile.
+            let lag_ticks_max = 2 * self.options.election_ticks;
+            let lag_ticks = self.lag_ticks(to).unwrap_or(0).min(lag_ticks_max);
+            self.grace.extend(2 * lag_ticks);
         }
         self.call("transfer_leader", |raw| raw.transfer_leader(to.as_u64()))
             .ok_or(TransferError::Ended)
@@ -321,12 +332,15 @@ impl Consensus {
         if self.ended.is_some() {
             return Err(CampaignError::Ended);
         }
+        // raft panics if it wins an election with entries that are not durable (C4).
         if self.has_unpersisted() {
-            return Err(CampaignError::WriteOut);
+            return Err(CampaignError::NotDurable);
         }
         if self.role() == Role::Leader {
             return Err(CampaignError::Leads);
         }
+        // Excluded are a node that may have lost acknowledged entries, a learner, and a sole voter
+        // that lacks a commit of which the anchor's record knows.
         if !self.may_vote || !self.raw.raft.promotable() || self.is_sole_voter_below_floor() {
             return Err(CampaignError::MayNotVote);
         }
@@ -363,6 +377,7 @@ impl Consensus {
             return Err(ApplyError::Ended);
         };
         let MembershipEntry { change, confirmation, context } = decoded;
+        // An entry without a change only confirms an offer.
         let Some(change) = change else {
             self.apply_confirmation(confirmation);
             return Ok(AppliedChange { change: None, context, removed_self: false });
@@ -373,6 +388,7 @@ impl Consensus {
             // Every member finds the change invalid here, so all of them skip it.
             return Ok(AppliedChange { change: None, context, removed_self: false });
         }
+        // A confirmation holds only for the two voters that it names.
         if members.voters != self.raw.store().members().voters {
             self.forget_confirmation();
         }
@@ -392,6 +408,7 @@ impl Consensus {
     pub(crate) fn applied(&mut self, index: u64) {
         self.call("applied", |raw| {
             let log = &raw.raft.raft_log;
+            // raft panics if the applied index exceeds either of these.
             let index = index.min(log.committed).min(log.persisted);
             if index > log.applied {
                 raw.advance_apply_to(index);
@@ -423,6 +440,7 @@ impl Consensus {
         let log_continues =
             index > 0 && index <= store.applied() && store.term_at(index) == Some(term);
         let members = store.members_at(index)?;
+        // raft ignores a snapshot whose membership lacks the receiver (L2).
         if !is_leader || !is_term_durable || !log_continues || !members.contains(to) {
             return None;
         }
@@ -435,12 +453,13 @@ impl Consensus {
         })
     }
 
+    /// Checks each condition under which raft would drop a proposal of `bytes`.
     fn check_propose(&self, bytes: usize) -> Result<(), ProposeError> {
         if self.ended.is_some() {
             return Err(ProposeError::Ended);
         }
         if self.is_blocked() {
-            return Err(ProposeError::WriteOut);
+            return Err(ProposeError::BarrierInFlight);
         }
         if self.role() != Role::Leader {
             return Err(ProposeError::NotLeader { leader: self.leader() });
@@ -457,6 +476,7 @@ impl Consensus {
         Ok(())
     }
 
+    /// Passes an entry to raft. The caller must have made the checks of `check_propose`.
     pub(super) fn propose_entry(
         &mut self,
         kind: EntryKind,
@@ -501,7 +521,9 @@ impl From<Refused> for ChangeError {
     }
 }
 
-/// The number of read contexts that are remembered to detect reuse.
+/// The number of read contexts that are remembered to detect reuse. It covers as many requests as
+/// can be in flight. The caller makes contexts unique, so this is only a safeguard.
 const CONTEXTS_KEPT: usize = 64;
-/// The maximum number of read index requests in flight.
+/// The maximum number of read index requests in flight. raft queues them without a limit while no
+/// quorum responds.
 const READS_MAX: usize = 64;

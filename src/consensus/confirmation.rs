@@ -1,6 +1,10 @@
 //! The content of a membership entry: a change, a confirmation for a tie-break, or both
 //! (docs/design/tie-break.md, "The rules").
 //!
+//! In a *tie-break*, one of two voters goes on without the other. It must first win the *offer* in
+//! the anchor's record, with a compare-and-set. A *confirmation* is the log entry that states which
+//! two processes may try that for which offer.
+//!
 //! A confirmation travels in a membership entry because raft then orders it like a change of the
 //! voters: a leader proposes such an entry only after it has applied all earlier ones.
 
@@ -19,6 +23,7 @@ pub(crate) type OfferId = NonZeroU64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Process {
     pub(crate) member: NodeId,
+    /// The random number that the member has drawn at its start.
     pub(crate) boot_nonce: u64,
 }
 
@@ -52,6 +57,7 @@ impl Confirmation {
     fn from_record(record: proto::ConfirmationRecord) -> Option<Self> {
         let leader =
             Process { member: NodeId::new(record.leader)?, boot_nonce: record.leader_boot_nonce };
+        // 0 is not a valid id, and encodes `None`.
         let follower = NodeId::new(record.follower)
             .map(|member| Process { member, boot_nonce: record.follower_boot_nonce });
         Some(Self { offer: OfferId::new(record.offer)?, leader, follower })
@@ -72,6 +78,7 @@ pub(super) struct MembershipEntry {
 
 impl MembershipEntry {
     pub(super) fn encode(self) -> Bytes {
+        debug_assert!(self.change.is_some() || self.confirmation.is_some(), "the entry is empty");
         let change = self.change.map(MembershipChange::to_record).unwrap_or_default();
         let confirmation = self.confirmation.map(Confirmation::to_record);
         proto::ChangeMember { context: self.context, confirmation, ..change }.encode_to_vec().into()
@@ -84,6 +91,7 @@ impl MembershipEntry {
             Some(confirmation) => Some(Confirmation::from_record(confirmation)?),
             None => None,
         };
+        // An entry without a change names no affected member.
         let only_confirms = confirmation.is_some() && record.node_id == 0;
         let change =
             if only_confirms { None } else { Some(MembershipChange::from_record(&record)?) };

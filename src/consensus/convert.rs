@@ -21,6 +21,8 @@ pub(super) fn has_kind(message: &RaftMessage, kind: eraftpb::MessageType) -> boo
 }
 
 /// Converts a validated peer message to a raft message.
+///
+/// `priority` and `request_snapshot` are not copied, because validation has shown them to be 0.
 pub(super) fn incoming(
     kind: eraftpb::MessageType,
     from: NodeId,
@@ -51,7 +53,8 @@ pub(super) fn incoming(
 
 /// Converts a raft message for sending, dropping it if the receiver is not a valid id.
 ///
-/// Appends are split at `bytes_max`, because raft merges appends to one peer without a size limit.
+/// Appends are split at `bytes_max`, and at the `ENTRIES_MAX` entries that a frame may hold,
+/// because raft merges appends to one peer without a limit.
 pub(super) fn outgoing(
     mut message: eraftpb::Message,
     bytes_max: usize,
@@ -66,7 +69,7 @@ pub(super) fn outgoing(
     } else {
         None
     };
-    let head = RaftMessage {
+    let header = RaftMessage {
         kind: message.get_msg_type() as u32,
         term: message.term,
         log_term: message.log_term,
@@ -80,28 +83,29 @@ pub(super) fn outgoing(
         context: codec::take_context(&mut message),
         priority: message.priority,
         request_snapshot: message.request_snapshot,
+        // raft does not have these two fields. `output` sets them in a leader's messages.
         durable: 0,
         needed_after: 0,
     };
 
     let bytes: usize = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum();
     if bytes <= bytes_max && entries.len() <= ENTRIES_MAX {
-        out.push((to, RaftMessage { entries, ..head }));
+        out.push((to, RaftMessage { entries, ..header }));
     } else {
-        split_append(to, &head, entries, bytes_max, out);
+        split_append(to, &header, entries, bytes_max, out);
     }
 }
 
-/// Distributes `entries` over consecutive appends with the other fields of `head`. An entry that is
-/// larger than `bytes_max` gets an append of its own.
+/// Distributes `entries` over consecutive appends with the other fields of `header`. An entry that
+/// is larger than `bytes_max` gets an append of its own.
 fn split_append(
     to: NodeId,
-    head: &RaftMessage,
+    header: &RaftMessage,
     entries: Vec<LogEntry>,
     bytes_max: usize,
     out: &mut Vec<(NodeId, RaftMessage)>,
 ) {
-    let mut part = head.clone();
+    let mut part = header.clone();
     let mut part_bytes = 0;
     for entry in entries {
         let bytes = entry.data.len() + ENTRY_OVERHEAD;
@@ -109,7 +113,7 @@ fn split_append(
         if is_full {
             if let Some(last) = part.entries.last() {
                 // Each append names the entry that precedes it, which the follower checks.
-                let next = RaftMessage { index: last.index, log_term: last.term, ..head.clone() };
+                let next = RaftMessage { index: last.index, log_term: last.term, ..header.clone() };
                 out.push((to, std::mem::replace(&mut part, next)));
                 part_bytes = 0;
             }
@@ -170,7 +174,7 @@ pub(super) fn snapshot_from_raft(metadata: &eraftpb::SnapshotMetadata) -> Snapsh
     }
 }
 
-/// Sorts ids that raft has collected from a hash table.
+/// Sorts ids that raft has collected from a hash table, so that their order is deterministic.
 fn ascending(ids: &[u64]) -> Vec<u64> {
     let mut ids = ids.to_vec();
     ids.sort_unstable();
@@ -182,7 +186,7 @@ pub(super) fn meta(index: u64, term: u64, members: &Members) -> SnapshotMeta {
     SnapshotMeta { index, term, voters: members.voters.clone(), learners: members.learners.clone() }
 }
 
-/// The per-entry overhead in memory and on the wire, rounded up.
+/// The bytes that an entry takes besides its data, in memory and on the wire, rounded up.
 pub(super) const ENTRY_OVERHEAD: usize = 64;
 
 #[cfg(test)]

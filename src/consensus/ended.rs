@@ -97,5 +97,6 @@ impl fmt::Display for Divergence {
     }
 }
 
+/// The remedy for every fault that leaves the local log untrustworthy.
 const REJOIN: &str =
     "this member must rejoin empty under a new id (see \"Damaged stores\" in docs/storage.md)";

@@ -1,5 +1,5 @@
-//! The commit that the anchor's record knows of, below which no log may lead
-//! (docs/design/tie-break.md, "Copies and rollbacks").
+//! The *floor*: the latest commit that is stored outside the cluster, in the anchor's record. A log
+//! that ends before it must not lead (docs/design/tie-break.md, "Copies and rollbacks").
 //!
 //! Raft elects only a member that has every committed entry, so this rule prevents no election
 //! between intact stores. It stops copied and rolled-back stores, which would otherwise form a
@@ -40,9 +40,11 @@ impl Consensus {
     /// Returns whether `message` would help to elect a member that lacks a committed entry.
     pub(super) fn elects_below_floor(&self, kind: MessageType, message: &RaftMessage) -> bool {
         match kind {
+            // The sender is the candidate, and its request names the end of its log.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 Commit { term: message.log_term, index: message.index } < self.floor
             }
+            // This member is the candidate.
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
                 !message.reject && self.is_below_floor()
             }
@@ -50,7 +52,8 @@ impl Consensus {
         }
     }
 
-    /// Returns whether this member must not campaign, because it would need no other vote.
+    /// Returns whether this member is below the floor and is the only voter. It must not campaign
+    /// then, because it would win without any message that `elects_below_floor` could stop.
     pub(super) fn is_sole_voter_below_floor(&self) -> bool {
         self.is_below_floor() && self.raw.store().members().voters == [self.id.as_u64()]
     }

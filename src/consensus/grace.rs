@@ -1,9 +1,10 @@
-//! Additional time for the steps that take a round trip and a commit (docs/design/elections.md,
-//! "Long links").
+//! Additional time for the steps that take a round trip and a sync of the disk
+//! (docs/design/elections.md, "Long links").
 //!
 //! raft limits a vote, a leader's first quorum check and a leadership transfer to an election
-//! timeout, which may be too short for them on a long link. The timeout is replicated, and so
-//! cannot be raised locally. Instead, raft's timer is held at zero for a grace period.
+//! timeout, which may be too short for them on a long link. The timeout is a setting of the whole
+//! cluster, and so cannot be raised on one member. Instead, raft's election timer
+//! (`election_elapsed`), which measures all three, is held at zero for a *grace period*.
 
 use crate::id::NodeId;
 
@@ -35,14 +36,16 @@ impl Consensus {
     /// Counts `peer` as alive although no Raft message has arrived from it, because its messages
     /// wait behind a large frame.
     pub(crate) fn note_alive(&mut self, peer: NodeId) {
+        // raft must get no input while a term, a vote or a snapshot is being written.
         if self.is_blocked() {
             return;
         }
         if self.leader() == Some(peer) {
             self.raw.raft.election_elapsed = 0;
         } else if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer.as_u64()) {
-            // This is harmless on a follower: only a leader reads the flag, and raft resets it when
-            // a term begins.
+            // A leader steps down unless this flag is set for a quorum in each election timeout.
+            // Setting it is harmless on a follower: only a leader reads the flag, and raft resets
+            // it when a term begins.
             progress.recent_active = true;
         }
     }
@@ -55,7 +58,7 @@ impl Consensus {
         }
     }
 
-    /// Starts the grace period of a new candidate or leader.
+    /// Starts the grace period of a new candidate or leader. Runs after each call into raft.
     pub(super) fn settle_grace(&mut self) {
         let term = self.term();
         let role = self.role();
@@ -63,6 +66,8 @@ impl Consensus {
             return;
         }
         let ticks_left = match role {
+            // Their voters must write to their disks before they respond, whereas a pre-vote needs
+            // no write. A longer period would delay the retry of a failed election.
             Role::Candidate | Role::Leader => self.options.election_ticks / 2,
             Role::Follower | Role::PreCandidate => 0,
         };

@@ -2,10 +2,12 @@
 //! "Keeping a quorum").
 //!
 //! The number of missing entries is no measure of health. Even a healthy member lacks the entries
-//! of the last round trip and commit, and under load those are many.
+//! of the last round trip and commit, and under load those are many. A member *keeps up* if the
+//! oldest entry that it lacks is younger than a few election timeouts.
 //!
-//! This file also keeps the position of the slowest member, which the leader sends to its followers
-//! so that they retain the same entries (docs/design/snapshots.md, "The log in memory").
+//! This file also keeps `needed_after`, the log index up to which even the slowest member has all
+//! entries. The leader sends it to its followers, so that they retain the later entries for that
+//! member too (docs/design/snapshots.md, "The log in memory").
 
 use std::collections::VecDeque;
 
@@ -27,15 +29,15 @@ impl Consensus {
         self.log_ends.0.truncate(self.lag_ticks_max() as usize);
     }
 
-    /// Takes the position of the slowest member from a leader's message.
-    pub(super) fn note_needed(&mut self, kind: MessageType, message: &RaftMessage) {
+    /// Takes `needed_after` from a message of the current leader, or of a later one.
+    pub(super) fn note_needed_after(&mut self, kind: MessageType, message: &RaftMessage) {
         let is_from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat);
         if is_from_leader && message.term >= self.term() {
             self.needed_after = message.needed_after;
         }
     }
 
-    /// Sets the position of the slowest member, which a leader sends to its followers.
+    /// On the leader, sets the index that it sends to its followers.
     pub(crate) fn set_needed_after(&mut self, index: u64) {
         self.needed_after = index;
     }
@@ -57,16 +59,19 @@ impl Consensus {
         self.options.election_ticks.saturating_mul(LAG_ELECTIONS)
     }
 
-    /// Returns the age of the oldest entry that `peer` has not acknowledged, or `None` if it does
-    /// not keep up.
+    /// Returns the age in ticks of the oldest entry that `peer` has not acknowledged, or `None` if
+    /// `peer` does not keep up.
     pub(super) fn lag_ticks(&self, peer: NodeId) -> Option<u32> {
         let progress = self.progress(peer)?;
+        // The peer has acknowledged nothing to this leader yet, or gets no entries at all.
         if progress.matched == 0 || progress.replication == Replication::Snapshot {
             return None;
         }
         if progress.matched == self.last_index() {
             return Some(0);
         }
+        // Find the latest tick at which the log had no more than the peer has now. There is none if
+        // the peer lags by more than the recorded ticks.
         let ticks = self.log_ends.0.iter().position(|&end| end <= progress.matched)?;
         u32::try_from(ticks).ok()
     }

@@ -12,32 +12,38 @@ use crate::mutant::Mutant;
 pub(super) struct LateTicks {
     /// The ticks that were missed directly before the current one.
     missed: usize,
-    /// raft's election timer after the last tick, if this node was following a leader then. The
-    /// timer is unchanged at the next tick only if that leader has sent nothing.
-    timer: Option<usize>,
-    /// The earlier missed ticks during which the leader may have been silent.
+    /// raft's election timer after the last tick, if this node was following a leader then. Any
+    /// message of the leader resets the timer, so it is unchanged at the next tick only if the
+    /// leader has sent nothing.
+    timer_after_last_tick: Option<usize>,
+    /// The ticks that were missed before the last tick, and have not been added to the timer,
+    /// because it was not known yet whether the leader was silent during them.
     unconfirmed: usize,
 }
 
 impl Consensus {
     /// Reports that the node has missed this many ticks since the last one.
     ///
-    /// The ticks of a pause are not made up for, because the other members may have been paused as
+    /// `is_pause` is set if the gap is too long for a busy loop, so that the process was probably
+    /// suspended. Such ticks are not made up for, because the other members may have been paused as
     /// well.
     pub(crate) fn missed_ticks(&mut self, ticks: u64, is_pause: bool) {
         if self.role() == Role::Candidate {
-            self.backoff.held_up(self.term(), ticks);
+            // The usual cause is the write of its own vote, and the voters' disks may be as slow.
+            self.backoff.own_delay(self.term(), ticks);
         }
         self.late_ticks.missed = if is_pause { 0 } else { ticks.try_into().unwrap_or(0) };
     }
 
     /// Ticks raft, and makes up for the ticks that were missed.
     pub(super) fn tick_raft(&mut self) {
-        let LateTicks { missed, timer, unconfirmed } = std::mem::take(&mut self.late_ticks);
+        let LateTicks { missed, timer_after_last_tick, unconfirmed } =
+            std::mem::take(&mut self.late_ticks);
 
         // At a late tick, the leader's messages may still be waiting in the inbox. They have been
         // processed by the next tick, so only that one shows whether the leader was silent.
-        let is_silent = self.follows_leader() && timer == Some(self.raw.raft.election_elapsed);
+        let is_silent =
+            self.follows_leader() && timer_after_last_tick == Some(self.raw.raft.election_elapsed);
         let mut unconfirmed = if is_silent { unconfirmed } else { 0 };
         // A single late tick may be a pause of all machines, from which the leader returns last.
         // The missed ticks therefore count only if a further tick is late.
@@ -46,6 +52,8 @@ impl Consensus {
         }
         self.call("tick", |raw| raw.tick());
 
+        // The count is 0 if the tick above has just sent the heartbeats. Otherwise `ping` sends
+        // them.
         let since_heartbeat = self.raw.raft.heartbeat_elapsed();
         let has_missed_heartbeat = self.role() == Role::Leader
             && since_heartbeat > 0
@@ -54,7 +62,7 @@ impl Consensus {
             self.call("ping", |raw| raw.ping());
         }
 
-        self.late_ticks.timer =
+        self.late_ticks.timer_after_last_tick =
             if self.follows_leader() { Some(self.raw.raft.election_elapsed) } else { None };
         self.late_ticks.unconfirmed = unconfirmed + missed;
     }

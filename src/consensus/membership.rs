@@ -83,6 +83,7 @@ impl Members {
         self.voters.len() + self.learners.len()
     }
 
+    /// Returns `true` if the invariant holds, there is a voter, and there are not too many members.
     fn is_canonical(&self) -> bool {
         !self.voters.is_empty()
             && self.len() <= MEMBERS_MAX
@@ -130,6 +131,7 @@ impl MembershipChange {
     /// Returns the record of this change. raft parses proposed changes, so the fields match those
     /// of its `ConfChange`.
     pub(super) fn to_record(self) -> proto::ChangeMember {
+        // raft ignores the field `id`, so it is free to mark a demotion.
         let (change_type, id) = match self {
             Self::Promote(_) => (ADD_VOTER, 0),
             Self::Remove(_) => (REMOVE, 0),
@@ -140,6 +142,7 @@ impl MembershipChange {
         proto::ChangeMember { id, change_type, node_id, ..proto::ChangeMember::default() }
     }
 
+    /// Returns `None` if the record has an invalid member id or an unknown type.
     pub(super) fn from_record(record: &proto::ChangeMember) -> Option<Self> {
         let node = NodeId::new(record.node_id)?;
         match record.change_type {
@@ -180,12 +183,14 @@ fn are_ascending_ids(ids: &[u64]) -> bool {
     ids.windows(2).all(|pair| pair[0] < pair[1]) && ids.iter().all(|&id| NodeId::new(id).is_some())
 }
 
+/// Adds `id` to a sorted list, unless it is already there.
 fn insert(ids: &mut Vec<u64>, id: u64) {
     if let Err(at) = ids.binary_search(&id) {
         ids.insert(at, id);
     }
 }
 
+/// Removes `id` from a sorted list, if it is there.
 fn remove(ids: &mut Vec<u64>, id: u64) {
     if let Ok(at) = ids.binary_search(&id) {
         ids.remove(at);

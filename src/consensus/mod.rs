@@ -7,11 +7,21 @@
 //! listed in docs/design/raft.md, "Hazards". It must not depend on znodes, sessions, stores, frames
 //! or time. Ids such as C3 or H20 in the comments refer to the rows of that table.
 //!
+//! In all files of this module:
+//!
+//! - "raft" is the library, and "the node" is the member that runs this instance of it.
+//! - A *barrier* is a write of a term, a vote or a snapshot. The node is *blocked* until that write
+//!   is durable.
+//! - A node has a *truncated tail* if recovery has cut damaged entries from the end of its log. It
+//!   may have acknowledged those entries.
+//! - `tick_*` methods run once per tick, `note_*` methods inspect a valid message before raft does,
+//!   and `settle_*` methods bring this module's state in line with raft's after each call into it.
+//!
 //! Invariants:
 //!
 //! - Writes become durable in the order in which they were issued.
-//! - raft is not stepped while a barrier (a write of a term, a vote or a snapshot) is in flight
-//!   (C3). Writes of ordinary entries do not block it.
+//! - raft is not stepped while a barrier is in flight (C3). Writes of ordinary entries do not block
+//!   it.
 //! - A campaign starts only when all entries are durable (C4).
 //! - Votes, acknowledgements, and messages of a term that is not yet durable are held until
 //!   `persisted` (docs/design/run-loop.md, "The contract").
@@ -104,42 +114,58 @@ pub(crate) struct Consensus {
     in_flight: VecDeque<InFlightWrite>,
     /// The output released by the last persisted barrier, for the next batch.
     released: Released,
-    /// Membership changes to pass to raft once the barrier in flight is durable.
+    /// Applied membership changes, each with its log index, to pass to raft once the barrier in
+    /// flight is durable.
     deferred_changes: Vec<(u64, MembershipChange)>,
     /// The index of the last snapshot from which raft took its membership. That membership already
     /// includes all changes up to this index.
-    members_floor: u64,
-    /// The index and term of the snapshot that the node has staged and verified.
+    snapshot_members_index: u64,
+    /// The index and term of the snapshot whose data the node has received, verified and stored. A
+    /// leader's snapshot message carries no data, so it is accepted only for this snapshot.
     staged: Option<(u64, u64)>,
     /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
+    /// The additional election time while votes arrive late.
     backoff: Backoff,
+    /// The ticks that a slow loop has missed.
     late_ticks: late_ticks::LateTicks,
+    /// The additional time of a new candidate, a new leader or a leadership transfer.
     grace: Grace,
+    /// The candidates for which this node has postponed its own campaign.
     rivals: Rivals,
+    /// The recent ends of the log, by which a leader measures the lag of its followers.
     log_ends: LogEnds,
+    /// The reduced limits on appends in flight, for peers that have lost one.
     windows: Windows,
+    /// The large appends that must not be repeated yet.
     recent_probes: RecentProbes,
-    /// The peers whose links have recently lost much of a burst.
+    /// The peers whose links have recently lost many pieces of a split frame. They get fewer
+    /// appends.
     congested: BTreeSet<NodeId>,
-    /// The index after which some member lacks entries, according to the leader, or 0 if unknown.
+    /// The position of the slowest member according to the leader, or 0 if it is unknown. Every
+    /// member keeps the entries after it in memory, in case it becomes the leader.
     needed_after: u64,
+    /// `Some` while this follower suspects that its leader has died, because of a closed
+    /// connection.
     suspicion: Option<Suspicion>,
+    /// The state by which one of two voters may go on without the other.
     tie_break: TieBreak,
-    /// The latest commit that the caller knows of from outside the cluster.
+    /// The latest commit in the anchor's record. A log that ends before it must not lead.
     floor: Commit,
     /// The last pre-vote request of this tick that was ignored because a leader was known.
-    early_pre_vote: Option<(NodeId, RaftMessage)>,
+    ignored_pre_vote: Option<(NodeId, RaftMessage)>,
     /// `false` until a node whose damaged log tail was truncated has caught up. It may have
     /// acknowledged the lost entries, so its vote could elect a leader that lacks committed ones.
     may_vote: bool,
-    /// The leader's commit progress, tracked while the node may not vote.
-    announced: Announced,
+    /// The commit that a node with a truncated tail must reach before it may vote again.
+    catch_up_target: CatchUpTarget,
     /// The term in which the node started.
     opening_term: u64,
-    /// The leader of `opening_term`, once it is known.
+    /// The leader of `opening_term`, once it is known. It has every entry that this node has
+    /// acknowledged, so a node with a truncated tail may still vote for it.
     opening_leader: Option<NodeId>,
-    /// The term and index last acknowledged to the leader since its last heartbeat.
+    /// The term and index last acknowledged to the leader since its last heartbeat. An identical
+    /// response need not be sent again.
     acknowledged: Option<(u64, u64)>,
     /// The recently used read contexts, to reject reuse.
     read_contexts: VecDeque<[u8; 16]>,
@@ -148,11 +174,11 @@ pub(crate) struct Consensus {
     rejected: SmallMap<Rejected, u64>,
 }
 
-/// The term and commit index announced by a leader.
-struct Announced {
+/// A commit index of the leader of `term`, up to which a node with a truncated tail must catch up.
+struct CatchUpTarget {
+    /// 0 until a leader has sent a message.
     term: u64,
-    /// The index up to which the node must catch up. It follows the leader's commit index until the
-    /// local log has an entry of `term` at that index.
+    /// Follows the leader's commit index until the local log has an entry of `term` at that index.
     commit: u64,
 }
 
@@ -167,7 +193,7 @@ impl Consensus {
         let may_vote = restored.may_vote;
         let (store, hard_state) = restored.into_store()?;
         let config = options.to_raft(store.applied())?;
-        let members_floor = store.applied();
+        let snapshot_members_index = store.applied();
         let logger = options.logger_for_raft();
         let raw = catch_unwind(AssertUnwindSafe(|| RawNode::new(&config, store, &logger)))
             .map_err(|panic| OpenError::Raft(panic_message(&*panic)))?
@@ -182,7 +208,7 @@ impl Consensus {
             in_flight: VecDeque::new(),
             released: Released::default(),
             deferred_changes: Vec::new(),
-            members_floor,
+            snapshot_members_index,
             staged: None,
             term_leader: None,
             grace: Grace::default(),
@@ -195,9 +221,9 @@ impl Consensus {
             suspicion: None,
             tie_break: TieBreak::default(),
             floor: Commit::default(),
-            early_pre_vote: None,
+            ignored_pre_vote: None,
             may_vote,
-            announced: Announced { term: 0, commit: hard_state.commit },
+            catch_up_target: CatchUpTarget { term: 0, commit: hard_state.commit },
             acknowledged: None,
             opening_term: hard_state.term,
             opening_leader: None,
@@ -231,13 +257,15 @@ impl Consensus {
         self.tick_suspicion();
         self.step_down_below_floor();
         let may_campaign = self.may_vote && !self.is_sole_voter_below_floor();
+        // raft campaigns when its election timer expires, so a withheld tick delays that.
         if self.backoff.skips_tick(self.term()) || !may_campaign {
             return;
         }
         self.tick_raft();
         self.tick_grace();
 
-        // A learner never campaigns, so it must time out its leader explicitly.
+        // A learner never campaigns, so raft would keep naming a dead leader. It is forgotten after
+        // the longest election timeout of a voter.
         let raft = &mut self.raw.raft;
         let silence_max = self.options.election_ticks as usize * 2;
         if !raft.promotable() && raft.election_elapsed >= silence_max {
@@ -287,7 +315,7 @@ impl Consensus {
             return Err(Rejected::Ignored(Ignored::Ended));
         }
         if self.is_blocked() {
-            return Err(Rejected::Ignored(Ignored::WriteOut));
+            return Err(Rejected::Ignored(Ignored::BarrierInFlight));
         }
         let kind = match self.validate_message(from, &message) {
             Verdict::Accept(kind) => kind,
@@ -302,7 +330,7 @@ impl Consensus {
         }
 
         if !self.may_vote {
-            self.note_announced(kind, &mut message);
+            self.note_catch_up_target(kind, &mut message);
         }
         if kind == MessageType::MsgHeartbeat && Mutant::TailCommitted.active() {
             message.commit = self.last_index();
@@ -312,7 +340,7 @@ impl Consensus {
         {
             message.log_term = message.term;
         }
-        self.note_needed(kind, &message);
+        self.note_needed_after(kind, &message);
         self.note_pre_vote(kind, from, &message);
         self.note_late_vote(kind, &message);
         self.step_raft(kind, from, message)
@@ -374,15 +402,15 @@ impl Consensus {
 
     /// While the node recovers from a truncated tail, records how far it must catch up, and clamps
     /// a heartbeat's commit index to the local log.
-    fn note_announced(&mut self, kind: MessageType, message: &mut RaftMessage) {
+    fn note_catch_up_target(&mut self, kind: MessageType, message: &mut RaftMessage) {
         use MessageType::{MsgAppend, MsgHeartbeat};
         if matches!(kind, MsgAppend | MsgHeartbeat) && message.term >= self.term() {
-            if message.term > self.announced.term {
-                self.announced = Announced { term: message.term, commit: 0 };
+            if message.term > self.catch_up_target.term {
+                self.catch_up_target = CatchUpTarget { term: message.term, commit: 0 };
             }
             // A slow disk would never reach a target that kept moving.
-            if self.term_at(self.announced.commit) != Some(message.term) {
-                self.announced.commit = self.announced.commit.max(message.commit);
+            if self.term_at(self.catch_up_target.commit) != Some(message.term) {
+                self.catch_up_target.commit = self.catch_up_target.commit.max(message.commit);
             }
         }
         // The leader may commit up to an entry that this node has acknowledged and then lost. raft
@@ -394,10 +422,13 @@ impl Consensus {
 
     /// Backs off if `message` is a vote for a candidacy that has ended without a leader.
     fn note_late_vote(&mut self, kind: MessageType, message: &RaftMessage) {
+        // A vote that arrives after the candidate has given up shows that the election timeout is
+        // too short for this cluster. That does not matter if the term has found a leader anyway.
         let is_vote = kind == MessageType::MsgRequestVoteResponse && !message.reject;
         let is_awaited = self.role() == Role::Candidate && message.term == self.term();
         let is_undecided = self.term_leader.is_none_or(|(term, _)| term < message.term);
-        if is_vote && !is_awaited && is_undecided && message.term <= self.term() {
+        let is_for_own_candidacy = is_vote && message.term <= self.term();
+        if is_for_own_candidacy && !is_awaited && is_undecided {
             self.backoff.late_vote(message.term);
         }
     }
@@ -407,6 +438,9 @@ impl Consensus {
     /// raft responds to every append. If the append only advanced the commit index, the response
     /// repeats the previous one and the leader would ignore it. After a heartbeat it is sent
     /// anyway, because the previous response may have been lost.
+    ///
+    /// `only_commits` is set if the append had no entries. `position` is that of raft's response in
+    /// its queue of outgoing messages.
     fn drop_redundant_response(&mut self, kind: MessageType, only_commits: bool, position: usize) {
         match kind {
             MessageType::MsgHeartbeat => self.acknowledged = None,
@@ -429,10 +463,11 @@ impl Consensus {
     /// Passes an applied membership change to raft, unless a later snapshot already includes it.
     fn apply_change_to_raft(&mut self, index: u64, change: MembershipChange) {
         let pending_snapshot = self.raw.snap().map_or(0, |snap| snap.get_metadata().index);
-        if index <= self.members_floor.max(pending_snapshot) {
+        if index <= self.snapshot_members_index.max(pending_snapshot) {
             return;
         }
 
+        // raft has no demotion or promotion of its own: adding an existing member changes its role.
         let mut record = ConfChange { node_id: change.node().as_u64(), ..ConfChange::default() };
         record.set_change_type(match change {
             MembershipChange::AddLearner(_) | MembershipChange::Demote(_) => {
@@ -462,6 +497,8 @@ impl Consensus {
 
     /// Calls into raft, catching panics and restoring the deterministic election timeout. Returns
     /// `None` if consensus has stopped. All calls that drive raft must go through here.
+    ///
+    /// `during` names the operation in the error message for a panic.
     fn call<R>(
         &mut self,
         during: &'static str,
@@ -490,11 +527,13 @@ impl Consensus {
         let term = raft.term;
         let role = raft.state as u64;
         let election_ticks = self.options.election_ticks;
+        // raft may have drawn a random timeout during the call (H20).
         let ticks = timeout::timeout_ticks(self.options.seed, id, term, role, election_ticks);
         raft.set_randomized_election_timeout(ticks as usize);
 
         if let Some(leader) = NodeId::new(raft.leader_id) {
             self.term_leader = Some((term, leader));
+            // An election has succeeded, so the next one starts without a backoff.
             self.backoff = Backoff::new(election_ticks);
         }
         if term == self.opening_term && self.opening_leader.is_none() {
@@ -516,7 +555,7 @@ impl Consensus {
     /// The leader's commit index must point to an entry of its own term. Only then does it cover
     /// everything committed in earlier terms.
     fn has_caught_up(&self) -> bool {
-        let Announced { term, commit } = self.announced;
+        let CatchUpTarget { term, commit } = self.catch_up_target;
         let reached = self.raw.store().term_at(commit) == Some(term);
         term > 0 && term == self.term() && reached && commit <= self.durable_index()
     }

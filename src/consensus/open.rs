@@ -2,6 +2,10 @@
 //!
 //! raft assumes that its initial state is durable (H5 in docs/design/raft.md, "Hazards"), so the
 //! log must have been synced during recovery. raft also panics if that state is inconsistent (C1).
+//!
+//! The *tail* is the part of the log that is kept in memory. The *hard state* is the term, the vote
+//! and the commit index. Terms and indexes must be below `NUMBER_END`, so that raft's arithmetic
+//! cannot overflow.
 
 use raft::ReadOnlyOption;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
@@ -24,11 +28,14 @@ use super::{
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) id: NodeId,
-    /// The random number of this run of the member, by which a confirmation names it.
+    /// The random number of this run of the member. In a tie-break, it tells this process from a
+    /// restart or a copy of the member.
     pub(crate) boot_nonce: u64,
     /// The seed from which the election timeouts are derived.
     pub(crate) seed: u64,
+    /// The shortest election timeout. The longest is twice as long.
     pub(crate) election_ticks: u32,
+    /// The interval between the heartbeats of a leader.
     pub(crate) heartbeat_ticks: u32,
     /// The maximum size of the entries in one message, unless a single entry is larger.
     pub(crate) message_bytes_max: usize,
@@ -58,6 +65,8 @@ impl Options {
             // raft requires the message limit to be at most the uncommitted limit.
             max_size_per_msg: (self.message_bytes_max as u64).min(uncommitted),
             max_inflight_msgs: self.inflight_max,
+            // Without these two, an isolated leader would never step down, and a member that
+            // returns from a partition would depose a healthy one (L3).
             check_quorum: true,
             pre_vote: true,
             // Lease reads depend on bounded clock drift and pauses. A heartbeat round does not.
@@ -66,11 +75,14 @@ impl Options {
             } else {
                 ReadOnlyOption::Safe
             },
+            // Merge the appends to one peer. `convert::outgoing` splits those that become too
+            // large.
             batch_append: true,
             // Use equal priorities: any one voter with an up-to-date log must be electable.
             priority: 0,
             max_uncommitted_size: uncommitted,
-            // One batch combines the entries that raft returns before, with and after a Ready.
+            // raft applies this limit to each of three calls whose entries end up in one batch:
+            // before, with and after a `Ready`.
             max_committed_size_per_ready: (self.committed_bytes_max as u64 / 3).max(1),
             ..raft::Config::default()
         };
@@ -184,11 +196,13 @@ impl RestoredLog {
         let members = self.members()?;
         let (base, entries) = tail(snapshot, self.entries)?;
         let last = entries.last().map_or(base, position);
+
         let mut hard_state = repair_hard_state(self.hard_state, snapshot, last)?;
         hard_state.commit = hard_state.commit.max(last_but_one_membership_index(&entries));
-        let start = convert::hard_state_to_raft(hard_state);
+        let initial_hard_state = convert::hard_state_to_raft(hard_state);
+
         // Entries covered by the snapshot count as applied. Membership is known from its index on.
-        let mut store = TailStore::new(base, Members::default(), start);
+        let mut store = TailStore::new(base, Members::default(), initial_hard_state);
         store.append(entries.into_iter().map(convert::entry_to_raft).collect());
         store.restore_members(snapshot.index, members);
         Ok((store, hard_state))
@@ -197,6 +211,8 @@ impl RestoredLog {
     /// Returns the validated membership of the snapshot, which is empty in a new store.
     fn members(&self) -> Result<Members, OpenError> {
         let meta = &self.snapshot;
+        // Index 0 means that there is no snapshot. Only a member that waits to join has none, and
+        // it has no entries or commits either.
         if meta.index == 0 {
             let is_blank = meta.term == 0 && meta.voters.is_empty() && meta.learners.is_empty();
             if is_blank && self.entries.is_empty() && self.hard_state.commit == 0 {
@@ -218,7 +234,8 @@ impl RestoredLog {
 
 /// Returns the position before the in-memory tail, and the tail's entries.
 ///
-/// Entries covered by the snapshot are kept if the log reaches the snapshot without a gap. The
+/// Entries covered by the snapshot are kept if the log reaches the snapshot without a gap, so that
+/// a lagging peer can still get them. An append must name the term of the preceding entry, so the
 /// first of them is then removed and becomes the position before the tail.
 fn tail(
     snapshot: Position,

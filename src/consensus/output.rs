@@ -49,12 +49,13 @@ pub(crate) struct RaftWrite {
 
 /// A write in flight.
 pub(super) struct InFlightWrite {
-    /// The number of raft's `Ready`.
+    /// The sequence number of raft's `Ready`, by which raft is told that the write is durable.
     number: u64,
     /// The hard state that is durable once this write is.
     hard_state: HardState,
     /// The messages that may be sent only once this write is durable.
     held: Vec<(NodeId, RaftMessage)>,
+    /// `Some` if raft gets no input until this write is durable.
     barrier: Option<Barrier>,
 }
 
@@ -84,6 +85,8 @@ impl Consensus {
         if self.is_blocked() {
             return None;
         }
+        // These may campaign or propose, which they could not do while a write was in flight. They
+        // run first, so that their output is part of this batch.
         self.act_on_suspicion();
         self.demote_overruled_partner();
         let mut batch = Batch::default();
@@ -116,27 +119,29 @@ impl Consensus {
             }
         }
         self.settle();
+        // A node that has stopped must not vote or acknowledge any more.
         if self.ended.is_some() { Vec::new() } else { write.held }
     }
 
     /// Passes a durable barrier back to raft, and then the changes that had to wait for it.
     fn barrier_persisted(&mut self, barrier: Barrier) {
         let Barrier { ready, entries, install } = barrier;
-        let light = self.call("persisted", |raw| {
+        let light_ready = self.call("persisted", |raw| {
             let index = install.as_ref().map(|(meta, _)| meta.index);
             if let Some((meta, members)) = install {
                 raw.mut_store().install(&meta, members);
             }
             raw.mut_store().append(entries);
-            let light = raw.advance_append(ready);
+            let light_ready = raw.advance_append(ready);
             if let Some(index) = index {
+                // An installed snapshot counts as applied.
                 raw.advance_apply_to(index);
             }
-            light
+            light_ready
         });
-        if let Some(mut light) = light {
-            self.released.messages.extend(light.take_messages());
-            self.released.committed.extend(light.take_committed_entries());
+        if let Some(mut light_ready) = light_ready {
+            self.released.messages.extend(light_ready.take_messages());
+            self.released.committed.extend(light_ready.take_committed_entries());
             for (index, change) in mem::take(&mut self.deferred_changes) {
                 self.apply_change_to_raft(index, change);
             }
@@ -158,6 +163,7 @@ impl Consensus {
         batch.take_reads(&mut ready);
         let held = self.take_messages(batch, released.messages, &mut ready, changes_term_or_vote);
 
+        // A new commit index alone needs no write, unless it commits a membership change.
         let saves_change = self.has_unsaved_change(&batch.committed);
         if !changes_term_or_vote && entries.is_empty() && install.is_none() && !saves_change {
             self.advance_without_write(batch, ready, held);
@@ -185,6 +191,7 @@ impl Consensus {
             });
             None
         };
+        debug_assert!(!self.is_blocked(), "a write follows a barrier that is not durable");
         self.in_flight.push_back(InFlightWrite { number, hard_state, held, barrier });
     }
 
@@ -201,6 +208,7 @@ impl Consensus {
         messages.splice(0..0, released);
         self.drop_repeated_probes(&mut messages);
 
+        // Despite the name, these are the messages that raft wants sent only after the write.
         let mut held = ready.take_persisted_messages();
         if changes_term_or_vote {
             // Hold all messages: after a crash, a leader could forget a term that is not durable,
@@ -243,6 +251,8 @@ impl Consensus {
         self.call("advance", |raw| {
             raw.advance_append_async(ready);
             if all_durable {
+                // This also tells raft that all earlier writes are durable, so it must not be
+                // called while one is in flight.
                 raw.on_persist_ready(number);
             }
         });
@@ -255,8 +265,9 @@ impl Consensus {
         committed.iter().any(|entry| entry.kind == EntryKind::Membership && entry.index > saved)
     }
 
-    /// Adds two fields that raft does not have to a leader's appends and heartbeats: the leader's
-    /// durable index, and the position of its slowest member.
+    /// Adds two fields that raft does not have to a leader's appends and heartbeats. With the
+    /// leader's durable index, a follower can later detect that the leader's store was rolled back.
+    /// The position of the slowest member tells it which entries to keep in memory.
     fn annotate_leader_messages<'a>(
         &self,
         messages: impl Iterator<Item = &'a mut (NodeId, RaftMessage)>,
@@ -277,8 +288,9 @@ impl Consensus {
             return None;
         }
         let meta = convert::snapshot_from_raft(ready.snapshot().get_metadata());
-        self.members_floor = self.members_floor.max(meta.index);
+        self.snapshot_members_index = self.snapshot_members_index.max(meta.index);
         self.staged = None;
+        // The snapshot may cover changes of the voters, which end the confirmation for a tie-break.
         self.forget_confirmation();
         let members = Members { voters: meta.voters.clone(), learners: meta.learners.clone() };
         Some((meta, members))

@@ -17,7 +17,7 @@ use crate::collections::{SmallMap, SmallMapExt};
 /// The large probe that each peer was sent recently, by raft's id of the peer.
 pub(super) type RecentProbes = SmallMap<u64, RecentProbe>;
 
-/// A probe that must not be repeated yet.
+/// A probe that must not be repeated yet. A copy has the same `term` and `index`.
 #[derive(Debug)]
 pub(super) struct RecentProbe {
     term: u64,
@@ -48,8 +48,10 @@ impl Consensus {
         }
 
         let bytes: usize = probe.entries.iter().map(|entry| entry.data.len()).sum();
+        // A probe that was really lost is repeated after an election timeout at the latest.
         let ticks_max = self.options.election_ticks as usize;
-        // On a congested link, the peer may still be fetching the pieces of an earlier copy.
+        // A link is congested if it has recently lost many pieces of a split frame. The peer may
+        // then still be fetching the pieces of an earlier copy.
         let is_congested = self.congested.iter().any(|peer| peer.as_u64() == to);
         let ticks_left = if is_congested && bytes > CONGESTED_BYTES_MAX {
             ticks_max
@@ -71,7 +73,9 @@ impl Consensus {
     }
 }
 
-/// The rate at which a probe may be repeated. Each multiple of this size adds a tick of delay.
+/// The bandwidth that the copies of a probe may use. Each multiple of this size adds a tick of
+/// delay.
 const BYTES_PER_TICK: usize = crate::flow::LinkSpeed::RETRANSMIT.bytes_per_tick();
-/// The largest probe that is repeated for every heartbeat on a congested link.
+/// The largest probe that is repeated for every heartbeat on a congested link. A probe this small
+/// has too few pieces to fill the link's queue.
 const CONGESTED_BYTES_MAX: usize = 4 << 10;

@@ -18,9 +18,10 @@ use super::{Consensus, Role};
 /// others from campaigning.
 #[derive(Default)]
 pub(super) struct Rivals {
+    /// The term to which `given_way_to` belongs.
     term: u64,
     /// Invariant: each was a voter when it was added.
-    favored: BTreeSet<NodeId>,
+    given_way_to: BTreeSet<NodeId>,
 }
 
 impl Consensus {
@@ -40,7 +41,7 @@ impl Consensus {
         {
             return;
         }
-        let is_first_time = self.rivals.favored.insert(from);
+        let is_first_time = self.rivals.given_way_to.insert(from);
         if !is_first_time {
             return;
         }
@@ -49,6 +50,7 @@ impl Consensus {
         // lower id. The pre-vote was granted, so the rival's log is not the shorter one.
         let rival_wins = log_end > (self.last_term(), self.last_index()) || from < self.id;
         if role == Role::Follower || rival_wins {
+            // A suspicion that the leader has died would start this node's own campaign early.
             self.suspicion = None;
             self.call("give_way", |raw| {
                 // This also forgets a silent leader. raft ignores requests for votes while it knows
@@ -61,11 +63,11 @@ impl Consensus {
         self.raw.raft.election_elapsed = 0;
     }
 
-    /// Forgets the rivals once their election is over.
+    /// Forgets the rivals once their election is over. Runs after each call into raft.
     pub(super) fn settle_rivals(&mut self) {
         if self.leader().is_some() || self.rivals.term != self.term() {
             self.rivals.term = self.term();
-            self.rivals.favored.clear();
+            self.rivals.given_way_to.clear();
         }
     }
 }

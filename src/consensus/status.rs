@@ -1,4 +1,7 @@
 //! Read-only accessors for the consensus state.
+//!
+//! A *barrier* is a write of a term, a vote or a snapshot. The *tail* is the end of the log, which
+//! is kept in memory. A snapshot is *staged* once its data is on disk, before raft learns of it.
 
 use std::fmt;
 
@@ -73,18 +76,23 @@ impl Consensus {
         NodeId::new(self.raw.raft.leader_id)
     }
 
-    /// Returns the number of idle ticks before the next heartbeat is due to be sent or received.
+    /// Returns the number of ticks before the next heartbeat is due to be sent or received. An idle
+    /// host may postpone these ticks. Returns 0 during an election, and on a node that may not
+    /// vote.
     #[cfg(feature = "driver")]
     pub(crate) fn idle_ticks(&self) -> u32 {
         let raft = &self.raw.raft;
-        let passed = match self.role() {
+        let elapsed = match self.role() {
+            // The tick that sends the heartbeat is not idle.
             Role::Leader => raft.heartbeat_elapsed() + 1,
+            // This timer counts the ticks since the leader's last message.
             Role::Follower if self.may_vote && self.leader().is_some() => raft.election_elapsed,
             _ => return 0,
         };
-        self.options.heartbeat_ticks.saturating_sub(u32::try_from(passed).unwrap_or(u32::MAX))
+        self.options.heartbeat_ticks.saturating_sub(u32::try_from(elapsed).unwrap_or(u32::MAX))
     }
 
+    /// Returns the commit index.
     pub(crate) fn commit(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }
@@ -102,6 +110,8 @@ impl Consensus {
         {
             return None;
         }
+        // A follower acknowledges only durable entries, and a leader states its durable index. That
+        // field is 0 in all other messages.
         let index = if has_kind(message, MessageType::MsgAppendResponse) && !message.reject {
             message.index
         } else {
@@ -111,6 +121,7 @@ impl Consensus {
             // A candidate has voted for itself.
             from.as_u64()
         } else if has_kind(message, MessageType::MsgRequestVoteResponse) && !message.reject {
+            // The sender has voted for this node.
             self.id.as_u64()
         } else {
             0
@@ -145,6 +156,7 @@ impl Consensus {
 
     /// Returns the payloads of the command entries after `index`, committed or not.
     pub(crate) fn commands_after(&self, index: u64) -> Vec<bytes::Bytes> {
+        // `false` rules out an asynchronous fetch, which a log in memory never needs.
         let context = raft::GetEntriesContext::empty(false);
         let entries = self.raw.raft.raft_log.entries(index + 1, None, context).unwrap_or_default();
         let entries = entries.into_iter().map(super::convert::entry_from_raft);
@@ -162,6 +174,7 @@ impl Consensus {
     /// Returns the term of an entry in memory, or of the entry just before the first.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         let log = &self.raw.raft.raft_log;
+        // raft would return term 0 for an index outside the log.
         if index > log.last_index() || index < log.first_index() - 1 {
             return None;
         }
@@ -204,8 +217,8 @@ impl Consensus {
     /// On the leader, returns whether `peer` has acknowledged the latest membership change.
     #[cfg(feature = "driver")]
     pub(crate) fn has_latest_change(&self, peer: NodeId) -> bool {
-        // A new leader does not know where the latest change is, and sets this to the end of its
-        // log.
+        // raft sets this to the index of each change that it proposes. A new leader does not know
+        // where the latest change is, and sets it to the end of its log.
         let index = self.raw.raft.pending_conf_index;
         self.progress(peer).is_some_and(|progress| progress.matched >= index)
     }

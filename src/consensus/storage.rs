@@ -33,13 +33,11 @@ pub(super) struct TailStore {
     base: Position,
     /// Invariant: contiguous from `base.index + 1`.
     entries: VecDeque<Entry>,
-    /// The total size of `entries`, including the overhead of each.
-    bytes: usize,
-    /// Invariant: `base.index <= applied <= last_index`.
+    /// The index of the last applied entry. Invariant: `base.index <= applied <= last_index`.
     applied: u64,
     /// Each membership with the index at which it took effect, in ascending order, going back to
     /// `base` if known. Invariant: never empty.
-    members: VecDeque<(u64, Members)>,
+    memberships: VecDeque<(u64, Members)>,
     /// raft's initial hard state. Never updated.
     initial_hard_state: HardState,
 }
@@ -49,9 +47,8 @@ impl TailStore {
         Self {
             base,
             entries: VecDeque::new(),
-            bytes: 0,
             applied: base.index,
-            members: VecDeque::from([(base.index, members)]),
+            memberships: VecDeque::from([(base.index, members)]),
             initial_hard_state,
         }
     }
@@ -65,28 +62,24 @@ impl TailStore {
         assert!(first.index > self.base.index, "raft rewrote compacted entries");
         assert!(first.index <= self.last() + 1, "raft left a gap in the log");
         while self.last() >= first.index {
-            if let Some(entry) = self.entries.pop_back() {
-                self.bytes -= bytes_of(&entry);
-            }
+            self.entries.pop_back();
         }
-        self.bytes += entries.iter().map(bytes_of).sum::<usize>();
         self.entries.extend(entries);
     }
 
     /// Resets the store to a snapshot that has become durable.
     pub(super) fn install(&mut self, meta: &SnapshotMeta, members: Members) {
         self.entries = VecDeque::new();
-        self.bytes = 0;
         self.base = Position { index: meta.index, term: meta.term };
         self.applied = meta.index;
-        self.members = VecDeque::from([(meta.index, members)]);
+        self.memberships = VecDeque::from([(meta.index, members)]);
     }
 
     /// Sets the applied index and the membership from a snapshot, which may lie within the tail.
     /// Earlier memberships are unknown.
     pub(super) fn restore_members(&mut self, index: u64, members: Members) {
         self.applied = index;
-        self.members = VecDeque::from([(index, members)]);
+        self.memberships = VecDeque::from([(index, members)]);
     }
 
     /// Records that all entries up to `index` have been applied.
@@ -96,10 +89,11 @@ impl TailStore {
 
     /// Records the membership that takes effect at `index`.
     pub(super) fn set_members(&mut self, index: u64, members: Members) {
-        if self.members.len() == MEMBERSHIPS_MAX {
-            self.members.pop_front();
+        debug_assert!(index > self.members_since(), "memberships are recorded out of order");
+        if self.memberships.len() == MEMBERSHIPS_MAX {
+            self.memberships.pop_front();
         }
-        self.members.push_back((index, members));
+        self.memberships.push_back((index, members));
     }
 
     /// Drops applied entries up to and including `to`.
@@ -109,24 +103,26 @@ impl TailStore {
             let Some(entry) = self.entries.pop_front() else {
                 return;
             };
-            self.bytes -= bytes_of(&entry);
             self.base = Position { index: entry.index, term: entry.term };
         }
 
-        // Return the memory that a burst of entries has left allocated.
+        // Return the memory that a burst of entries has left allocated. Room for twice the present
+        // entries remains, so that a tail of steady length is not reallocated again and again.
         if self.entries.capacity() > 4 * self.entries.len().max(CAPACITY_KEPT) {
             self.entries.shrink_to(2 * self.entries.len());
         }
         // Keep the membership that is in effect at the new base, and all later ones.
-        while self.members.get(1).is_some_and(|(since, _)| *since <= self.base.index) {
-            self.members.pop_front();
+        while self.memberships.get(1).is_some_and(|(since, _)| *since <= self.base.index) {
+            self.memberships.pop_front();
         }
     }
 
+    /// Returns the index of the first entry, or of the next one if the tail is empty.
     pub(super) fn first(&self) -> u64 {
         self.base.index + 1
     }
 
+    /// Returns the index of the last entry, or that of `base` if the tail is empty.
     pub(super) fn last(&self) -> u64 {
         self.base.index + self.entries.len() as u64
     }
@@ -137,7 +133,7 @@ impl TailStore {
 
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.entries.iter().map(bytes_of).sum()
     }
 
     /// Returns the term of an entry, or of the entry just before the first.
@@ -166,18 +162,18 @@ impl TailStore {
         if index < self.base.index || index > self.applied {
             return None;
         }
-        let after = self.members.partition_point(|(from, _)| *from <= index);
-        Some(&self.members.get(after.checked_sub(1)?)?.1)
+        let after = self.memberships.partition_point(|(from, _)| *from <= index);
+        Some(&self.memberships.get(after.checked_sub(1)?)?.1)
     }
 
     /// Returns the membership as of the last applied entry.
     pub(super) fn members(&self) -> &Members {
-        &self.members[self.members.len() - 1].1
+        &self.memberships[self.memberships.len() - 1].1
     }
 
     /// Returns the index at which the current [`members`](Self::members) took effect.
     pub(super) fn members_since(&self) -> u64 {
-        self.members[self.members.len() - 1].0
+        self.memberships[self.memberships.len() - 1].0
     }
 
     /// Returns the offset of `index` in `entries`, or `None` if it precedes the first entry.
@@ -188,6 +184,7 @@ impl TailStore {
 
 impl Storage for TailStore {
     fn initial_state(&self) -> raft::Result<RaftState> {
+        // The snapshot only serves to convert the membership to raft's type.
         let meta = convert::meta(0, 0, self.members());
         let mut snapshot = convert::snapshot_to_raft(&meta);
         let conf = snapshot.mut_metadata().take_conf_state();
@@ -244,6 +241,9 @@ impl Storage for TailStore {
     /// A receiver would ignore forever a snapshot whose membership does not include it (L2). The
     /// snapshot is therefore reported as unavailable, and raft retries, until the change that adds
     /// the receiver is applied.
+    ///
+    /// `request_index` is the lowest index that raft accepts. Index 0 means that there is no state
+    /// yet.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.applied;
         let members = self.members_at(index).filter(|members| {
@@ -263,7 +263,8 @@ fn bytes_of(entry: &Entry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD
 }
 
-/// The maximum number of memberships that are kept in the history.
+/// The maximum number of memberships that are kept in the history. A snapshot from before the
+/// oldest one can no longer be installed on a peer, which then gets a newer snapshot.
 const MEMBERSHIPS_MAX: usize = 1024;
 /// The number of entries below which a shrinking tail keeps its allocation.
 const CAPACITY_KEPT: usize = 2_048;

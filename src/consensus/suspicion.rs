@@ -1,9 +1,10 @@
 //! Early elections after the connection from the leader has closed (docs/design/elections.md, "A
 //! closed connection").
 //!
-//! A closed connection suggests that the leader's process has died, so its followers do not wait
-//! for their election timeouts. They campaign one after another, in the order of their ids. Each
-//! campaign starts with a pre-vote, so a false suspicion on a minority does not depose the leader.
+//! A closed connection suggests that the leader's process has died. A follower with this
+//! *suspicion* does not wait for its election timeout. The remaining voters, the *successors*,
+//! campaign one after another, in the order of their ids. Each campaign starts with a pre-vote, so
+//! a false suspicion on a minority does not depose the leader.
 
 use raft::eraftpb::MessageType;
 
@@ -25,11 +26,13 @@ pub(super) struct Suspicion {
 
 impl Consensus {
     /// Reports that `peer` has probably stopped. If it is the leader, this node forgets it, grants
-    /// pre-votes, and campaigns in its turn. May be called during a barrier.
+    /// pre-votes, and campaigns in its turn. Unlike other input, this is allowed while a term, a
+    /// vote or a snapshot is being written.
     pub(crate) fn suspect(&mut self, peer: NodeId) {
         if self.role() != Role::Follower || self.leader() != Some(peer) {
             return;
         }
+        // raft ignores requests for votes while it knows a leader.
         self.raw.raft.leader_id = raft::INVALID_ID;
         let voters = self.raw.store().members().voters.iter().copied().filter_map(NodeId::new);
         let mut successors: Vec<NodeId> = voters.filter(|id| *id != peer).collect();
@@ -40,7 +43,8 @@ impl Consensus {
 
     /// Gives each tick to one successor in turn, so that they do not split the vote.
     pub(super) fn tick_suspicion(&mut self) {
-        self.early_pre_vote = None;
+        // The followers see a close at nearly the same time, so an older request has another cause.
+        self.ignored_pre_vote = None;
         let Some(suspicion) = &mut self.suspicion else {
             return;
         };
@@ -50,6 +54,7 @@ impl Consensus {
             self.suspicion = None;
             return;
         }
+        // There are no successors if the leader was the only voter.
         let turn = suspicion.ticks.checked_rem(suspicion.successors.len());
         suspicion.is_due |= turn.is_some_and(|position| suspicion.successors[position] == self.id);
         suspicion.ticks += 1;
@@ -63,7 +68,7 @@ impl Consensus {
         }
         if self.role() == Role::Follower && self.leader().is_some() {
             // raft ignores the request, but the sender may just have seen the close first.
-            self.early_pre_vote = Some((from, message.clone()));
+            self.ignored_pre_vote = Some((from, message.clone()));
         }
 
         if self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term) {
@@ -81,20 +86,22 @@ impl Consensus {
         if self.suspicion.is_none() {
             return;
         }
-        if let Some((from, request)) = self.early_pre_vote.take() {
+        if let Some((from, request)) = self.ignored_pre_vote.take() {
             // To raft this is a delayed message. The sender retries if it is rejected.
             let _ = self.try_step(from, request);
         }
         if self.suspicion.as_ref().is_some_and(|suspicion| suspicion.is_due) {
-            // A campaign needs all entries to be durable (C4), so it stays due until they are.
-            let must_wait = self.campaign() == Err(CampaignError::WriteOut);
+            // A campaign needs all entries to be durable (hazard C4 in docs/design/raft.md), so it
+            // stays due until they are.
+            let must_wait = self.campaign() == Err(CampaignError::NotDurable);
             if let Some(suspicion) = &mut self.suspicion {
                 suspicion.is_due = must_wait;
             }
         }
     }
 
-    /// Ends the suspicion if a leader has spoken or an election has begun.
+    /// Ends the suspicion if a leader is known again or an election has begun. Runs after each call
+    /// into raft.
     pub(super) fn settle_suspicion(&mut self) {
         let Some(suspicion) = &self.suspicion else {
             return;

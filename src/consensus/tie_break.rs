@@ -1,9 +1,19 @@
 //! The rules by which one of two voters goes on alone (docs/design/tie-break.md, "The rules").
 //!
-//! Two voters both have every committed entry, so either may continue without the other if only one
-//! does. The caller decides that through an *offer* in the anchor's record, which at most one
-//! process wins. This file decides which process may use a win, and when. No rule here depends on
-//! time, so a wrong suspicion only demotes a healthy voter.
+//! Two voters both have every committed entry, so either may continue without the other, its
+//! *partner*, if only one does. The steps are:
+//!
+//! - The leader keeps an *offer*, a random number, in the anchor's record. It commits a
+//!   *confirmation*, a membership entry that names the offer and the processes of both voters. The
+//!   confirmation is *in force* on a member from when that member applies it, until the next
+//!   confirmation or change of the voters.
+//! - A named process that has lost its partner *claims* the offer with a compare-and-set on the
+//!   record, so at most one process *wins* it. The caller does that.
+//! - The winner *overrules* its partner: it tells raft that the partner is a learner, and elects
+//!   itself. It then commits the partner's demotion.
+//!
+//! This file decides which process may use a win, and when. No rule here depends on time, so a
+//! wrong suspicion only demotes a healthy voter.
 //!
 //! None of this state is saved. A confirmation names processes, so it is void after a restart.
 
@@ -35,7 +45,8 @@ pub(super) struct TieBreak {
     proposed_index: u64,
     /// The offer that this process has won.
     won_offer: Option<OfferId>,
-    /// Invariant: `Some` only while this member leads.
+    /// Set from the use of a win until the partner's demotion is applied. Invariant: `Some` only
+    /// while this member leads.
     overruled: Option<Overruled>,
 }
 
@@ -53,6 +64,7 @@ pub(crate) struct Partner {
     pub(crate) member: NodeId,
     /// The nonce of its process that may claim the same offer, if there is one.
     pub(crate) boot_nonce: Option<u64>,
+    /// The offer of the confirmation in force.
     pub(crate) offer: OfferId,
 }
 
@@ -120,8 +132,9 @@ impl Consensus {
             // A leader that kept proposing would always have a write in flight.
             self.step_down();
         }
-        // The check and the election must be one step, and raft would postpone or fail the election
-        // in these cases (C4).
+        // The check of the log and the election must be one step. raft would panic on winning with
+        // entries that are not durable (hazard C4 in docs/design/raft.md), and does not campaign
+        // while a committed membership entry is unapplied.
         if self.has_unpersisted() || self.applied_index() < self.commit() {
             return None;
         }
@@ -136,11 +149,14 @@ impl Consensus {
     /// After a tie-break, proposes the demotion of the partner, so that the log agrees with raft.
     pub(super) fn demote_overruled_partner(&mut self) {
         let Some(Overruled { partner, .. }) = self.tie_break.overruled else { return };
-        let is_unconfirmed =
+        // The demotion is already proposed, or raft would replace it with an empty entry.
+        if self.raw.raft.has_pending_conf() {
+            return;
+        }
+        // The deliberate bug waits for the confirmation of the next offer before it demotes.
+        let is_won_offer_in_force =
             self.tie_break.confirmation.map(|applied| applied.offer) == self.tie_break.won_offer;
-        if self.raw.raft.has_pending_conf()
-            || (Mutant::ConfirmsWhileAlone.active() && is_unconfirmed)
-        {
+        if Mutant::ConfirmsWhileAlone.active() && is_won_offer_in_force {
             return;
         }
         // If raft refuses the entry, the next drain proposes it again.
@@ -157,15 +173,16 @@ impl Consensus {
         }
     }
 
-    /// Puts the confirmation of an applied entry in force.
+    /// Puts the confirmation of an applied entry in force, if there are exactly two voters.
     pub(super) fn apply_confirmation(&mut self, confirmation: Option<Confirmation>) {
         if confirmation.is_some() && self.raw.store().members().voters.len() == 2 {
             self.tie_break.confirmation = confirmation;
         }
     }
 
-    /// Gives the partner its vote back if this member no longer leads without it. As a follower, it
-    /// could acknowledge a change of the voters, and later elect itself without regard to that.
+    /// Gives the partner its vote back if this member no longer leads without it. As a follower,
+    /// this member could otherwise acknowledge a change of the voters, and later elect itself
+    /// without regard to that change. Runs after each call into raft.
     pub(super) fn settle_tie_break(&mut self) {
         let Some(Overruled { partner, term }) = self.tie_break.overruled else { return };
         if self.role() != Role::Leader || self.term() != term {
@@ -194,6 +211,8 @@ impl Consensus {
         // A rolled-back or copied store may lack entries that the named process has acknowledged.
         let boot_nonce = confirmation.boot_nonce_of(self.id)?;
         let is_named = boot_nonce == self.options.boot_nonce || Mutant::AnyProcessClaims.active();
+        // A member that may not vote has lost entries itself. An overruled partner is no longer
+        // needed.
         if !is_named || !self.may_vote || self.tie_break.overruled.is_some() {
             return None;
         }
@@ -208,6 +227,7 @@ impl Consensus {
             return false;
         };
         let Some(progress) = self.raw.raft.prs().get(member.as_u64()) else { return false };
+        // `committed_index` is the commit index that the partner has reported in its responses.
         self.role() == Role::Leader && progress.committed_index >= self.tie_break.proposed_index
     }
 
@@ -218,7 +238,8 @@ impl Consensus {
     /// the partner another way to a quorum without this member.
     pub(crate) fn claimable_offer(&self) -> Option<OfferId> {
         let offer = self.partner()?.offer;
-        // A copy of this member's store has taken its place, and has committed with the partner.
+        // The anchor's record has a commit that this log lacks, so a copy of this member's store
+        // has taken its place, and has committed with the partner.
         if self.is_below_floor() {
             return None;
         }
@@ -234,6 +255,7 @@ impl Consensus {
             let MembershipEntry { change, confirmation, .. } = MembershipEntry::decode(entry.data)?;
             // The partner could win the other offer. A repetition of the same one has one winner.
             let has_other_offer = confirmation.is_some_and(|later| later.offer != offer);
+            // With a third voter, or as the only one, the partner has a quorum without this member.
             let frees_partner = match change {
                 Some(MembershipChange::Promote(_)) => true,
                 Some(MembershipChange::Demote(member) | MembershipChange::Remove(member)) => {

@@ -5,13 +5,16 @@
 //! overwrites them after every call. Within a term, the timeouts of different ids are spread apart,
 //! because voters that time out together split the vote.
 
-/// Returns the election timeout in ticks for `id` in `term` and `role`, in the range
-/// `election..2 * election`.
+/// Returns the election timeout in ticks for `id` in `term` and `role`, in the range `election..2 *
+/// election`. `election` is the configured timeout in ticks, and `role` is the number of raft's
+/// `StateRole`.
 pub(super) fn timeout_ticks(seed: u64, id: u64, term: u64, role: u64, election: u32) -> u32 {
+    // This part does not depend on the id, so it moves the timeouts of all ids together.
     let shared = mix(seed ^ mix(term ^ mix(role)));
     // Multiples of the golden ratio spread a few consecutive ids over the whole range.
     let spread = id.wrapping_mul(GOLDEN);
-    // Add per-term jitter, so that ids that happen to collide do not do so in every term.
+    // Add per-term jitter, so that ids that happen to collide do not do so in every term. It covers
+    // only a quarter of the range, which preserves most of the spread.
     let jitter = mix(shared ^ id) >> 2;
     // The sum is a fraction of 2^64, which is scaled to the range of the timeout.
     let fraction = shared.wrapping_add(spread).wrapping_add(jitter);

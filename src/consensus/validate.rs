@@ -3,6 +3,11 @@
 //! raft 0.7 trusts its input: some messages make it panic, and others make it violate safety.
 //! `validate` is a pure, total function of the local state and the message. The frame's checksum,
 //! cluster, sender and receiver have already been checked by `wire` and `node`.
+//!
+//! Ids such as H1 or P5 refer to the rows of the table of hazards. A node has a *truncated tail* if
+//! recovery has cut damaged entries, which it may have acknowledged, from the end of its log. In a
+//! message, `index` and `log_term` name the entry before those of an append, or the last entry of a
+//! candidate.
 
 use raft::eraftpb::MessageType;
 
@@ -34,6 +39,7 @@ pub(super) struct View<'a> {
     pub(super) term_at: &'a dyn Fn(u64) -> Option<u64>,
     /// The index and term of the snapshot that the node has staged and verified.
     pub(super) staged: Option<(u64, u64)>,
+    /// `false` while a node with a truncated tail catches up.
     pub(super) may_vote: bool,
     /// The one candidate that a node with a truncated tail may still vote for: the leader of the
     /// term in which the node started, which has every entry that the node ever acknowledged.
@@ -72,9 +78,9 @@ pub(crate) enum Ignored {
     /// The node has stopped, possibly because of this message.
     #[error("Raft has stopped on this member after a fatal error")]
     Ended,
-    /// A barrier write is in flight.
+    /// A write of a term, a vote or a snapshot is in flight, during which raft must get no input.
     #[error("a disk write is in flight")]
-    WriteOut,
+    BarrierInFlight,
     /// The message is a response from a non-member.
     #[error("the sender is not a member")]
     NotAMember,
@@ -86,7 +92,7 @@ pub(crate) enum Ignored {
     BelowFloor,
     /// The node cannot campaign until its entries are durable.
     #[error("the latest log entries are not durable yet: retry once they are persisted")]
-    Undrained,
+    NotDurable,
     /// The snapshot is not the staged and verified one.
     #[error("the snapshot has not been received and verified")]
     NotStaged,
@@ -193,6 +199,7 @@ fn allowed_kind(kind: u32) -> Result<MessageType, Verdict> {
         14 => MessageType::MsgTimeoutNow,
         17 => MessageType::MsgRequestPreVote,
         18 => MessageType::MsgRequestPreVoteResponse,
+        // raft has 19 message types. The others are local to a node, or are not used by this crate.
         0..=18 => return Err(misbehaving(Misbehaving::ForbiddenKind)),
         _ => return Err(misbehaving(Misbehaving::UnknownKind)),
     })
@@ -206,6 +213,7 @@ fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
     require(term != 0 || Mutant::TermZeroTaken.active(), Misbehaving::Term)?;
     require(term < NUMBER_END, Misbehaving::Term)?;
     require(term.saturating_sub(view.term) < TERMS_AHEAD_END, Misbehaving::Term)?;
+    // No entry of the sender can be from a later term than the sender's own.
     let terms = [message.log_term, message.commit_term];
     require(terms.iter().all(|&other| other <= term), Misbehaving::LogTerm)?;
     let numbers = [message.index, message.commit, message.reject_hint, message.durable];
@@ -230,6 +238,8 @@ fn check_fields(kind: MessageType, message: &RaftMessage) -> Result<(), Verdict>
         require(!is_set || allowed_kinds.contains(&kind), Misbehaving::Unexpected(name))?;
     }
 
+    // A heartbeat that confirms a read carries the context of that read, and its response repeats
+    // it.
     let is_context_valid = match kind {
         M::MsgHeartbeat | M::MsgHeartbeatResponse => {
             matches!(message.context.len(), 0 | READ_CONTEXT_BYTES)
@@ -283,6 +293,7 @@ fn check_snapshot(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Resul
         return Err(misbehaving(Misbehaving::Snapshot));
     };
 
+    // raft would ignore such a snapshot (L2).
     if !members.contains(view.id) {
         return Err(ignored(Ignored::NotInSnapshot));
     }
@@ -312,12 +323,14 @@ fn check_timeout_now(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Re
     }
     // raft panics if it wins an election with entries that are not durable (C4).
     if view.has_unpersisted {
-        return Err(ignored(Ignored::Undrained));
+        return Err(ignored(Ignored::NotDurable));
     }
     Ok(())
 }
 
 fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+    // Every log has at least the bootstrap snapshot, and a candidate's term is new, so it has no
+    // entry yet.
     let has_valid_log_end =
         message.index > 0 && message.log_term > 0 && message.log_term < message.term;
     require(has_valid_log_end, Misbehaving::LogTerm)?;
@@ -328,7 +341,8 @@ fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> R
 }
 
 fn check_pre_vote_response(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
-    // raft counts a granted pre-vote regardless of its term, even one from an earlier campaign.
+    // A granted pre-vote names the term that the candidate would enter. raft counts it regardless
+    // of that term, even one from an earlier campaign.
     if !message.reject && message.term != view.term + 1 {
         return Err(ignored(Ignored::Stale));
     }
@@ -403,8 +417,10 @@ pub(crate) fn is_transfer(message: &RaftMessage) -> bool {
 
 /// The exclusive upper bound for terms and indexes, so that arithmetic cannot overflow (P9).
 pub(super) const NUMBER_END: u64 = 1 << 62;
-/// The exclusive upper bound on how far a peer's term may be ahead of the local term.
+/// The exclusive upper bound on how far a peer's term may be ahead of the local term. Terms never
+/// decrease, so one faulty message could otherwise use up all terms below [`NUMBER_END`].
 const TERMS_AHEAD_END: u64 = 1 << 32;
+/// The size of the context that identifies a read index request.
 const READ_CONTEXT_BYTES: usize = 16;
 /// The context that raft sets on vote requests during a leadership transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";

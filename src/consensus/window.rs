@@ -29,7 +29,7 @@ pub(super) struct Window {
 }
 
 impl Consensus {
-    /// Sets the peers whose links have recently lost much of a burst.
+    /// Sets the peers whose links have recently lost many pieces of a split frame.
     pub(crate) fn set_congested(&mut self, peers: BTreeSet<NodeId>) {
         self.congested = peers;
     }
@@ -67,6 +67,7 @@ impl Consensus {
         for (&peer, window) in &self.windows {
             let has_recovered =
                 window.ticks_since_loss > self.lag_ticks_max() && self.keeps_up(peer);
+            // This member no longer leads, or the peer has been removed.
             let is_obsolete = self.role() != Role::Leader || self.progress(peer).is_none();
             if has_recovered || is_obsolete {
                 restored.push(peer);
@@ -84,15 +85,19 @@ impl Consensus {
 }
 
 impl Window {
+    /// Returns the window that follows one of `messages`. It starts small, grows quickly to half of
+    /// the earlier size, and is never below `min`.
     fn after_loss(messages: usize, min: usize) -> Self {
         let threshold = (messages / 2).max(min);
         let messages = threshold.min(FIRST_BURST_MAX);
         Self { messages, threshold, acknowledgements: 0, ticks_since_loss: 0 }
     }
 
+    /// Counts an acknowledgement. One more message for each of them doubles the window per round
+    /// trip.
     fn grow(&mut self) {
         self.acknowledgements += 1;
-        if self.messages < self.threshold || self.acknowledgements % SLOW_GROWTH == 0 {
+        if self.messages < self.threshold || self.acknowledgements % ACKS_PER_SLOW_STEP == 0 {
             self.messages += 1;
         }
     }
@@ -100,7 +105,8 @@ impl Window {
 
 /// The smallest window, unless the link is congested.
 const MESSAGES_MIN: usize = 4;
-/// The largest window directly after a loss. This is 1 MiB with the default size of a message.
+/// The largest window directly after a loss, which raft fills in one burst. This is 1 MiB with the
+/// default size of a message.
 const FIRST_BURST_MAX: usize = 16;
 /// Above its threshold, a window grows by one message for this many acknowledgements.
-const SLOW_GROWTH: usize = 8;
+const ACKS_PER_SLOW_STEP: usize = 8;

@@ -142,13 +142,13 @@ fn nothing_is_fed_while_a_barrier_is_out() {
         node.tick();
     }
     let result = node.step(id(3), append(9, (6, 3), 6, vec![]));
-    assert_eq!(result, Err(Rejected::Ignored(Ignored::WriteOut)));
-    assert_eq!(node.propose(Bytes::new()), Err(ProposeError::WriteOut));
-    assert_eq!(node.read_index([9; 16]), Err(ReadError::WriteOut));
-    assert_eq!(node.transfer_leader(id(2)), Err(TransferError::WriteOut));
-    assert_eq!(node.campaign(), Err(CampaignError::WriteOut));
+    assert_eq!(result, Err(Rejected::Ignored(Ignored::BarrierInFlight)));
+    assert_eq!(node.propose(Bytes::new()), Err(ProposeError::BarrierInFlight));
+    assert_eq!(node.read_index([9; 16]), Err(ReadError::BarrierInFlight));
+    assert_eq!(node.transfer_leader(id(2)), Err(TransferError::BarrierInFlight));
+    assert_eq!(node.campaign(), Err(CampaignError::NotDurable));
     let change = node.propose_change(MembershipChange::Remove(id(2)), Bytes::new());
-    assert_eq!(change, Err(ChangeError::Propose(ProposeError::WriteOut)));
+    assert_eq!(change, Err(ChangeError::Propose(ProposeError::BarrierInFlight)));
     node.unreachable(id(2));
     node.report_snapshot(id(2), false);
     assert!(node.drain().is_none());
@@ -157,7 +157,7 @@ fn nothing_is_fed_while_a_barrier_is_out() {
     assert!(node.persisted().is_empty(), "once only");
     flush(&mut node);
     assert_eq!(node.ended(), None);
-    assert!(node.counters()[&Rejected::Ignored(Ignored::WriteOut)] == 1);
+    assert!(node.counters()[&Rejected::Ignored(Ignored::BarrierInFlight)] == 1);
 }
 
 /// Hazard C3.
@@ -215,7 +215,7 @@ fn appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
     assert_eq!(batch.messages[0].1.kind, HEARTBEAT_RESPONSE, "it acknowledges no entry");
     assert!(batch.committed.is_empty(), "committed, but not durable here");
     // A campaign, or a vote in one, would rely on entries that are not durable.
-    assert_eq!(node.campaign(), Err(CampaignError::WriteOut));
+    assert_eq!(node.campaign(), Err(CampaignError::NotDurable));
     for _ in 0..100 {
         node.tick();
     }
@@ -282,8 +282,8 @@ fn no_node_campaigns_on_entries_that_are_not_durable() {
     let mut node = Consensus::open(options(1), founding(&[1], &[])).unwrap();
     node.step(id(2), append(2, (1, 1), 1, entries(2, 3, 2))).unwrap();
     let result = node.step(id(2), message(TIMEOUT_NOW, 2));
-    assert_eq!(result, Err(Rejected::Ignored(Ignored::Undrained)));
-    assert_eq!(node.campaign(), Err(CampaignError::WriteOut));
+    assert_eq!(result, Err(Rejected::Ignored(Ignored::NotDurable)));
+    assert_eq!(node.campaign(), Err(CampaignError::NotDurable));
     for _ in 0..100 {
         node.tick();
     }
