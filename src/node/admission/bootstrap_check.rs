@@ -12,6 +12,10 @@
 //! bootstrap for one *listening period*, except that `Report::Data` forbids the bootstrap for good
 //! unless this is a restore.
 //!
+//! Each founder has a *name* in the configuration, which can resolve to several addresses. A
+//! process is *empty* if it has no data of a cluster. All times are durations since a start that
+//! the owner chooses.
+//!
 //! The `Mutant` conditions are deliberate bugs that only tests enable.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
@@ -28,6 +32,7 @@ use crate::{
 /// The evidence from which an empty process decides whether it may bootstrap a cluster.
 #[derive(Debug)]
 pub(crate) struct BootstrapCheck {
+    /// The id of this process, by which it recognizes its own answers.
     own: ProcessId,
     options: CheckOptions,
     founders: SmallMap<Name, Founder>,
@@ -39,12 +44,13 @@ pub(crate) struct BootstrapCheck {
     /// The start of the listening period. `None` until a founder's name has led to this process,
     /// because members cannot find it before that.
     listens_since: Option<Duration>,
-    /// A recent objection and its time. It stands until one listening period after `objected_at`.
+    /// The objection that is given as the reason to wait, and the time at which it was stored. It
+    /// stands until one listening period after `objected_at`.
     objection: Option<(Wait, Duration)>,
-    /// The time of the latest objection, even if that one is not stored.
+    /// The time of the latest objection, even if `objection` still has an earlier one.
     objected_at: Duration,
     /// The permanent reason to wait, once a cluster's data has been reported.
-    met: Option<Wait>,
+    met_cluster: Option<Wait>,
 }
 
 /// The settings that the decision depends on.
@@ -140,7 +146,7 @@ struct Founder {
 
 /// Returns the time for which empty founders listen for an existing cluster. A sole founder listens
 /// for longer, because there is no other founder that could hear of the cluster. Its period also
-/// covers the slower probes of 0.2 members.
+/// covers members of release 0.2, which probe less often.
 pub(crate) fn listening_period(founders: usize) -> Duration {
     Duration::from_secs(if founders == 1 { 5 } else { 3 })
 }
@@ -171,14 +177,14 @@ impl BootstrapCheck {
             listens_since: None,
             objection: None,
             objected_at: Duration::ZERO,
-            met: None,
+            met_cluster: None,
         }
     }
 
     /// Records that this process has met a cluster before its restart.
     pub(crate) fn remember_cluster(&mut self) {
         if !Mutant::ForgetsCluster.active() {
-            self.met = Some(Wait::HasMet(None));
+            self.met_cluster = Some(Wait::HasMet(None));
         }
     }
 
@@ -194,13 +200,16 @@ impl BootstrapCheck {
         if let Some(founder) = self.founders.get_mut(name) {
             founder.answer = if report == Report::Empty { Some((process, now)) } else { None };
             if process == self.own {
+                // The name leads here, so the members of an existing cluster can find this process
+                // from now on.
                 self.listens_since.get_or_insert(now);
             }
         }
         self.contacted(name, report, now);
     }
 
-    /// Records that `process` takes itself for the founder `name`.
+    /// Records that `process` holds the name of the founder `name`, because it has answered under
+    /// that name or has said so. Detects a name that alternates between processes.
     pub(crate) fn claimed(&mut self, name: &Name, process: ProcessId, now: Duration) {
         let Some(founder) = self.founders.get_mut(name) else { return };
         if founder.holders.last() == Some(&process) || Mutant::SharedNameFounds.active() {
@@ -208,6 +217,7 @@ impl BootstrapCheck {
         }
         let has_changed_hands = !founder.holders.is_empty();
         if let Some(position) = founder.holders.iter().position(|holder| *holder == process) {
+            // The name has returned to an earlier holder, so it leads to several processes.
             founder.holders.remove(position);
             founder.shared_at = Some(now);
         } else if founder.holders.len() == HOLDERS_MAX {
@@ -215,7 +225,8 @@ impl BootstrapCheck {
         }
         founder.holders.push(process);
 
-        // The next answer may show that the name alternates between processes.
+        // A restart also changes the holder. Listening again leaves time for the next answer, which
+        // may show that the name alternates between processes.
         if has_changed_hands {
             self.restart_listening(now);
         }
@@ -227,7 +238,7 @@ impl BootstrapCheck {
             Report::Empty => return,
             Report::OtherFounders(_) if Mutant::OtherFoundersIgnored.active() => return,
             Report::Data if !self.options.is_restore => {
-                self.met = Some(Wait::HasMet(Some(name.clone())));
+                self.met_cluster = Some(Wait::HasMet(Some(name.clone())));
                 return;
             }
             Report::OtherFounders(list) => Wait::OtherFounders(name.clone(), list),
@@ -236,9 +247,10 @@ impl BootstrapCheck {
         };
 
         // Only one objection is stored, but each delays the bootstrap for a whole period.
-        let is_other = self.standing_objection(now).is_some_and(|last| *last != objection);
+        let differs_from_stored =
+            self.standing_objection(now).is_some_and(|last| *last != objection);
         self.objected_at = now;
-        if is_other {
+        if differs_from_stored {
             // Keep a recent objection, so that the message does not alternate between objectors.
             let half_period = self.options.period / 2;
             if self.objection.as_ref().is_some_and(|(_, at)| now < *at + half_period) {
@@ -265,7 +277,7 @@ impl BootstrapCheck {
     /// Returns the permit to bootstrap now, or the reason to wait.
     pub(crate) fn decide(&self, now: Duration) -> Result<Permit, Wait> {
         let CheckOptions { period, found_at_once, never_found, is_restore } = self.options;
-        if let Some(wait) = &self.met {
+        if let Some(wait) = &self.met_cluster {
             return Err(wait.clone());
         }
         if never_found && !is_restore && !Mutant::FoundsThoughForbidden.active() {
@@ -297,10 +309,10 @@ impl BootstrapCheck {
 
     /// Returns whether a cluster's data has ever been reported. The owner must record that durably.
     pub(crate) fn has_met_cluster(&self) -> bool {
-        self.met.is_some()
+        self.met_cluster.is_some()
     }
 
-    /// Returns the founders whose names have led to several processes within `time`.
+    /// Returns the founders whose names have led to several processes within the last `time`.
     pub(crate) fn shared_names(
         &self,
         now: Duration,
@@ -312,9 +324,10 @@ impl BootstrapCheck {
             .map(|(name, _)| name)
     }
 
-    /// Checks the evidence that every permit needs, whatever the options.
+    /// Checks the evidence that every permit needs, whatever the options. This restates the
+    /// invariant of the module, independently of `decide`.
     fn check_permit(&self, now: Duration) -> Result<(), String> {
-        if let Some(wait) = self.met.as_ref().or(self.standing_objection(now)) {
+        if let Some(wait) = self.met_cluster.as_ref().or(self.standing_objection(now)) {
             return Err(format!("a permit ignores the objection {wait:?}"));
         }
         for (name, founder) in &self.founders {

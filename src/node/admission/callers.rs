@@ -1,12 +1,18 @@
 //! The clusters that an empty server may join (docs/design/identity.md, "Callers").
 //!
-//! A server that heals takes a new id and applies to a cluster by itself. Its address may have
-//! belonged to a server of another cluster with the same number, so a call from a cluster is not
-//! enough for that. The server's own probes must have reached the cluster.
+//! A server is a process with a fixed number. One that *heals* (`Config::heals`) takes a new member
+//! id after it has lost its store, and *applies* to a cluster by itself: it says in a probe that it
+//! waits to be added. Its address may have belonged to a server of another cluster with the same
+//! number, so a *call*, a frame that it has not asked for, is not enough for that. The server must
+//! have *reached* the cluster: a member of it has answered a probe at an address from the server's
+//! own configuration.
+//!
+//! A probe names the sender's cluster by its lineage, which is `Lineage::NONE` if the sender is
+//! empty.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use super::{Action, Admission, Context, context::ANSWERS_PROBES};
+use super::{Action, Admission, Context, context::PROBES_SINCE};
 use crate::{
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, StoreId},
@@ -32,6 +38,7 @@ pub(super) struct Callers {
 struct Caller {
     id: NodeId,
     store: StoreId,
+    /// The address from which it has called, if the transport has reported that.
     source: Option<IpAddr>,
     /// The tick of the first call.
     tick: u64,
@@ -39,7 +46,7 @@ struct Caller {
 
 impl Admission {
     /// Records whether a probe is the answer at a configured address, or only a call.
-    pub(super) fn note_probe_route(
+    pub(super) fn note_answer_or_call(
         &mut self,
         cx: &Context<'_>,
         from: NodeId,
@@ -50,16 +57,17 @@ impl Admission {
         // A transport may return frames on the connection of a caller that it has no address for,
         // so a response alone proves nothing. A server without any address can only be called, but
         // that is not known before the first tick, at which the transport reports its addresses.
-        let is_dialed = cx.peers.contains_key(&from)
-            || cx.peers.contains_key(&cx.addressing.address_of(from))
-            || (cx.peers.is_empty() && cx.tick > 0);
-        if probe.is_response && is_dialed {
+        let has_address =
+            cx.peers.contains_key(&from) || cx.peers.contains_key(&cx.addressing.address_of(from));
+        let can_only_be_called = cx.peers.is_empty() && cx.tick > 0;
+        if probe.is_response && (has_address || can_only_be_called) {
             self.note_reached(cx, store, probe.lineage, out);
         } else if probe.lineage != Lineage::NONE && !self.may_join_cluster(cx, probe.lineage) {
             self.note_caller(cx, from, store, None);
             if !probe.is_response && self.joins_by_itself(cx) {
-                // The caller is probed too. With its cluster unknown, that probe would apply to it.
-                self.note_history(cx, from, store, probe);
+                // The caller is probed too. Its lineage is recorded first, because a probe to a
+                // process of unknown lineage says that this server applies to it.
+                self.record_probe(cx, from, store, probe);
                 self.probe_configured_servers(cx, from, out);
             }
         }
@@ -74,6 +82,7 @@ impl Admission {
         out: &mut Vec<Action>,
     ) {
         let Callers { reached_clusters, reached_stores, .. } = &mut self.callers;
+        // Store ids are random, so this evicts an arbitrary one. A later probe reaches it again.
         if reached_stores.len() >= REACHED_MAX {
             reached_stores.pop_first();
         }
@@ -116,25 +125,31 @@ impl Admission {
         let from = frame.from;
         let store = frame.incarnation.store;
         let hello = frame.body.hello();
-        // No probe could ever reach such a caller, so the server could never join its cluster.
-        if hello.is_some_and(|hello| hello.release < ANSWERS_PROBES) {
+        // A caller of such a release answers no probe, so the server could never join its cluster
+        // unless the call counts.
+        if hello.is_some_and(|hello| hello.release < PROBES_SINCE) {
             self.note_reached(cx, store, Lineage::NONE, out);
         }
 
-        // Empty founders greet and reject each other as well.
-        let has_cluster = match &frame.body {
+        // Only the frames of an existing cluster are refused. Empty founders greet and reject each
+        // other as well, and must be able to bootstrap.
+        let is_from_unknown_cluster = match &frame.body {
+            // A cluster that knows this store has added it, or was bootstrapped with it.
             Body::Hello(hello) => hello.founded && !self.is_named_in(hello),
             Body::Refused { reason, .. } => {
+                // One empty founder rejects another for these two reasons.
                 !matches!(reason, Refusal::NotAMember | Refusal::OtherBootstrap)
             }
             _ => true,
         };
+        // A pinned store has been accepted before.
         let is_pinned = self.identity.pinned_store(from) == Some(store);
-        if !has_cluster || is_pinned || self.may_follow(cx, from, store) {
+        if !is_from_unknown_cluster || is_pinned || self.may_join_cluster_of(cx, from, store) {
             return Ok(());
         }
 
-        // The caller is not followed, but its call still forbids a bootstrap.
+        // The caller is not followed, but its call still counts against a bootstrap. It forbids one
+        // for good if the caller's log records a store for this member's id.
         if hello.is_some_and(|hello| hello.receiver.is_some()) {
             self.note_caller(cx, from, store, None);
             self.note_existing_cluster(cx, from, store);
@@ -161,8 +176,8 @@ impl Admission {
         }
     }
 
-    /// Returns `true` if the configuration leads to that process, or to its cluster.
-    pub(super) fn may_follow(&self, cx: &Context<'_>, id: NodeId, store: StoreId) -> bool {
+    /// Returns `true` if the configuration leads to that store of `id`, or to its cluster.
+    pub(super) fn may_join_cluster_of(&self, cx: &Context<'_>, id: NodeId, store: StoreId) -> bool {
         let probe = self.strangers.latest_probe(id, store);
         let lineage = probe.map_or(Lineage::NONE, |probe| probe.lineage);
         self.callers.reached_stores.contains(&store) || self.may_join_cluster(cx, lineage)
@@ -178,10 +193,13 @@ impl Admission {
 
     /// Returns the wait of an empty server that has met only a cluster that it may not join.
     pub(in crate::node) fn waits_for_stranger(&self, cx: &Context<'_>) -> Option<Waiting> {
-        let Caller { id, source, tick, .. } = self.callers.first_caller.as_ref()?;
+        let Caller { id, source, tick: call_tick, .. } = self.callers.first_caller.as_ref()?;
         // A server's own cluster often calls before the probes have reached it.
-        let is_overdue = cx.tick - tick >= cx.election_timeouts(PATIENCE_ELECTIONS);
-        if !self.joins_by_itself(cx) || !self.callers.reached_clusters.is_empty() || !is_overdue {
+        let should_have_reached = cx.tick - call_tick >= cx.election_timeouts(REACH_ELECTIONS);
+        if !self.joins_by_itself(cx)
+            || !self.callers.reached_clusters.is_empty()
+            || !should_have_reached
+        {
             return None;
         }
 
@@ -195,7 +213,8 @@ impl Admission {
         )))
     }
 
-    /// Returns `true` if this is an empty server that would join a cluster without an operator.
+    /// Returns `true` if this is an empty server that would join a cluster without an operator. One
+    /// that was given a backup bootstraps a cluster from that instead.
     fn joins_by_itself(&self, cx: &Context<'_>) -> bool {
         cx.config.heals && !self.has_state(cx) && !self.identity.is_of_backup()
     }
@@ -207,7 +226,8 @@ impl Admission {
     }
 }
 
-/// The maximum number of reached stores, and of reached clusters.
+/// The maximum number of reached stores, and of reached clusters. It leaves room for every member
+/// of a cluster to replace its store.
 const REACHED_MAX: usize = 2 * MEMBERS_MAX;
 /// The election timeouts within which the probes of a server normally reach its cluster.
-const PATIENCE_ELECTIONS: u64 = 6;
+const REACH_ELECTIONS: u64 = 6;

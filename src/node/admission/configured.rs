@@ -1,8 +1,15 @@
 //! Comparison of the cluster with the members in the configuration (docs/design/identity.md,
 //! "Configured peers").
 //!
-//! A leader or sole voter probes each configured peer that is not a member. The response shows
-//! whether the peer is empty and waits to be added, or belongs to a second cluster.
+//! A leader or sole voter probes each configured peer that is not a member. A *probe* carries the
+//! sender's lineage, which identifies its *history*, and asks for that of the receiver. The
+//! response shows whether the peer is an *applicant*, which is empty and waits to be added, or
+//! belongs to a second cluster, which is a *conflict*. A *predecessor* is the lineage of a cluster
+//! from whose backup this one was restored.
+//!
+//! With `Config::id_modulus`, each process is a *server* with a fixed number, which takes a new
+//! member id when it loses its store (see `numbered`). The *owner* of a node is the `Member` that
+//! runs it.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -42,7 +49,8 @@ pub(super) struct ConfiguredPeers {
     probes: SmallMap<NodeId, PeerProbe>,
     /// A conflict that the owner of the node has detected.
     reported_conflict: Option<Conflict>,
-    /// The voters that were last compared with the configuration.
+    /// The voters that were last compared with the configuration, so that a difference is logged
+    /// once.
     compared_voters: BTreeSet<NodeId>,
 }
 
@@ -61,14 +69,18 @@ impl Admission {
     }
 
     /// Once per election timeout, compares the cluster with the configuration.
+    ///
+    /// `awaits_voters` is `true` in a restored cluster that has too few voters to serve clients.
     pub(super) fn tick_configured(
         &mut self,
         cx: &Context<'_>,
         awaits_voters: bool,
         out: &mut Vec<Action>,
     ) {
+        // This includes the first tick, so that the responses can arrive before a sole voter elects
+        // itself.
         let is_due = cx.tick % cx.election_timeouts(1) == 1;
-        if !is_due || !self.identity.takes_part() {
+        if !is_due || self.identity.awaits_bootstrap() {
             return;
         }
         self.log_different_voters(cx);
@@ -83,6 +95,7 @@ impl Admission {
         let replaces_ids = cx.config.id_modulus.is_some();
         let mut peers = cx.configured_members();
         if replaces_ids {
+            // A server may have an id by now that only the transport knows.
             peers.extend(cx.peers.keys());
         }
 
@@ -96,6 +109,7 @@ impl Admission {
                 // response shows that no other cluster has the address, and is rejected.
                 self.send_probe(cx, peer, out);
                 if !cx.members_answer_probes() {
+                    // A server of an earlier release would never respond, so it is told at once.
                     out.push(Action::Send(peer, removal_notice(None)));
                 }
             }
@@ -111,6 +125,8 @@ impl Admission {
         probe: PeerProbe,
         out: &mut Vec<Action>,
     ) {
+        // An applicant under a new id is not in the configuration. It counts if the transport names
+        // servers by number and has one with its number, or if the transport dials the new id.
         let is_expected_server = self.note_answer_at_address(cx, from, out);
         let is_dialed_server = cx.config.id_modulus.is_some() && cx.peers.contains_key(&from);
         let is_applicant = probe.is_joining && (is_expected_server || is_dialed_server);
@@ -143,7 +159,7 @@ impl Admission {
         to: NodeId,
         out: &mut Vec<Action>,
     ) {
-        if self.refusals.try_ask(to) {
+        if self.refusals.allow_request_once_per_tick(to) {
             self.send_probe(cx, to, out);
         }
     }
@@ -172,7 +188,7 @@ impl Admission {
         PeerProbe {
             is_response: false,
             is_joining: self.applies_to(cx, to),
-            keeps_learner: self.keeps_learner(cx, to),
+            keeps_learner: self.will_not_promote(cx, to),
             ..self.presence(cx)
         }
     }
@@ -214,13 +230,17 @@ impl Admission {
 
     /// Returns the wait of a founder that cannot bootstrap because a peer has a restored cluster.
     pub(in crate::node) fn waits_to_join_restored(&self, cx: &Context<'_>) -> Option<Waiting> {
-        if self.identity.takes_part() {
+        if !self.identity.awaits_bootstrap() {
             return None;
         }
         // An observer is not among the configured members, but a backup can be restored on it.
         let configured = self.configured.probes.iter().map(|(id, probe)| (*id, *probe));
         for (id, probe) in configured.chain(self.reached_members(cx)) {
-            if probe.is_restored && self.is_joinable(cx, probe.lineage) && !cx.is_obsolete(probe) {
+            // If this founder restores a backup too, it does not join a cluster that has no leader.
+            if probe.is_restored
+                && self.is_joinable(cx, probe.lineage)
+                && !cx.is_superseded_by_restore(probe)
+            {
                 return Some(Waiting::RestoredPeer(id));
             }
         }

@@ -1,4 +1,8 @@
 //! The facts about the rest of the node on which the admission of peers depends.
+//!
+//! A *probe* is a frame with the lineage of its sender, which identifies the history of its
+//! cluster. With `Config::id_modulus`, each process is a numbered *server*, and all member ids that
+//! are equal modulo that number belong to one server (see `numbered`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,18 +24,21 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Context<'a> {
     pub(in crate::node) config: &'a Config,
+    /// The translation of member ids to the names that the transport uses.
     pub(in crate::node) addressing: Addressing,
     /// The membership as of the last applied entry.
     pub(in crate::node) membership: &'a Membership,
     /// The peers for which the transport has an address.
     pub(in crate::node) peers: &'a BTreeMap<NodeId, Peer>,
+    /// The tick of the last accepted frame from each peer.
     pub(in crate::node) activity: &'a PeerActivity,
-    /// The number of ticks since the node was opened.
+    /// The number of ticks since the node was opened. It is 1 during the first tick.
     pub(in crate::node) tick: u64,
     /// The time of the latest tick, in ms since the Unix epoch.
     pub(in crate::node) wall_ms: u64,
     /// The lineage of the applied state, or [`Lineage::NONE`] if it has none yet.
     pub(in crate::node) lineage: Lineage,
+    /// The predecessors of the cluster: the lineages from whose backups it was restored.
     pub(in crate::node) ancestry: &'a Ancestry,
     /// The release whose rules are in force in the applied state.
     pub(in crate::node) rules: Release,
@@ -54,6 +61,7 @@ impl Context<'_> {
     /// Returns `true` in the first tick, and then once in every `interval` ticks.
     pub(super) fn is_due_every(&self, interval: u32) -> bool {
         let interval = u64::from(interval);
+        // `1 % interval` is 0 if the interval is 1, which makes every tick due.
         self.tick % interval == 1 % interval
     }
 
@@ -129,13 +137,14 @@ impl Context<'_> {
     pub(in crate::node) fn elects_itself(&self) -> bool {
         !self.is_leader
             && self.is_sole_voter()
+            // 0 means that the number is unknown.
             && self.config.configured_voters <= 1
             && !self.configured_members().into_iter().any(|id| self.is_outsider(id))
     }
 
     /// Returns `true` if the rules in force guarantee that every member answers probes.
     pub(super) fn members_answer_probes(&self) -> bool {
-        self.rules >= ANSWERS_PROBES
+        self.rules >= PROBES_SINCE
     }
 
     /// Returns `true` if the sender of `probe` has the same history as this member.
@@ -153,7 +162,7 @@ impl Context<'_> {
     /// to another cluster that has no leader.
     ///
     /// That need not be the cluster of the backup, which an earlier restore may have replaced.
-    pub(super) fn is_obsolete(&self, probe: PeerProbe) -> bool {
+    pub(super) fn is_superseded_by_restore(&self, probe: PeerProbe) -> bool {
         probe.lacks_leader
             && self.ancestry.is_restored()
             && !self.shares_lineage(probe)
@@ -162,6 +171,6 @@ impl Context<'_> {
 }
 
 /// The first release that answers probes.
-pub(super) const ANSWERS_PROBES: Release = Release::V0_3;
+pub(super) const PROBES_SINCE: Release = Release::V0_3;
 /// The number of election timeouts without a frame after which a member counts as missing.
 pub(super) const MISSING_ELECTIONS: u64 = 3;

@@ -1,8 +1,14 @@
 //! The node's side of the bootstrap check (docs/design/identity.md, "The bootstrap check").
 //!
-//! A founder that has not bootstrapped probes every member that it knows of, and passes the
-//! answers and all other contacts to the [`BootstrapCheck`]. It agrees to a bootstrap only while
-//! the check gives it a permit. The agreement itself is in `identity::founding`.
+//! A *founder* is configured to bootstrap a new cluster with the other founders. Until it has done
+//! so, it probes every member that it knows of, and passes the answers and all other contacts to
+//! the [`BootstrapCheck`]. It agrees to a bootstrap only while the check gives it a *permit*. The
+//! agreement itself is in `identity::founding`.
+//!
+//! A process is *empty* if it has no data of a cluster. Its probes then have `Lineage::NONE`. It
+//! has *met* a cluster once a process with data has contacted it, and can only join from then on. A
+//! *presence* is a probe that a transport exchanges by itself, with every address of a member's
+//! name. The *owner* of a node is the `Member` that runs it.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
@@ -36,7 +42,7 @@ pub(super) struct Bootstrap {
     /// Whether the owner of the node, which runs a check of its own, has withdrawn its permit.
     is_suspended: bool,
     /// The known non-founders that have answered a probe.
-    answered: BTreeSet<NodeId>,
+    answered_non_founders: BTreeSet<NodeId>,
     /// The members with an address for whose answer the transport still waits.
     pending: BTreeSet<NodeId>,
     /// Whether the bootstrap has been logged, or does not happen in this boot.
@@ -70,6 +76,8 @@ impl Bootstrap {
     pub(super) fn new(config: &Config, identity: &Identity) -> Self {
         let founders = config.founders.iter().flatten().copied();
         let options = CheckOptions {
+            // The members of an existing cluster greet a missing member once per election timeout,
+            // so a shorter period could miss them.
             period: listening_period(founders.clone().count()).max(config.election_timeout()),
             found_at_once: config.found_at_once,
             never_found: config.never_found,
@@ -80,13 +88,14 @@ impl Bootstrap {
         if identity.has_met_cluster() {
             check.remember_cluster();
         }
+        // A node does not probe itself, so it enters its own answer.
         check.answered(&Name::Member(config.id), own, Report::Empty, Duration::ZERO);
 
         Self {
             decision: check.decide(Duration::ZERO),
             check,
             is_suspended: config.owner_permits == Some(false),
-            answered: BTreeSet::new(),
+            answered_non_founders: BTreeSet::new(),
             pending: BTreeSet::new(),
             is_logged: !identity.started_without_cluster(),
         }
@@ -117,7 +126,7 @@ impl Admission {
     }
 
     pub(super) fn tick_founding(&mut self, cx: &Context<'_>, out: &mut Vec<Action>) {
-        if !self.identity.takes_part() {
+        if self.identity.awaits_bootstrap() {
             // The check wants a recent answer from every founder, including this one.
             let name = Name::Member(cx.config.id);
             let own = process_id(self.identity.own.store);
@@ -127,8 +136,10 @@ impl Admission {
         }
 
         // The decision above may have completed the bootstrap.
-        if self.identity.takes_part() && cx.membership.members.contains_key(&cx.config.id) {
+        if !self.identity.awaits_bootstrap() && cx.membership.members.contains_key(&cx.config.id) {
             self.log_bootstrap(cx.config);
+            // Only the first call has an effect. The time tells which of two clusters with one name
+            // is older.
             self.identity.set_member_since_ms(cx.wall_ms);
         }
     }
@@ -148,9 +159,10 @@ impl Admission {
         }
 
         if is_from_empty_founder(frame) {
-            self.report(cx, Some(from), from, store, Report::Empty);
+            self.report_to_check(cx, Some(from), from, store, Report::Empty);
         }
-        // A disk was lost, or the id was started twice. The first store wins while it is active.
+        // The founder has lost its disk, or its id was started twice. The store that was seen first
+        // keeps the id for as long as it sends frames.
         if self.identity.has_pinned_other_store(from, store) && cx.is_responsive(from) {
             return Err(StepError::Refused { from, why: "another store is using its id" });
         }
@@ -168,11 +180,16 @@ impl Admission {
         let from = frame.from;
         let store = frame.incarnation.store;
         let is_empty_founder = is_from_empty_founder(frame);
+        // Numbered servers restore a backup on one of them.
         if is_empty_founder && cx.addressing.is_numbered() && self.identity.is_of_backup() {
             // The other servers are empty, and will join this one.
             return StepError::Refused { from, why: "this server is restoring a backup" };
         }
-        if self.strangers.latest_probe(from, store).is_some_and(|probe| cx.is_obsolete(probe)) {
+        if self
+            .strangers
+            .latest_probe(from, store)
+            .is_some_and(|probe| cx.is_superseded_by_restore(probe))
+        {
             // Ask again, because the sender may have lacked a leader only during an election.
             self.probe_once_per_tick(cx, from, out);
             return StepError::Refused { from, why: "a restore has replaced its cluster" };
@@ -185,16 +202,18 @@ impl Admission {
             None if is_empty_founder => Report::OtherFounders(String::new()),
             None => Report::Unknown,
         };
-        self.report(cx, None, from, store, report);
+        self.report_to_check(cx, None, from, store, report);
         if let Some(recorded) = recorded_store {
             if recorded != self.identity.own.store && self.verify_rejecter(cx, from, store, out) {
+                // A trusted cluster knows this id with another store, so this member has lost its
+                // disk.
                 self.end_wiped(cx, recorded, out);
             }
         }
 
-        if !is_empty_founder && self.refusals.try_ask(from) {
+        if !is_empty_founder && self.refusals.allow_request_once_per_tick(from) {
             // The responses may name the store that the peer has recorded, and show its data.
-            self.send_hello(cx, from, true, None, out);
+            self.request_hello(cx, from, None, out);
             self.send_probe(cx, from, out);
         }
         self.refuse(cx, from, frame.incarnation, Refusal::NotAMember, out)
@@ -215,11 +234,12 @@ impl Admission {
         }
         let answering = asked.unwrap_or(from);
         if self.known_non_founders(cx).contains(&answering) {
-            self.bootstrap.answered.insert(answering);
+            self.bootstrap.answered_non_founders.insert(answering);
         }
 
         let report = if probe.lineage != Lineage::NONE {
-            if cx.is_obsolete(probe) { Report::Empty } else { Report::Data }
+            // The sender has data. A cluster that this restore replaces must not delay it.
+            if cx.is_superseded_by_restore(probe) { Report::Empty } else { Report::Data }
         } else if self.identity.is_of_backup() {
             // Only a process with data can delay a restore.
             Report::Empty
@@ -228,15 +248,17 @@ impl Admission {
         } else if probe.is_joining || self.identity.is_founder(from) {
             Report::Empty
         } else {
+            // The sender is an empty founder that this one does not list. A probe does not name
+            // its founders.
             Report::OtherFounders(String::new())
         };
-        self.report(cx, asked, from, store, report);
+        self.report_to_check(cx, asked, from, store, report);
     }
 
     /// Records that `from` is a member of a cluster that knows this member's server.
     pub(super) fn note_existing_cluster(&mut self, cx: &Context<'_>, from: NodeId, store: StoreId) {
         if !self.has_state(cx) {
-            self.report(cx, None, from, store, Report::Data);
+            self.report_to_check(cx, None, from, store, Report::Data);
         }
     }
 
@@ -244,7 +266,7 @@ impl Admission {
     /// may have addressed another id of this server, which only members know. Such a contact
     /// delays the bootstrap for one listening period.
     pub(super) fn note_unverified_contact(&mut self, cx: &Context<'_>, from: NodeId) {
-        if !self.identity.takes_part() && !self.identity.is_of_backup() {
+        if self.identity.awaits_bootstrap() && !self.identity.is_of_backup() {
             self.bootstrap.check.contacted(&Name::Member(from), Report::Unknown, uptime(cx));
             self.decide_bootstrap(cx);
         }
@@ -252,12 +274,13 @@ impl Admission {
 
     /// Returns the reason why the check keeps this founder from bootstrapping.
     pub(in crate::node) fn waits_for_permit(&self) -> Option<Waiting> {
-        if self.identity.takes_part() {
+        if !self.identity.awaits_bootstrap() {
             return None;
         }
         let Err(wait) = &self.bootstrap.decision else { return None };
         match wait {
-            // The handshake between the founders names the silent ones more precisely.
+            // In these two cases, `Identity::waiting` names the founders that are silent, which is
+            // more useful.
             Wait::SilentFounders(_) => None,
             Wait::Listening(_) | Wait::Pending(_) if self.identity.lacks_greeting() => None,
             Wait::Listening(_) => Some(Waiting::Calls),
@@ -273,16 +296,18 @@ impl Admission {
         }
     }
 
-    /// Returns `true` if this is an empty founder whose peers have a cluster with other founders.
+    /// Returns `true` if this is an empty founder whose peers already have a cluster, which cannot
+    /// have been bootstrapped with its store. Its server then joins that cluster instead.
     pub(in crate::node) fn is_late_founder(&self, cx: &Context<'_>) -> bool {
-        if self.identity.takes_part() || !self.identity.has_met_cluster() {
+        if !self.identity.awaits_bootstrap() || !self.identity.has_met_cluster() {
             return false;
         }
         if self.has_other_founders() {
             return true;
         }
-        // Servers that have all taken new ids cannot say that they list other founders. No
-        // bootstrap can have included this store, unless it has pinned every founder.
+        // If all other servers have taken new ids since their bootstrap, no founder is left to
+        // report a different list. But a bootstrap can have included this store only if this store
+        // has pinned every founder.
         let founders = self.identity.awaited_founders();
         let is_left_out = founders.iter().any(|id| self.identity.pin(*id).is_none());
         is_left_out && self.reached_members(cx).iter().any(|(id, _)| !self.identity.is_founder(*id))
@@ -291,7 +316,7 @@ impl Admission {
     /// Returns `true` if this member has no data, and will never be part of a bootstrap.
     pub(super) fn only_joins(&self, cx: &Context<'_>) -> bool {
         let is_forbidden_founder =
-            !self.identity.takes_part() && self.bootstrap.decision == Err(Wait::Forbidden);
+            self.identity.awaits_bootstrap() && self.bootstrap.decision == Err(Wait::Forbidden);
         !self.has_state(cx) && (self.identity.has_met_cluster() || is_forbidden_founder)
     }
 
@@ -302,7 +327,7 @@ impl Admission {
 
     /// Passes the state of the process `from` to the check, and decides again. `asked` is the
     /// member at whose address that process has answered.
-    fn report(
+    fn report_to_check(
         &mut self,
         cx: &Context<'_>,
         asked: Option<NodeId>,
@@ -313,11 +338,14 @@ impl Admission {
         let now = uptime(cx);
         let check = &mut self.bootstrap.check;
         if let Some(asked) = asked {
+            // This only records which process holds the name. The process may have another id than
+            // `asked`, so its report is entered under its own id below.
             check.answered(&Name::Member(asked), process_id(store), Report::Empty, now);
         }
         check.contacted(&Name::Member(from), report, now);
 
-        // A member that joins can become a founder again only under the policy for servers.
+        // The mark matters only to a store that could bootstrap later: that of a founder, or of a
+        // healing server, the only kind of joiner that can become a founder again.
         if check.has_met_cluster() && (cx.config.founders.is_some() || cx.config.heals) {
             self.identity.set_met_cluster();
         }
@@ -327,11 +355,12 @@ impl Admission {
     /// Asks the check for its decision, and grants or withdraws the permit. Granting it may
     /// complete the bootstrap.
     fn decide_bootstrap(&mut self, cx: &Context<'_>) {
-        if self.identity.takes_part() {
+        if !self.identity.awaits_bootstrap() {
             return;
         }
         let known = self.known_non_founders(cx);
-        let silent = known.difference(&self.bootstrap.answered).copied().map(Name::Member);
+        let silent =
+            known.difference(&self.bootstrap.answered_non_founders).copied().map(Name::Member);
         let pending = self.bootstrap.pending.iter().copied().map(Name::Member);
         self.bootstrap.check.set_unanswered(pending.collect_set(), silent.collect_set());
 
@@ -341,6 +370,7 @@ impl Admission {
 
         if !cx.config.found_at_once {
             // A founder may have agreed long before this one has listened, and then met a cluster.
+            // Its agreement therefore counts only while it keeps sending.
             for founder in self.identity.awaited_founders() {
                 if !cx.is_responsive(founder) {
                     self.identity.withdraw_confirmation(founder);
@@ -350,7 +380,8 @@ impl Admission {
         self.identity.set_permitted(self.bootstrap.is_permitted());
     }
 
-    /// Logs the decision if it is an objection, and of another kind than the previous wait.
+    /// Logs the decision if it is an objection, and of another kind than the previous wait. The
+    /// decision is made on every tick, and must not fill the log.
     fn log_new_objection(&self, config: &Config, previous_wait: Option<&Waiting>) {
         let is_routine = matches!(
             self.bootstrap.decision,
@@ -365,6 +396,7 @@ impl Admission {
         }
     }
 
+    /// Logs the completed bootstrap, once.
     fn log_bootstrap(&mut self, config: &Config) {
         if self.bootstrap.is_logged {
             return;
@@ -389,6 +421,8 @@ impl Admission {
         for member in self.known_non_founders(cx) {
             self.send_probe(cx, member, out);
         }
+        // With `found_at_once`, the greetings of the founders are evidence enough. But a founder
+        // that disagrees may already have a cluster, which only a probe shows.
         if !cx.config.found_at_once || self.has_other_founders() {
             for founder in self.identity.awaited_founders() {
                 self.send_probe(cx, founder, out);
@@ -422,6 +456,8 @@ impl Admission {
             self.check_presence(cx, source, &bytes, out);
         }
         for (from, to) in findings.misdirected {
+            // The connection was meant for another id of this server, which only a cluster would
+            // know.
             if cx.is_same_server(to, cx.config.id) {
                 self.note_unverified_contact(cx, from);
             }
@@ -429,6 +465,7 @@ impl Admission {
         self.decide_bootstrap(cx);
     }
 
+    /// Passes one presence, an encoded frame with a probe, to the check. Ignores invalid bytes.
     fn check_presence(
         &mut self,
         cx: &Context<'_>,
@@ -464,19 +501,21 @@ impl Admission {
     pub(in crate::node) fn names_to_probe(&self, cx: &Context<'_>) -> (BTreeSet<NodeId>, Duration) {
         let mut names = cx.configured_members();
         let interval = super::bootstrap_check::search_interval(names.len());
+        // This member's own name may lead to other processes too.
         names.insert(cx.config.id);
         if cx.config.found_at_once {
             return (BTreeSet::new(), interval);
         }
 
-        if !self.identity.takes_part() {
+        if self.identity.awaits_bootstrap() {
             names.extend(self.known_non_founders(cx));
             names.extend(self.identity.awaited_founders());
             return (names, FOUNDER_PROBE_INTERVAL);
         }
 
         // A connection outlives a change of its name, so an empty founder that has taken the name
-        // over would otherwise never hear of this cluster.
+        // over would otherwise never hear of this cluster. One member is enough to tell it, so
+        // followers leave that to their leader.
         if self.has_state(cx) && (cx.leader.is_none() || cx.is_leader) {
             (names, interval)
         } else {

@@ -1,7 +1,9 @@
 //! The exchange of `Hello` messages (docs/design/identity.md, "Greetings").
 //!
-//! A `Hello` describes the sender's boot and lists its pins. Peers need it to accept a new boot,
-//! founders use it to agree on the bootstrap, and it tells an empty process that a cluster exists.
+//! A *boot* is one run of a member on its store, and a *pin* is the store and boot that a member
+//! has durably recorded for a peer. A `Hello` describes the sender's boot and lists its pins. Peers
+//! need it to accept a new boot, founders use it to agree on the bootstrap, and it tells an empty
+//! process that a cluster exists.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +24,8 @@ impl Admission {
         hello: &Hello,
         out: &mut Vec<Action>,
     ) -> Result<(), StepError> {
-        if let Some(ended) = self.identity.check_own_pin(hello) {
+        // The peer's pin of this member may show that this store was rolled back.
+        if let Some(ended) = self.identity.check_for_own_rollback(hello) {
             self.end(ended, out);
             return Ok(());
         }
@@ -30,7 +33,9 @@ impl Admission {
             return Err(self.refuse(cx, from, sender, reason, out));
         }
 
-        if self.identity.takes_part() {
+        if !self.identity.awaits_bootstrap() {
+            // The sender is a member of this cluster, so an earlier probe of it is no conflict any
+            // more.
             self.configured.forget(from);
         }
         out.push(Action::RecordAnnouncement {
@@ -40,6 +45,7 @@ impl Admission {
         });
 
         if hello.reply {
+            // The response asks for no reply, or the exchange would never end.
             self.send_hello(cx, from, false, Some(sender.boot.nonce), out);
             // A leader that has not pinned this boot may have rejected its requests. One that has
             // pinned it asks only because it receives nothing, perhaps behind a large command, and
@@ -50,6 +56,17 @@ impl Admission {
             }
         }
         Ok(())
+    }
+
+    /// Sends a `Hello` that asks `to` for its own. `answers` is as in `send_hello`.
+    pub(super) fn request_hello(
+        &self,
+        cx: &Context<'_>,
+        to: NodeId,
+        answers: Option<u64>,
+        out: &mut Vec<Action>,
+    ) {
+        self.send_hello(cx, to, true, answers, out);
     }
 
     /// Sends a `Hello` with this member's identity and the store that its log records for `to`.
@@ -66,7 +83,7 @@ impl Admission {
     ) {
         let receiver = cx.membership.store(to);
         // The process at the address of a missing member may have lost its disk and founded a
-        // second cluster. This time tells it which of the two clusters is older.
+        // second cluster. This time tells it which of the two clusters is older. 0 leaves it out.
         let member_since_ms = if receiver.is_some() && is_missing(cx, to) {
             self.identity.member_since_ms()
         } else {
@@ -91,7 +108,7 @@ impl Admission {
     /// unresponsive members, which may have lost their disks and could bootstrap another cluster.
     pub(super) fn tick_hellos(&self, cx: &Context<'_>, out: &mut Vec<Action>) {
         let mut recipients = BTreeSet::new();
-        if !self.identity.takes_part() {
+        if self.identity.awaits_bootstrap() {
             if cx.is_due_every(cx.config.heartbeat_ticks) {
                 recipients.extend(self.identity.awaited_founders());
             }
@@ -103,7 +120,7 @@ impl Admission {
 
         for member in recipients {
             if !needs_no_connection(cx, member) {
-                self.send_hello(cx, member, true, None, out);
+                self.request_hello(cx, member, None, out);
             }
         }
     }
@@ -112,8 +129,8 @@ impl Admission {
     /// while this member was away.
     pub(super) fn request_pins(&mut self, cx: &Context<'_>, out: &mut Vec<Action>) {
         for &member in cx.membership.members.keys() {
-            if member != cx.config.id && self.refusals.try_ask(member) {
-                self.send_hello(cx, member, true, None, out);
+            if member != cx.config.id && self.refusals.allow_request_once_per_tick(member) {
+                self.request_hello(cx, member, None, out);
             }
         }
     }
@@ -150,7 +167,11 @@ fn possible_newcomers(cx: &Context<'_>) -> Vec<NodeId> {
 
 /// Returns `true` if this member and `peer` are learners that need no connection to each other
 /// (docs/design/instances.md, "Connections").
+///
+/// Only a `Member`, which chooses the voters of its node, saves these connections. A `Hello` would
+/// make it open one.
 fn needs_no_connection(cx: &Context<'_>, peer: NodeId) -> bool {
+    // During an upgrade, every member must learn the releases of all others, from their greetings.
     let is_upgrade_pending = cx.rules < cx.config.release.rules();
     cx.config.owner_chooses_voters
         && cx.is_learner(cx.config.id)

@@ -1,6 +1,10 @@
 //! Verification of the identity of members and their stores (docs/design/identity.md).
 //!
-//! Each member durably records (pins) the store and latest boot of every peer. A different store
+//! A *boot* is one run of a member on its store, with a counter and a random nonce. An
+//! *incarnation* is a store together with one of its boots. A boot *descends* from the earlier
+//! boots of which its store has a record.
+//!
+//! Each member durably records (*pins*) the store and latest boot of every peer. A different store
 //! under a known member id indicates a wiped disk. A boot indicates a rolled-back disk if it does
 //! not descend from the known boots, or lacks a term, vote or entry that an earlier boot has
 //! confirmed (a [`Promise`]). The `Hello` message carries the data for both checks, so peers ignore
@@ -38,22 +42,23 @@ pub(crate) struct Identity {
     id: NodeId,
     /// The store and the boot of this member.
     pub(crate) own: Incarnation,
-    /// The durable state at the start of this boot.
+    /// The earlier boots of this store, and its Raft state at the start of this boot.
     opening: Opening,
-    /// CRC32C of the bootstrap snapshot; founders must agree on it.
-    bootstrap: u32,
+    /// The CRC32C of the bootstrap snapshot, the initial state of a new cluster. Founders must
+    /// agree on it.
+    bootstrap_crc: u32,
     /// CRC32C of the backup from which the store was created.
-    backup: Option<u32>,
+    backup_crc: Option<u32>,
     /// The founding members, while this member is a founder.
     founders: Option<BTreeSet<NodeId>>,
     stage: BootstrapStage,
-    /// Whether the bootstrap check lets this founder agree to the bootstrap.
+    /// Whether the bootstrap check (`bootstrap_check`) lets this founder agree to the bootstrap.
     is_permitted: bool,
     /// Whether the store has met a cluster while it had no data. It then never bootstraps one.
     has_met_cluster: bool,
     /// Founders' stores that were replaced before the bootstrap completed. They are never accepted
     /// again, because they may have completed a bootstrap with other stores.
-    replaced: BTreeSet<StoreId>,
+    replaced_stores: BTreeSet<StoreId>,
     /// Founders that do not list this member as a founder.
     unlisted_by: BTreeSet<NodeId>,
     /// The time at which the store joined its cluster, in ms since the Unix epoch. 0 if the time is
@@ -62,10 +67,12 @@ pub(crate) struct Identity {
     /// The latest incarnation of this member, and of each peer that has sent a frame and is not
     /// known to be removed.
     pins: SmallMap<NodeId, Incarnation>,
-    /// Newer incarnations that other peers have reported.
-    reported: SmallMap<NodeId, Incarnation>,
-    /// Members that peers have reported, but that are not in this member's log yet.
-    introduced: SmallMap<NodeId, StoreId>,
+    /// Later boots of pinned stores, which other peers have listed in their `Hello`s. They reveal a
+    /// rollback to the boot that is pinned here.
+    reported_boots: SmallMap<NodeId, Incarnation>,
+    /// The stores of members that peers have listed in their `Hello`s, and that have no pin here.
+    /// They may have joined after the end of this member's log.
+    introduced_stores: SmallMap<NodeId, StoreId>,
     /// The durable state that each peer has confirmed during this boot.
     promises: SmallMap<NodeId, Promise>,
     /// The last persisted value of `pins`.
@@ -76,8 +83,8 @@ pub(crate) struct Identity {
     confirmed: BTreeSet<NodeId>,
     /// A founder whose bootstrap snapshot has another checksum.
     other_bootstrap: Option<NodeId>,
-    /// Peers that have sent a `Hello` to this boot.
-    greeted: BTreeSet<NodeId>,
+    /// Peers whose `Hello` this boot has received, and that need no further one from it.
+    greeted_by: BTreeSet<NodeId>,
     /// Whether the log may lack entries that this member has acknowledged, because its tail was
     /// truncated. The member does not vote until it has caught up.
     recovering: bool,
@@ -183,21 +190,21 @@ pub enum LocalRecordError {
 impl Identity {
     /// Creates the identity of a new store. [`restore`](Self::restore) adds that of a used one.
     ///
-    /// `bootstrap` and `backup` are the checksums of the bootstrap snapshot and of the backup.
-    /// `founders` is `None` for a member that joins.
+    /// `bootstrap_crc` and `backup_crc` are the checksums of the bootstrap snapshot and of the
+    /// backup. `founders` is `None` for a member that joins.
     pub(crate) fn new(
         id: NodeId,
         own: Incarnation,
-        bootstrap: u32,
-        backup: Option<u32>,
+        bootstrap_crc: u32,
+        backup_crc: Option<u32>,
         founders: Option<BTreeSet<NodeId>>,
     ) -> Self {
         Self {
             id,
             own,
             opening: Opening::default(),
-            bootstrap,
-            backup,
+            bootstrap_crc,
+            backup_crc,
             stage: if founders.is_some() {
                 BootstrapStage::Pending
             } else {
@@ -206,22 +213,23 @@ impl Identity {
             is_permitted: false,
             has_met_cluster: false,
             founders,
-            replaced: BTreeSet::new(),
+            replaced_stores: BTreeSet::new(),
             unlisted_by: BTreeSet::new(),
             member_since_ms: None,
             pins: std::iter::once((id, own)).collect_small_map(),
-            reported: SmallMap::new(),
-            introduced: SmallMap::new(),
+            reported_boots: SmallMap::new(),
+            introduced_stores: SmallMap::new(),
             promises: SmallMap::new(),
             durable_pins: SmallMap::new(),
             agreeing: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             other_bootstrap: None,
-            greeted: BTreeSet::new(),
+            greeted_by: BTreeSet::new(),
             recovering: false,
             diverged_at: 0,
             rolled_back: false,
             is_second_cluster: false,
+            // This boot must be recorded before the member sends anything.
             has_blocking_change: true,
             has_background_change: false,
             unrecorded: BTreeSet::new(),
@@ -232,6 +240,7 @@ impl Identity {
     /// Loads the local record of an earlier boot.
     pub(crate) fn restore(&mut self, record: Bytes) -> Result<(), LocalRecordError> {
         let Ok(record) = proto::LocalRecord::decode(record) else {
+            // The version is unknown.
             return Err(LocalRecordError::Malformed { version: 0 });
         };
         self.check_usable(&record)?;
@@ -247,8 +256,8 @@ impl Identity {
         if record.founder {
             // Use the stored checksums: a later release may encode the same configuration
             // differently, and the backup may no longer be available.
-            self.bootstrap = record.bootstrap;
-            self.backup = record.backup;
+            self.bootstrap_crc = record.bootstrap;
+            self.backup_crc = record.backup;
         }
         if record.founded {
             self.stage = BootstrapStage::NotNeeded;
@@ -269,7 +278,7 @@ impl Identity {
         }
         self.pins.insert(self.id, self.own);
 
-        self.replaced = replaced;
+        self.replaced_stores = replaced;
         self.has_met_cluster = record.has_met_cluster;
         self.recovering |= record.recovering;
         self.diverged_at = record.diverged_at;
@@ -284,7 +293,7 @@ impl Identity {
         if record.founder != self.founders.is_some() {
             return Err(LocalRecordError::OtherKind { founder: record.founder });
         }
-        if let Some(configured) = self.backup {
+        if let Some(configured) = self.backup_crc {
             if record.backup != Some(configured) {
                 return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
             }
@@ -298,19 +307,22 @@ impl Identity {
         Ok(())
     }
 
-    /// Returns `true` if one of the recorded earlier boots had the nonce of this one.
+    /// Returns `true` if one of the recorded earlier boots had the nonce of this one. Peers could
+    /// then mistake one boot for the other.
     pub(crate) fn repeats_nonce(&self) -> bool {
         self.opening.before.earlier.iter().any(|boot| boot.nonce == self.own.boot.nonce)
     }
 
     /// Returns `true` if the store was created from a backup.
     pub(crate) fn is_of_backup(&self) -> bool {
-        self.backup.is_some()
+        self.backup_crc.is_some()
     }
 
-    /// Records that the log's tail was truncated, possibly with a version of the local record.
+    /// Records that recovery has truncated the log's tail.
     pub(crate) fn set_tail_cut(&mut self) {
         self.set_recovering(true);
+        // The local record is stored in the log, so its latest version may have been lost too. The
+        // list of earlier boots is therefore known to be complete only from this boot on.
         self.opening.before.since = self.own.boot.counter;
     }
 
@@ -326,25 +338,26 @@ impl Identity {
         let pin_count = self.pins.len();
         self.pins.retain(|id, _| *id == self.id || !removed.contains(id));
         self.has_background_change |= self.pins.len() != pin_count;
-        // A removed member keeps sending, because peers may need its messages to learn of the
-        // removal.
+        // The own pin stays, because `may_send` depends on it. A removed member keeps sending,
+        // since peers may need its messages to learn of the removal.
         self.durable_pins.retain(|id, _| *id == self.id || !removed.contains(id));
-        self.reported.retain(|id, _| !removed.contains(id));
-        self.introduced.retain(|id, _| !removed.contains(id));
+        self.reported_boots.retain(|id, _| !removed.contains(id));
+        self.introduced_stores.retain(|id, _| !removed.contains(id));
         self.promises.retain(|id, _| !removed.contains(id));
-        self.greeted.retain(|id| !removed.contains(id));
+        self.greeted_by.retain(|id| !removed.contains(id));
     }
 
     /// Discards the pin of `id`, unless it is of `store`. Only a member without data may do this.
     pub(crate) fn forget_other_store(&mut self, id: NodeId, store: StoreId) {
         if self.has_pinned_other_store(id, store) {
             self.pins.remove(&id);
-            self.reported.remove(&id);
+            self.reported_boots.remove(&id);
             self.promises.remove(&id);
             self.has_blocking_change = true;
         }
     }
 
+    /// Records durably whether the log may lack entries that this member has acknowledged.
     pub(crate) fn set_recovering(&mut self, recovering: bool) {
         self.has_blocking_change |= self.recovering != recovering;
         self.recovering = recovering;
@@ -375,18 +388,18 @@ impl Identity {
         }
         let record = proto::LocalRecord {
             version: RECORD_VERSION,
-            bootstrap: self.bootstrap,
+            bootstrap: self.bootstrap_crc,
             founder: self.founders.is_some(),
-            founded: self.is_founded(),
+            founded: self.is_past_bootstrap(),
             recovering: self.recovering,
             pins: pins.freeze(),
             diverged_at: self.diverged_at,
-            backup: self.backup,
+            backup: self.backup_crc,
             earlier: self.opening.before.to_bytes(),
             since: self.opening.before.since,
             rolled_back: self.rolled_back,
             member_since_ms: self.member_since_ms(),
-            replaced: self.replaced.iter().flat_map(StoreId::as_bytes).copied().collect(),
+            replaced: self.replaced_stores.iter().flat_map(StoreId::as_bytes).copied().collect(),
             second: self.is_second_cluster,
             has_met_cluster: self.has_met_cluster,
         };
@@ -410,6 +423,7 @@ impl Identity {
     /// Notes that the oldest record in flight is durable.
     pub(crate) fn record_persisted(&mut self) {
         self.records_in_flight -= 1;
+        // `pins` is known to be on disk only if no later change is being written or waits to be.
         if self.records_in_flight == 0 && !self.has_record() {
             self.durable_pins.clone_from(&self.pins);
             self.unrecorded.clear();
@@ -458,9 +472,11 @@ impl Identity {
             }
             Some(pin) if pin.store == sender.store => {
                 self.check_latest_boot(from, pin, sender)?;
+                // This is the path of nearly every frame.
                 if pin == sender {
                     return Ok(());
                 }
+                // Without a `Hello`, a new boot does not get this far: see `requires_hello`.
                 if let Some(hello) = hello {
                     self.check_new_boot(from, sender, hello)?;
                 }
@@ -489,7 +505,7 @@ impl Identity {
         pin: Incarnation,
         sender: Incarnation,
     ) -> Result<(), Refusal> {
-        let is_behind_report = self.reported.get(&from).is_some_and(|reported| {
+        let is_behind_report = self.reported_boots.get(&from).is_some_and(|reported| {
             reported.store == sender.store && !is_newer_or_same(*reported, sender)
         });
         let is_outdated = is_behind_report || !is_newer_or_same(pin, sender);
@@ -501,11 +517,13 @@ impl Identity {
 
     /// Pins a verified incarnation, and decides whether the node must wait for the record.
     fn set_pin(&mut self, from: NodeId, sender: Incarnation, membership: &Membership) {
+        // The pin must normally be durable before this member acts on the sender's frames. After a
+        // crash, it could otherwise accept an older copy of the sender's store.
         let is_first = self.pins.insert(from, sender).is_none();
         // Nothing depends on a learner before its promotion, which follows this record in the log.
         // A barrier would silence a leader with a slow disk for longer than an election timeout.
         let is_learner = membership.members.get(&from).is_some_and(|member| !member.voter);
-        if is_first && is_learner && self.is_founded() && self.may_send() {
+        if is_first && is_learner && self.is_past_bootstrap() && self.may_send() {
             self.has_background_change = true;
         } else {
             self.has_blocking_change = true;
@@ -528,7 +546,7 @@ impl Identity {
 
     /// Returns whether this member has pinned that store of `id`, or a member has reported it.
     pub(crate) fn knows_of(&self, id: NodeId, store: StoreId) -> bool {
-        self.pinned_store(id) == Some(store) || self.introduced.get(&id) == Some(&store)
+        self.pinned_store(id) == Some(store) || self.introduced_stores.get(&id) == Some(&store)
     }
 
     /// Checks that a new boot descends from all known boots, and has kept their promises.
@@ -544,7 +562,7 @@ impl Identity {
             return Ok(());
         }
 
-        let known = [self.pins.get(&from), self.reported.get(&from)].into_iter().flatten();
+        let known = [self.pins.get(&from), self.reported_boots.get(&from)].into_iter().flatten();
         let descends = known
             .filter(|known| known.store == sender.store)
             .all(|known| hello.opening.before.descends(sender.boot, known.boot));
@@ -562,6 +580,7 @@ impl Identity {
             *promise = confirmed;
         } else if confirmed.term == promise.term {
             promise.index = promise.index.max(confirmed.index);
+            // A member votes once per term, so the two are equal, or one is 0 for unknown.
             promise.vote = promise.vote.max(confirmed.vote);
         }
     }
@@ -575,8 +594,9 @@ impl Identity {
     /// of the bootstrap.
     pub(crate) fn record_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
         // A peer that asks in response to a frame of this boot has not accepted the boot yet.
-        if !(hello.reply && hello.answers.is_some()) {
-            self.greeted.insert(from);
+        let needs_another_hello = hello.reply && hello.answers.is_some();
+        if !needs_another_hello {
+            self.greeted_by.insert(from);
         }
 
         for &Pin { node, incarnation } in &hello.pins {
@@ -591,10 +611,10 @@ impl Identity {
     fn record_reported_pin(&mut self, member: NodeId, reported: Incarnation) {
         match self.latest_incarnation(member) {
             Some(known) if is_later_boot(known, reported) => {
-                self.reported.insert(member, reported);
+                self.reported_boots.insert(member, reported);
             }
-            None if self.introduced.len() < INTRODUCED_MAX => {
-                self.introduced.insert(member, reported.store);
+            None if self.introduced_stores.len() < INTRODUCED_MAX => {
+                self.introduced_stores.insert(member, reported.store);
             }
             _ => {}
         }
@@ -602,7 +622,7 @@ impl Identity {
 
     /// Returns a reason to stop if the peer has pinned a boot of this store from which the current
     /// boot does not descend.
-    pub(crate) fn check_own_pin(&self, hello: &Hello) -> Option<Ended> {
+    pub(crate) fn check_for_own_rollback(&self, hello: &Hello) -> Option<Ended> {
         let known = hello.pins.iter().find(|pin| pin.node == self.id)?;
         if known.incarnation.store != self.own.store {
             return None;
@@ -631,7 +651,8 @@ impl Identity {
                 Some(Ended::Wiped { id, known: known.store, own: store })
             }
             // A delayed frame from an earlier boot causes the same rejection, so verify it. If the
-            // peer has pinned this very boot, it has rejected a copy of the store.
+            // peer has pinned this very boot, it has rejected a copy of the store. A member with a
+            // truncated log already knows of its loss, and catches up instead of stopping.
             (Refusal::RolledBack, Some(known))
                 if known.store == store && known.boot != own && !self.opening.recovering =>
             {
@@ -679,9 +700,15 @@ impl Identity {
         self.durable_pins.contains_key(&self.id)
     }
 
-    /// Returns `true` if this member may campaign, vote and acknowledge entries.
+    /// Returns `true` if this member may campaign, vote and acknowledge entries. That holds for
+    /// every member except a founder that has yet to complete the bootstrap.
     pub(crate) fn takes_part(&self) -> bool {
-        self.is_founded() || Mutant::FounderHurries.active()
+        self.is_past_bootstrap() || Mutant::FounderHurries.active()
+    }
+
+    /// Returns `true` if this member is a founder that has yet to complete the bootstrap.
+    pub(crate) fn awaits_bootstrap(&self) -> bool {
+        !self.takes_part()
     }
 
     /// Returns `true` if the local record needs to be written.
@@ -715,7 +742,7 @@ impl Identity {
     /// Returns the latest known incarnation of a member, whether pinned or reported.
     pub(crate) fn latest_incarnation(&self, id: NodeId) -> Option<Incarnation> {
         let pin = self.pin(id)?;
-        match self.reported.get(&id) {
+        match self.reported_boots.get(&id) {
             Some(&reported) if is_later_boot(pin, reported) => Some(reported),
             _ => Some(pin),
         }
@@ -723,11 +750,13 @@ impl Identity {
 
     /// Returns a `Hello` with this member's durable pins. The caller fills in the fields that
     /// depend on the recipient or on the rest of the node.
+    ///
+    /// `reply` makes it ask for a `Hello` in return.
     pub(crate) fn greeting(&self, reply: bool) -> Hello {
         Hello {
-            bootstrap: self.bootstrap,
+            bootstrap: self.bootstrap_crc,
             founder: self.founders.is_some(),
-            founded: self.is_founded(),
+            founded: self.is_past_bootstrap(),
             pins: pins_of(&self.durable_pins).collect(),
             reply,
             opening: self.opening.clone(),
@@ -743,7 +772,7 @@ impl Identity {
     /// Returns the members that have not answered this boot's `Hello`.
     pub(crate) fn awaiting_hello(&self, membership: &Membership) -> Vec<NodeId> {
         let others = membership.members.keys().copied().filter(|&id| id != self.id);
-        others.filter(|id| !self.greeted.contains(id)).collect()
+        others.filter(|id| !self.greeted_by.contains(id)).collect()
     }
 }
 
@@ -766,7 +795,7 @@ fn is_newer_or_same(known: Incarnation, sender: Incarnation) -> bool {
 /// Decodes concatenated store ids. Returns `None` if the last one is incomplete.
 fn decode_stores(bytes: &[u8]) -> Option<BTreeSet<StoreId>> {
     let mut stores = BTreeSet::new();
-    for id in bytes.chunks(16) {
+    for id in bytes.chunks(STORE_ID_BYTES) {
         stores.insert(StoreId::from_bytes(id.try_into().ok()?));
     }
     Some(stores)
@@ -776,7 +805,9 @@ fn pins_of(pins: &SmallMap<NodeId, Incarnation>) -> impl Iterator<Item = Pin> {
     pins.iter().map(|(&node, &incarnation)| Pin { node, incarnation })
 }
 
+/// The version of the local record's format. A record of any other version is rejected.
 const RECORD_VERSION: u32 = 1;
+const STORE_ID_BYTES: usize = 16;
 /// The maximum number of unknown members that peers can introduce. A lagging member learns of the
 /// rest later.
 const INTRODUCED_MAX: usize = 64;

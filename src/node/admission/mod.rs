@@ -6,6 +6,21 @@
 //! on each frame, [`Action`]s that the node carries out in order, and the local record, which the
 //! node persists. `node::cluster::admitting` connects the two.
 //!
+//! These words are used in all of its files:
+//!
+//! | word | meaning |
+//! |---|---|
+//! | boot | One run of a member on its store. It has a counter and a random nonce. |
+//! | incarnation | A store together with one of its boots. |
+//! | pin | The incarnation that this member has durably recorded for a peer. |
+//! | local record | The durable state of the admission: the pins and a few flags. |
+//! | barrier | A write during which the node does nothing else. |
+//! | founder | A member that is configured to bootstrap a new cluster with the other founders. |
+//! | empty | Without the state of a cluster: a founder before its bootstrap, or a joiner. |
+//! | joiner | A member that waits to be added to a cluster, and for its first snapshot. |
+//! | probe | A `PeerProbe`, with which any two processes exchange their lineages. |
+//! | server | A process with a fixed number. It *heals* a lost store under a new member id. |
+//!
 //! Start reading at `verdict`, which applies the rules of the other files to one frame:
 //!
 //! | file | question |
@@ -61,12 +76,19 @@ use crate::{
 /// The state from which a member decides which peers it accepts, and which cluster it belongs to.
 #[derive(Debug)]
 pub(super) struct Admission {
+    /// The pins, and the rest of the local record.
     identity: Identity,
+    /// The limit on responses to senders that are not verified.
     refusals: Refusals,
+    /// The evidence on whether an empty founder may bootstrap.
     bootstrap: Bootstrap,
+    /// The lineages of the processes that have sent probes.
     strangers: Strangers,
+    /// The clusters that an empty server may join.
     callers: Callers,
+    /// The lineages of the peers that the configuration lists.
     configured: ConfiguredPeers,
+    /// The ids under which numbered servers answer now.
     replacements: Replacements,
 }
 
@@ -221,11 +243,13 @@ impl Admission {
         self.identity.waiting()
     }
 
+    /// Returns this member's `Hello`. `reply` makes it ask for one in return.
     #[cfg(test)]
     pub(super) fn greeting(&self, reply: bool) -> crate::wire::Hello {
         self.identity.greeting(reply)
     }
 
+    /// Returns the Unix time at which the store joined its cluster, or 0 if it is unknown.
     #[cfg(test)]
     pub(super) fn member_since_ms(&self) -> u64 {
         self.identity.member_since_ms()

@@ -1,9 +1,16 @@
 //! The replacement of the member id of a numbered server (docs/design/identity.md, "Servers that
 //! lose their store").
 //!
+//! A *server* is a process with a fixed number, which is its member id modulo `Config::id_modulus`.
 //! A server that has lost its store keeps its number, and takes a new member id. It answers a frame
-//! for another of its ids with a probe, from which the leader learns the current id. The leader
-//! adds that id as a learner, and promotes it if the server should vote.
+//! for another of its ids with a *probe*, a frame that describes its sender, from which the leader
+//! learns the current id. The leader adds that id as a learner, and promotes it if the server
+//! should vote.
+//!
+//! Those changes are made by *the policy* in `driver::numbered`, which runs if `Config::heals` is
+//! set. This file supplies its facts. An *address* is the name that the transport has for a member:
+//! its server's number or its id. An *observer* is a server that is meant to stay a learner, and an
+//! *applicant* is an empty one that waits to be added.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +47,7 @@ impl Admission {
     /// On a learner that expects a promotion, asks the leader whether it will come. The leader's
     /// configuration decides, and may differ from this member's.
     pub(super) fn ask_for_promotion_plan(&mut self, cx: &Context<'_>, out: &mut Vec<Action>) {
-        if !self.promotable(cx).contains(&cx.config.id) {
+        if !self.promotable_if_healing(cx).contains(&cx.config.id) {
             self.replacements.stays_learner = false;
         } else if let Some(leader) = cx.leader {
             self.send_probe(cx, leader, out);
@@ -68,6 +75,7 @@ impl Admission {
         } else {
             self.send_probe_response(cx, from, out);
         }
+        // The frame does not name the sender's lineage.
         self.reject_if_removed(cx, from, sender, Lineage::NONE, out);
     }
 
@@ -89,7 +97,8 @@ impl Admission {
             self.replacements.answers.insert(address, (from, cx.tick));
         }
 
-        // Entries for the previous id would compete with the snapshot for the new one.
+        // Entries for the previous id would compete with the snapshot for the new one, on the same
+        // link. Raft sends little to a member that is reported as unreachable.
         for old in cx.addressing.ids_at(address, cx.membership) {
             if old != from && !cx.is_responsive(old) {
                 out.push(Action::ReportUnreachable(old));
@@ -98,7 +107,8 @@ impl Admission {
         is_expected
     }
 
-    /// Tells a server of `lineage` that its `id` has been removed, if it has been.
+    /// Tells a server that its `id` has been removed, if it has been. `lineage` is that of the
+    /// server, or `Lineage::NONE` if it is empty or its lineage is unknown.
     pub(super) fn reject_if_removed(
         &self,
         cx: &Context<'_>,
@@ -110,10 +120,12 @@ impl Admission {
         if cx.config.id_modulus.is_none() || !cx.membership.removed.contains(&id) {
             return;
         }
-        // The address of a server that has left may belong to another cluster by now. At that of a
-        // server that is still a member, another history is a second cluster.
-        let is_member = cx.membership.members.keys().any(|other| cx.is_same_server(*other, id));
-        if is_member || !cx.is_unrelated(lineage) || Mutant::RemovesNeighbor.active() {
+        // The address of a server that has left may belong to another cluster by now, whose member
+        // must not stop for this notice. If the server is still a member under another id, another
+        // lineage at its address is a second cluster, which must stop.
+        let is_server_member =
+            cx.membership.members.keys().any(|other| cx.is_same_server(*other, id));
+        if is_server_member || !cx.is_unrelated(lineage) || Mutant::RemovesNeighbor.active() {
             out.push(Action::Send(id, removal_notice(Some(sender.boot.nonce))));
         }
     }
@@ -126,22 +138,26 @@ impl Admission {
         answers.filter(|(_, tick)| cx.tick - tick <= age_max).map(|(id, _)| *id).collect_set()
     }
 
-    /// Returns the learners that the policy for servers promotes once they have caught up.
-    pub(in crate::node) fn promotable(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
-        if cx.config.heals { self.promotable_by_policy(cx) } else { BTreeSet::new() }
+    /// Returns the learners that the policy promotes once they have caught up. There are none
+    /// unless the configuration says that the policy runs.
+    pub(in crate::node) fn promotable_if_healing(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+        if cx.config.heals { self.promotable(cx) } else { BTreeSet::new() }
     }
 
     /// Returns the learners that the policy would promote, whether or not the configuration says
-    /// that it runs. The command line of 0.4 runs the policy without saying so.
-    pub(in crate::node) fn promotable_by_policy(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
+    /// that it runs. The command line of release 0.4 can be built with this library, and runs the
+    /// policy without setting `Config::heals`.
+    pub(in crate::node) fn promotable(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
         let mut promotable = BTreeSet::new();
         let Some(modulus) = cx.config.id_modulus else { return promotable };
 
         let is_restored = !cx.ancestry.predecessors.is_empty();
         for (&id, _) in cx.membership.members.iter().filter(|(_, member)| !member.voter) {
-            let should_vote = (is_restored || is_replacement(id, modulus))
-                && cx.is_configured(id)
-                && !cx.was_added_as_observer(id);
+            // A learner under its first id was added by an operator, who also promotes it. But in a
+            // restored cluster, the other servers join by themselves under their first ids.
+            let has_joined_by_itself = is_restored || is_replacement(id, modulus);
+            let should_vote =
+                has_joined_by_itself && cx.is_configured(id) && !cx.was_added_as_observer(id);
             if should_vote || self.replaces_voter(cx, id) {
                 promotable.insert(id);
             }
@@ -152,9 +168,9 @@ impl Admission {
     /// Returns `true` if this member replaces a voter, and the quorum does not reflect that yet.
     pub(in crate::node) fn awaits_promotion(&self, cx: &Context<'_>) -> bool {
         let own = cx.config.id;
-        let has_predecessor = cx.voters().any(|id| id != own && cx.is_same_server(id, own));
-        (cx.config.heals && has_predecessor)
-            || (!self.replacements.stays_learner && self.promotable(cx).contains(&own))
+        let old_id_still_votes = cx.voters().any(|id| id != own && cx.is_same_server(id, own));
+        (cx.config.heals && old_id_still_votes)
+            || (!self.replacements.stays_learner && self.promotable_if_healing(cx).contains(&own))
     }
 
     /// Returns the applicants whose servers have been removed from this cluster.
@@ -166,8 +182,8 @@ impl Admission {
     }
 
     /// Returns `true` if this member leads, and will not promote the learner `id` by itself.
-    pub(super) fn keeps_learner(&self, cx: &Context<'_>, id: NodeId) -> bool {
-        cx.is_learner(id) && cx.is_leader && !self.promotable(cx).contains(&id)
+    pub(super) fn will_not_promote(&self, cx: &Context<'_>, id: NodeId) -> bool {
+        cx.is_learner(id) && cx.is_leader && !self.promotable_if_healing(cx).contains(&id)
     }
 
     /// Returns `true` if `id` is a learner that takes the place of a voter of the same server.
@@ -184,6 +200,7 @@ impl Context<'_> {
     /// Returns `true` if an operator has added the server of `id` as an observer, although a
     /// configuration may list it as a voter.
     pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
+        // Such a server is first added under a marker id, which stays among the removed ids.
         let marker = self.config.id_modulus.and_then(|modulus| observer_marker(id, modulus));
         marker.is_some_and(|marker| {
             self.membership.members.contains_key(&marker)

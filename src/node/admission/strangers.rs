@@ -2,9 +2,16 @@
 //! name").
 //!
 //! A frame names its cluster only by an id that is derived from the name. A restored cluster, a
-//! copy or a neighbor may have the same name and the same member ids. Only the lineage in a probe
-//! tells them apart, so a member probes an unknown sender before it follows that sender or stops
-//! for its rejection.
+//! copy of this cluster's volumes or the cluster of another environment may have the same name and
+//! the same member ids. Only their lineages tell them apart. A *probe* carries the sender's lineage
+//! and asks for that of the receiver, so a member probes an unknown sender before it follows that
+//! sender or stops for its rejection.
+//!
+//! A *stranger* is a process of such another cluster. An *outsider* is any id that this member's
+//! log has never listed. An *empty* member has no data and no lineage, and *applies* to a cluster
+//! by saying in a probe that it waits to be added. A *pin* is the store that this member has
+//! recorded for a peer. A *server* that *heals* joins by itself, but only a cluster that it has
+//! *reached* at a configured address (see `callers`).
 
 use std::collections::BTreeSet;
 
@@ -30,6 +37,8 @@ pub(super) struct Strangers {
     chosen: Option<ChosenCluster>,
 }
 
+/// The first joinable cluster with a leader of which an empty member has heard. The member ignores
+/// all others, so that two clusters cannot both count on it.
 #[derive(Clone, Copy, Debug)]
 struct ChosenCluster {
     lineage: Lineage,
@@ -61,6 +70,7 @@ impl Admission {
         frame: &Frame,
         out: &mut Vec<Action>,
     ) -> Result<(), StepError> {
+        // `receiver` is the store that the sender's log records for this member's id.
         if let Body::Hello(hello @ Hello { receiver: Some(expected), .. }) = &frame.body {
             self.note_existing_cluster(cx, frame.from, frame.incarnation.store);
             if self.has_state(cx) && *expected != self.identity.own.store {
@@ -74,8 +84,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Records the history of a process, which may belong to another cluster.
-    pub(super) fn note_history(
+    /// Records the latest probe of a process, which may belong to another cluster.
+    pub(super) fn record_probe(
         &mut self,
         cx: &Context<'_>,
         from: NodeId,
@@ -84,6 +94,8 @@ impl Admission {
     ) {
         let probes = &mut self.strangers.probes;
         if probes.len() >= MEMBERS_MAX && !probes.contains_key(&from) {
+            // Any process can send probes, so their number is bounded. An evicted sender is probed
+            // again.
             let (&lowest, _) = probes.first().expect("the map is full");
             probes.remove(&lowest);
         }
@@ -107,7 +119,7 @@ impl Admission {
         }
         for (from, (store, probe)) in self.strangers.probes.clone() {
             if probe.lineage == lineage && !probe.is_response {
-                self.note_history(cx, from, store, probe);
+                self.record_probe(cx, from, store, probe);
                 self.send_probe_response(cx, from, out);
             }
         }
@@ -125,22 +137,27 @@ impl Admission {
         store: StoreId,
         out: &mut Vec<Action>,
     ) -> bool {
+        // The sender is not the member that this one knows under that id.
         if self.identity.has_pinned_other_store(from, store) {
             return false;
         }
+        // The log shows that the sender is a member of this cluster.
         if cx.membership.store(from) == Some(store) || Mutant::TrustsPredecessor.active() {
             return true;
         }
 
         // An empty member or a sole founder may be starting a second cluster, and has no peer that
         // would know better.
-        let may_yield = !self.has_state(cx) || self.is_alone(cx);
+        let may_yield = !self.has_state(cx) || self.is_sole_founder_and_voter(cx);
         // A leader stops sending to a member that it has removed, so a member that still has a
         // leader has not been removed. The sender may belong to a copy of the cluster. This also
         // covers a restart, until the log has shown which rules are in force.
         if !may_yield && self.has_recent_leader(cx) && !self.identity.knows_of(from, store) {
             return false;
         }
+        // A restored cluster must always check, because the survivors of its predecessor reject it.
+        // Otherwise no probe is needed if this member yields to any cluster, and none is possible
+        // if the sender's release may not answer.
         if !cx.ancestry.is_restored() && (may_yield || !cx.members_answer_probes()) {
             return true;
         }
@@ -151,15 +168,20 @@ impl Admission {
             self.probe_once_per_tick(cx, from, out);
         }
         let Some(probe) = self.strangers.latest_probe(from, store) else { return false };
+        // Only a member that may yield stops for another lineage: for a cluster that its own
+        // restore has not superseded, and to which its configuration leads.
         cx.shares_lineage(probe)
-            || (may_yield && !cx.is_obsolete(probe) && self.may_follow(cx, from, store))
+            || (may_yield
+                && !cx.is_superseded_by_restore(probe)
+                && self.may_join_cluster_of(cx, from, store))
     }
 
-    /// Marks the store of a sole voter whose id another cluster has removed. Its server has been
-    /// replaced there before, and has now founded a second cluster.
+    /// Marks the store of a sole voter as unusable if another cluster has removed its id. Its
+    /// numbered server has been replaced there before, and has now founded a second cluster under
+    /// its first id.
     pub(super) fn mark_if_second_cluster(&mut self, cx: &Context<'_>, ended: &Ended) {
         let is_removed = matches!(ended, Ended::Removed { .. });
-        if is_removed && cx.addressing.is_numbered() && self.is_alone(cx) {
+        if is_removed && cx.addressing.is_numbered() && self.is_sole_founder_and_voter(cx) {
             self.identity.set_second_cluster();
         }
     }
@@ -176,9 +198,11 @@ impl Admission {
         }
         match self.strangers.probes.get(&peer) {
             Some(&(store, probe)) if probe.lineage != Lineage::NONE => {
-                self.may_follow(cx, peer, store) && !self.follows_other_than(cx, probe.lineage)
+                self.may_join_cluster_of(cx, peer, store)
+                    && !self.follows_other_than(cx, probe.lineage)
             }
-            // An empty founder takes any other answer for that of a rival founder, and waits.
+            // The peer is empty, or its lineage is unknown. An empty founder takes any other answer
+            // for that of a rival founder, and waits.
             _ => true,
         }
     }
@@ -205,8 +229,11 @@ impl Admission {
         self.strangers.ids.iter().copied().chain(unrelated).collect_set()
     }
 
-    /// Returns the wait of a server to which some of the `silent` voters send nothing, although
-    /// they run. Their frames go elsewhere, so this is all that a copy learns of its original.
+    /// Returns the reason to report if some of the `silent` voters accept this server's
+    /// connections, but have never sent it a frame.
+    ///
+    /// That is the only symptom of a server that runs on a copy of a store, because the frames for
+    /// its id go to the original.
     pub(in crate::node) fn waits_as_ignored(
         &self,
         cx: &Context<'_>,
@@ -219,9 +246,10 @@ impl Admission {
         for &voter in silent {
             let is_connected = cx.peers.get(&voter).is_some_and(|peer| peer.connected);
             // A server that has lost its store answers only with probes.
-            let has_answered = cx.activity.within(voter, cx.tick, u64::MAX)
-                || self.strangers.probes.keys().any(|id| cx.is_same_server(*id, voter));
-            if is_connected && !has_answered {
+            let has_sent_probe =
+                self.strangers.probes.keys().any(|id| cx.is_same_server(*id, voter));
+            let has_ever_sent_frame = cx.activity.within(voter, cx.tick, u64::MAX);
+            if is_connected && !has_ever_sent_frame && !has_sent_probe {
                 ignoring.insert(voter);
             }
         }
@@ -253,10 +281,12 @@ impl Admission {
     ) {
         let from = frame.from;
         let store = frame.incarnation.store;
-        // A time of 0 is unknown.
-        let is_older = (1..self.identity.member_since_ms()).contains(&hello.member_since_ms);
-        if self.is_alone(cx) && is_older {
-            // A restored cluster is always younger than the survivors of the one that it replaces.
+        // The sender's cluster is older if the sender became a member before this one did. A time
+        // of 0 is unknown.
+        let is_sender_older = (1..self.identity.member_since_ms()).contains(&hello.member_since_ms);
+        if self.is_sole_founder_and_voter(cx) && is_sender_older {
+            // A restored cluster is always younger than the survivors of the one that it replaces,
+            // so its age alone is no reason to stop.
             let yields = !cx.ancestry.is_restored() || self.verify_rejecter(cx, from, store, out);
             if yields {
                 self.identity.set_second_cluster();
@@ -287,7 +317,8 @@ impl Admission {
         let would_be_pinned = self.identity.accepts_unlisted(from, store, frame.body.hello());
 
         // A copy of this cluster has its lineage, and may have added members of its own. A real
-        // member gets into this log through the leader, so its own word is not needed meanwhile.
+        // member gets into this log through the leader, so while there is one, the sender's claim
+        // to know this store is not enough.
         if would_be_pinned && self.has_recent_leader(cx) && !self.identity.knows_of(from, store) {
             if cx.leader.is_none() {
                 self.request_pins(cx, out);
@@ -308,6 +339,7 @@ impl Admission {
         }
 
         if matches!(frame.body, Body::Raft(_)) {
+            // Raft's messages show that the cluster is active, and renew the choice.
             self.choose_cluster(cx, probe.lineage);
         }
         // An empty member may have pinned a server whose store a restore has replaced since.
@@ -353,12 +385,13 @@ impl Admission {
         }
         match cx.leader {
             Some(leader) => cx.is_responsive(leader),
+            // A follower campaigns after at most two election timeouts.
             None => cx.tick - cx.leader_known_tick < cx.election_timeouts(2),
         }
     }
 
     /// Returns `true` if this member has bootstrapped its cluster alone, and is its only voter.
-    fn is_alone(&self, cx: &Context<'_>) -> bool {
+    fn is_sole_founder_and_voter(&self, cx: &Context<'_>) -> bool {
         self.identity.founded_alone() && cx.voters().all(|voter| voter == cx.config.id)
     }
 }

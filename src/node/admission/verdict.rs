@@ -2,6 +2,12 @@
 //!
 //! [`Admission::check_address`] runs when a frame arrives. The node may then hold the frame back
 //! to restore the order of its sender, and calls [`Admission::check_frame`] when it is due.
+//!
+//! A *boot* is one run of a member on its store, with a counter and a random nonce. A *pin* is the
+//! store and boot that this member has recorded for a peer. A *probe* carries the lineage of its
+//! sender. This member *refuses* a frame by returning an error. It may also send a *rejection*
+//! (`Body::Refused`), which can make the sender stop. A numbered *server* keeps its address when it
+//! takes a new member id (see `numbered`).
 
 use std::collections::BTreeSet;
 
@@ -40,6 +46,7 @@ pub(in crate::node) enum Verdict {
 /// to a frame for another id, are not limited.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
+    /// The number of frames that the node has refused.
     frames: u64,
     /// The peers that were sent a rejection in this tick.
     rejected: BTreeSet<NodeId>,
@@ -53,8 +60,9 @@ impl Refusals {
         self.asked.clear();
     }
 
-    /// Uses up this tick's request to `peer`. Returns `false` if it has already been used.
-    pub(super) fn try_ask(&mut self, peer: NodeId) -> bool {
+    /// Returns `true` if `peer` may be asked for a `Hello` or a probe, which is once per tick.
+    /// Without the limit, each refused frame would cause a request.
+    pub(super) fn allow_request_once_per_tick(&mut self, peer: NodeId) -> bool {
         self.asked.insert(peer)
     }
 }
@@ -85,6 +93,8 @@ impl Admission {
 
         if to != here {
             self.answer_for_other_id(cx, from, frame.incarnation, out);
+            // Only an existing cluster knows another id of this server, so the frame delays a
+            // bootstrap.
             self.note_unverified_contact(cx, from);
             return Ok(Recipient::OtherId);
         }
@@ -106,6 +116,8 @@ impl Admission {
             return Ok(Verdict::Consumed);
         }
 
+        // This comes first, so that an empty server does not stop for the rejection of a cluster
+        // that its configuration does not lead to.
         self.check_caller(cx, frame, out)?;
         if let Body::Refused { reason, known, promise, answers } = frame.body {
             // A rejection that names another boot concerns another process with this id, such as a
@@ -116,7 +128,7 @@ impl Admission {
             return Ok(Verdict::Consumed);
         }
 
-        if self.identity.takes_part() {
+        if !self.identity.awaits_bootstrap() {
             self.check_foreign_cluster(cx, frame, out)?;
         } else {
             self.check_contact_before_bootstrap(cx, frame, out)?;
@@ -144,8 +156,9 @@ impl Admission {
         probe: PeerProbe,
         out: &mut Vec<Action>,
     ) {
-        self.note_probe_route(cx, from, sender.store, probe, out);
-        self.note_history(cx, from, sender.store, probe);
+        // The response below depends on the first three of these.
+        self.note_answer_or_call(cx, from, sender.store, probe, out);
+        self.record_probe(cx, from, sender.store, probe);
         self.report_probe(cx, None, from, sender.store, probe);
         if !probe.is_response {
             self.send_probe_response(cx, from, out);
@@ -156,6 +169,9 @@ impl Admission {
     }
 
     /// Stops the node if a peer's rejection applies to this boot, and the peer can be trusted.
+    ///
+    /// `known` is the peer's pin of this member, and `promise` the Raft state that the peer has
+    /// seen this member make durable.
     fn handle_rejection(
         &mut self,
         cx: &Context<'_>,
@@ -168,6 +184,7 @@ impl Admission {
         let from = frame.from;
         let store = frame.incarnation.store;
         if reason == Refusal::NotAMember {
+            // During a bootstrap, this shows that the founders have different lists.
             self.identity.set_unlisted_by(from);
         }
 
@@ -191,7 +208,8 @@ impl Admission {
     ) -> Result<(), StepError> {
         let from = frame.from;
         let sender = frame.incarnation;
-        // The learners of a `Member` may never have met, so a copy could be the first to call. The
+        // The learners of a `Member` (which sets `owner_chooses_voters`) do not connect to each
+        // other, so they may have no pins of each other, and a copy could be the first to call. The
         // first boot of a store is no copy.
         let may_be_unpinned_copy = cx.config.owner_chooses_voters
             && sender.boot.counter > 1
@@ -207,19 +225,20 @@ impl Admission {
         }
 
         if let Some(hello) = frame.body.hello() {
-            // Two members that have both restarted respond only with requests of their own. If
-            // those did not count, neither member would ever accept the other. That also holds for
-            // simulated members, which may announce an earlier release.
+            // A `Hello` that names this boot counts even if it asks for a reply. Two members that
+            // have both restarted send only those, and would otherwise never accept each other.
             let names_this_boot = hello.answers == Some(self.identity.own.boot.nonce);
-            let is_old_answer = hello.release < NAMES_ANSWERED_BOOT && !hello.reply;
+            // An earlier release names no boot, so any `Hello` that is not a request must do.
+            let is_old_answer = hello.release < ANSWERED_BOOT_SINCE && !hello.reply;
             let is_answer = names_this_boot || is_old_answer;
+            // An empty member has no cluster to protect from a copy.
             if is_answer || !self.has_state(cx) || Mutant::CopyReplacesMember.active() {
                 return Ok(());
             }
         }
 
-        if self.refusals.try_ask(from) {
-            self.send_hello(cx, from, true, Some(sender.boot.nonce), out);
+        if self.refusals.allow_request_once_per_tick(from) {
+            self.request_hello(cx, from, Some(sender.boot.nonce), out);
         }
         let why = "it has restarted and has not answered a hello message yet";
         Err(StepError::Refused { from, why })
@@ -231,6 +250,7 @@ impl Admission {
     /// Until then, frames for `peer` return on the connection of a caller, which may be a copy. The
     /// time is limited, because the address may be in entries that only `peer` can send.
     fn is_about_to_dial(&self, cx: &Context<'_>, peer: NodeId) -> bool {
+        // Only `quorate serve` heals on a transport that names member ids.
         let dials_member_ids = cx.config.heals && !cx.addressing.is_numbered();
         let is_starting = cx.tick < cx.election_timeouts(DIAL_ELECTIONS);
         dials_member_ids && is_starting && self.has_state(cx) && !cx.peers.contains_key(&peer)
@@ -251,12 +271,17 @@ impl Admission {
 
         if let Err(reason) = self.identity.admit(from, sender, cx.membership, frame.body.hello()) {
             if reason == Refusal::NotAMember && cx.leader.is_none() {
+                // The sender may be a new leader that has joined while this member was away.
                 self.request_pins(cx, out);
             }
             return Err(self.refuse(cx, from, sender, reason, out));
         }
 
-        // With slow disks, a barrier on every member would cost the leader its term.
+        // A new pin normally blocks the node until it is durable. With slow disks, that pause on
+        // every member would cost the leader its term. The pin is therefore written in the
+        // background, and the sender's Raft messages are dropped until then. That is not done if
+        // they are needed now, for an election or from the leader, or if another change blocks the
+        // node anyway.
         let has_other_leader = cx.leader.is_some_and(|leader| leader != from);
         if has_restarted && has_other_leader && !had_barrier {
             self.identity.record_in_background(from);
@@ -300,6 +325,7 @@ impl Admission {
         let mut known = None;
         let mut promise = Promise::default();
         if let Some(Incarnation { store, boot }) = self.identity.latest_incarnation(from) {
+            // The store in the log takes precedence over the pin.
             let store = cx.membership.store(from).unwrap_or(store);
             known = Some(Pin { node: from, incarnation: Incarnation { store, boot } });
             // Send the promise only to a new boot. A delayed frame proves nothing about the boot
@@ -327,6 +353,6 @@ pub(in crate::node) fn removal_notice(answers: Option<u64>) -> Body {
 }
 
 /// The first release whose `Hello` names the boot to which it responds.
-const NAMES_ANSWERED_BOOT: Release = Release::V0_6;
+const ANSWERED_BOOT_SINCE: Release = Release::V0_6;
 /// The election timeouts after its start within which a server dials every member that it can.
 const DIAL_ELECTIONS: u64 = 10;

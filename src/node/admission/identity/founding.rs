@@ -1,8 +1,14 @@
-//! The bootstrap protocol between founders.
+//! The protocol by which the *founders*, the initial members of a cluster, bootstrap it
+//! (docs/design/identity.md, "Founding").
 //!
-//! Each founder durably pins the stores of all others. It reports its pins to each of them, and
-//! whether that founder has reported the same pins. A founder that has received both from all
-//! others completes the bootstrap, irrevocably. Until then it is not committed to anything.
+//! Each founder durably records (*pins*) the stores of all others, and lists its pins in each
+//! `Hello`. A peer *agrees* if it has listed the same stores. It has *confirmed* if its `Hello`
+//! also says that it has seen this founder agree. A founder for which all others have confirmed
+//! completes the bootstrap, irrevocably. Until then it is not committed to anything. It confirms
+//! and completes only while the bootstrap check, which looks for an existing cluster, gives it a
+//! *permit*.
+//!
+//! Setting `has_blocking_change` makes the node wait until the change is durable.
 //!
 //! A founder that loses its disk before that point can therefore retry with a new store. Its old
 //! store is never accepted again, because it may have completed the bootstrap with the earlier set
@@ -32,16 +38,17 @@ impl Identity {
         sender: Incarnation,
         hello: Option<&Hello>,
     ) -> Result<(), Refusal> {
-        let is_new = hello.is_some() && !self.replaced.contains(&sender.store);
-        let has_room = self.replaced.len() < REPLACED_MAX;
-        if self.is_founded() || !self.is_founder(from) || !is_new || !has_room {
+        // Every boot begins with a `Hello`, so any other frame is no reason to replace a store.
+        let is_new = hello.is_some() && !self.replaced_stores.contains(&sender.store);
+        let has_room = self.replaced_stores.len() < REPLACED_MAX;
+        if self.is_past_bootstrap() || !self.is_founder(from) || !is_new || !has_room {
             return Err(Refusal::Wiped);
         }
 
         if let Some(previous) = self.pins.insert(from, sender) {
-            self.replaced.insert(previous.store);
+            self.replaced_stores.insert(previous.store);
         }
-        self.reported.remove(&from);
+        self.reported_boots.remove(&from);
         self.promises.remove(&from);
         // Earlier agreements refer to a different set of stores.
         self.agreeing.clear();
@@ -60,10 +67,11 @@ impl Identity {
         let Some(founders) = self.founders.as_ref() else {
             return Ok(());
         };
-        if self.is_founded() || !hello.founder || !founders.contains(&from) {
+        if self.is_past_bootstrap() || !hello.founder || !founders.contains(&from) {
             return Ok(());
         }
-        if hello.bootstrap != self.bootstrap {
+        // The checksums of the initial states differ, so the two are configured differently.
+        if hello.bootstrap != self.bootstrap_crc {
             self.other_bootstrap = Some(from);
             return Err(Refusal::OtherBootstrap);
         }
@@ -73,6 +81,7 @@ impl Identity {
 
         let peer_pins =
             hello.pins.iter().map(|pin| (pin.node, pin.incarnation)).collect_small_map();
+        // The sender has completed the bootstrap, and this store is a part of it.
         if hello.founded && store_in(&peer_pins, self.id) == Some(self.own.store) {
             self.adopt_pins(&peer_pins);
             return Ok(());
@@ -80,7 +89,8 @@ impl Identity {
 
         if have_same_stores(founders, &self.pins, &peer_pins) {
             self.agreeing.insert(from);
-            // Release 0.1 sends no confirmation, but it never replaces a pinned store.
+            // Release 0.1 sends no confirmation. It needs none, because it never replaces a pinned
+            // store.
             if hello.agrees || hello.release == Release::FIRST {
                 self.confirmed.insert(from);
             } else {
@@ -97,7 +107,7 @@ impl Identity {
         self.is_permitted && !self.has_blocking_change && self.agreeing.contains(&founder)
     }
 
-    /// Forgets the agreement of a founder that may have lost its permit since.
+    /// Forgets the confirmation of a founder that may have lost its permit since.
     pub(crate) fn withdraw_confirmation(&mut self, founder: NodeId) {
         self.confirmed.remove(&founder);
     }
@@ -107,6 +117,7 @@ impl Identity {
     /// forever, because they may have left since.
     fn adopt_pins(&mut self, peer_pins: &SmallMap<NodeId, Incarnation>) {
         for (&id, &adopted) in peer_pins {
+            // A pin must never go back to an earlier boot, or a rollback would pass unnoticed.
             let knows_later_boot = self
                 .pin(id)
                 .is_some_and(|pin| pin.store == adopted.store && !is_newer_or_same(pin, adopted));
@@ -120,7 +131,7 @@ impl Identity {
     /// Completes the bootstrap if every founder has durably pinned every store.
     pub(super) fn try_complete_bootstrap(&mut self) {
         let Some(founders) = &self.founders else { return };
-        if self.is_founded() || !self.is_permitted {
+        if self.is_past_bootstrap() || !self.is_permitted {
             return;
         }
 
@@ -134,13 +145,13 @@ impl Identity {
     fn complete_bootstrap(&mut self) {
         self.stage = BootstrapStage::Completed;
         self.has_blocking_change = true;
-        self.replaced.clear();
+        self.replaced_stores.clear();
         self.unlisted_by.clear();
     }
 
     /// Completes the bootstrap of a sole founder, which needs no agreement.
     pub(crate) fn found_alone(&mut self) {
-        if !self.is_founded() && self.awaited_founders().is_empty() {
+        if !self.is_past_bootstrap() && self.awaited_founders().is_empty() {
             self.complete_bootstrap();
         }
     }
@@ -152,7 +163,7 @@ impl Identity {
         self.try_complete_bootstrap();
     }
 
-    /// Records durably that a cluster exists.
+    /// Records durably that a cluster exists, so that this store never bootstraps one.
     pub(crate) fn set_met_cluster(&mut self) {
         self.has_blocking_change |= !self.has_met_cluster;
         self.has_met_cluster = true;
@@ -168,19 +179,20 @@ impl Identity {
     }
 
     /// Returns `true` unless this member is a founder that has yet to complete the bootstrap.
-    pub(super) fn is_founded(&self) -> bool {
+    pub(super) fn is_past_bootstrap(&self) -> bool {
         self.stage != BootstrapStage::Pending
     }
 
     /// Returns `true` if another founder has not greeted this boot.
     pub(crate) fn lacks_greeting(&self) -> bool {
-        self.awaited_founders().iter().any(|founder| !self.greeted.contains(founder))
+        self.awaited_founders().iter().any(|founder| !self.greeted_by.contains(founder))
     }
 
     /// Sets the new checksum after a founder was reconfigured before the bootstrap completed.
-    pub(crate) fn set_bootstrap(&mut self, bootstrap: u32) {
-        self.bootstrap = bootstrap;
+    pub(crate) fn set_bootstrap(&mut self, bootstrap_crc: u32) {
+        self.bootstrap_crc = bootstrap_crc;
         let founders = self.founders.iter().flatten().copied().collect_set();
+        // The new configuration may have dropped founders.
         self.pins.retain(|id, _| founders.contains(id));
     }
 
@@ -190,23 +202,25 @@ impl Identity {
 
     /// Returns `true` if this member bootstrapped its cluster as the only founder.
     pub(crate) fn founded_alone(&self) -> bool {
-        self.is_founded() && self.founders.as_ref().is_some_and(|founders| founders.len() == 1)
+        self.is_past_bootstrap()
+            && self.founders.as_ref().is_some_and(|founders| founders.len() == 1)
     }
 
     /// Records that the founder `from` does not list this member.
     pub(crate) fn set_unlisted_by(&mut self, from: NodeId) {
-        if !self.is_founded() && self.is_founder(from) {
+        if !self.is_past_bootstrap() && self.is_founder(from) {
             self.unlisted_by.insert(from);
         }
     }
 
-    /// Returns the time at which the store joined its cluster, or 0 if it is unknown.
+    /// Returns the Unix time at which the store joined its cluster, or 0 if it is unknown.
     pub(crate) fn member_since_ms(&self) -> u64 {
         self.member_since_ms.unwrap_or(0)
     }
 
     /// Records the time at which the store joined its cluster, unless it is already set.
     pub(crate) fn set_member_since_ms(&mut self, wall_ms: u64) {
+        // 0 stands for an unknown time.
         if self.member_since_ms.is_none() && wall_ms > 0 {
             self.member_since_ms = Some(wall_ms);
             self.has_blocking_change = true;
@@ -220,7 +234,7 @@ impl Identity {
     /// Returns the other founders while the bootstrap is in progress.
     pub(crate) fn awaited_founders(&self) -> Vec<NodeId> {
         match &self.founders {
-            Some(founders) if !self.is_founded() => {
+            Some(founders) if !self.is_past_bootstrap() => {
                 founders.iter().copied().filter(|&id| id != self.id).collect()
             }
             _ => Vec::new(),
@@ -230,22 +244,23 @@ impl Identity {
     /// Returns the reason why this member does not vote yet, as far as its identity is the cause.
     pub(crate) fn waiting(&self) -> Option<Waiting> {
         if let Some(peer) = self.other_bootstrap {
-            if !self.is_founded() {
+            if !self.is_past_bootstrap() {
                 return Some(Waiting::OtherBootstrap(peer));
             }
         }
         if !self.unlisted_by.is_empty() {
             return Some(Waiting::Unlisted(self.unlisted_by.iter().copied().collect()));
         }
-        if !self.is_founded() {
+        if !self.is_past_bootstrap() {
             let mut missing = self.awaited_founders();
             missing.retain(|id| !self.confirmed.contains(id));
             // The others cannot confirm while one is silent, so they are not to blame.
-            if missing.iter().any(|id| !self.greeted.contains(id)) {
-                missing.retain(|id| !self.greeted.contains(id));
+            if missing.iter().any(|id| !self.greeted_by.contains(id)) {
+                missing.retain(|id| !self.greeted_by.contains(id));
             }
             return Some(Waiting::Founders(missing));
         }
+        // The log was truncated, and may lack entries that this member has acknowledged.
         if self.recovering { Some(Waiting::CatchUp) } else { None }
     }
 }
@@ -263,5 +278,6 @@ fn store_in(pins: &SmallMap<NodeId, Incarnation>, id: NodeId) -> Option<StoreId>
     pins.get(&id).map(|pin| pin.store)
 }
 
-/// The maximum number of replaced stores. Beyond it, a founder with a new store is rejected.
+/// The maximum number of replaced stores, which bounds the size of the local record. None may be
+/// forgotten, so beyond it a founder with a new store is rejected.
 const REPLACED_MAX: usize = 1_024;

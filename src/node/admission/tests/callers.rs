@@ -188,8 +188,8 @@ fn a_server_remembers_a_bounded_number_of_the_processes_and_clusters_that_it_has
 
     let cx = fixture.node.context();
     let admission = &fixture.admission;
-    let stores =
-        (1..=u8::MAX).filter(|store| admission.may_follow(&cx, id(8), boot(*store, 1).store));
+    let stores = (1..=u8::MAX)
+        .filter(|store| admission.may_join_cluster_of(&cx, id(8), boot(*store, 1).store));
     let clusters = (1..=u8::MAX).filter(|number| admission.may_join_cluster(&cx, lineage(*number)));
     for count in [stores.count(), clusters.count()] {
         assert!((MEMBERS_MAX..=2 * MEMBERS_MAX).contains(&count), "{count}");

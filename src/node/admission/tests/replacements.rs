@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     fn promotable(&self) -> BTreeSet<NodeId> {
-        self.admission.promotable(&self.node.context())
+        self.admission.promotable_if_healing(&self.node.context())
     }
 
     fn awaits_promotion(&self) -> bool {

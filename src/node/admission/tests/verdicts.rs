@@ -398,7 +398,13 @@ fn an_empty_server_may_join_only_a_cluster_that_has_answered_at_an_address_that_
 
         let cx = fixture.node.context();
         let probe = PeerProbe { is_response, ..probe(OWN_LINEAGE) };
-        fixture.admission.note_probe_route(&cx, id(102), boot(2, 1).store, probe, &mut Vec::new());
+        fixture.admission.note_answer_or_call(
+            &cx,
+            id(102),
+            boot(2, 1).store,
+            probe,
+            &mut Vec::new(),
+        );
         let case = (dialed, tick, is_response);
         assert_eq!(fixture.admission.may_join_cluster(&cx, OWN_LINEAGE), may_join, "{case:?}");
         assert!(!fixture.admission.may_join_cluster(&cx, OTHER_LINEAGE), "{case:?}");
