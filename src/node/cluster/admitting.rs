@@ -1,7 +1,13 @@
-//! The connection between the node and its [`Admission`].
+//! The connection between the node and its [`Admission`], which decides whether a peer is accepted
+//! and whether this member may bootstrap or join a cluster.
 //!
 //! This file decides nothing. It describes the node in a [`Context`], and carries out the
 //! [`Action`]s that the admission returns. The path of a frame is in `peers`.
+//!
+//! The *owner* of a node is the `Member` that runs it. A *conflict* is a configured peer that
+//! belongs to another cluster with the same name. A *presence* is a member's description of itself,
+//! which a transport exchanges with every address of a peer's name, and *findings* are the results
+//! of that.
 
 use std::collections::BTreeSet;
 #[cfg(feature = "driver")]
@@ -78,7 +84,9 @@ impl Node {
         }
     }
 
+    /// Advances the bootstrap, and sends the greetings and probes that are due.
     pub(in crate::node) fn tick_admission(&mut self) {
+        // A restored cluster serves no clients until it has enough voters.
         let awaits_voters = self.waits_after_restore().is_some();
         self.run_admission(|admission, cx, out| admission.tick(cx, awaits_voters, out));
     }
@@ -119,57 +127,70 @@ impl Node {
     }
 }
 
-// The parts of the status that come from the admission. `Admission` and `Context` document
-// them under the same names.
+// The parts of the status that come from the admission.
 impl Node {
+    /// Returns the conflict because of which this member refuses clients.
     pub(in crate::node) fn conflict(&self) -> Option<Conflict> {
         self.admission.conflict(&self.admission_context())
     }
 
+    /// Returns the known processes of other clusters with the same name.
     pub(in crate::node) fn strangers(&self) -> BTreeSet<NodeId> {
         self.admission.strangers(&self.admission_context())
     }
 
+    /// Returns the configured members, under the ids that they have in the cluster now.
     pub(in crate::node) fn configured_members(&self) -> BTreeSet<NodeId> {
         self.admission_context().configured_members()
     }
 
+    /// Returns the configured peers that are empty and wait to be added.
     pub(in crate::node) fn applicants(&self) -> BTreeSet<NodeId> {
         self.admission.applicants(&self.admission_context())
     }
 
+    /// Returns the applicants whose servers have been removed from this cluster.
     pub(in crate::node) fn removed_applicants(&self) -> BTreeSet<NodeId> {
         self.admission.removed_applicants(&self.admission_context())
     }
 
+    /// Returns the learners that the supervisor of numbered servers promotes without being asked.
     pub(in crate::node) fn promotable(&self) -> BTreeSet<NodeId> {
-        self.admission.promotable_by_policy(&self.admission_context())
+        self.admission.promotable(&self.admission_context())
     }
 
+    /// Returns `true` if this learner replaces a voter, and the quorum does not reflect that yet.
     pub(in crate::node) fn awaits_promotion(&self) -> bool {
         self.admission.awaits_promotion(&self.admission_context())
     }
 
+    /// Returns `true` if an operator has added the server of `id` as a permanent learner.
     pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
         self.admission_context().was_added_as_observer(id)
     }
 
+    /// Returns `true` if this is an empty founder whose peers already have a cluster without it.
     pub(in crate::node) fn is_late_founder(&self) -> bool {
         self.admission.is_late_founder(&self.admission_context())
     }
 
+    /// Returns the reason why the bootstrap check keeps this founder from bootstrapping.
     pub(in crate::node) fn waits_for_permit(&self) -> Option<Waiting> {
         self.admission.waits_for_permit()
     }
 
+    /// Returns the wait of an empty server that has met only a cluster that it may not join.
     pub(in crate::node) fn waits_for_stranger(&self) -> Option<Waiting> {
         self.admission.waits_for_stranger(&self.admission_context())
     }
 
+    /// Returns the wait of a founder that cannot bootstrap because a peer has a restored cluster.
     pub(in crate::node) fn waits_to_join_restored(&self) -> Option<Waiting> {
         self.admission.waits_to_join_restored(&self.admission_context())
     }
 
+    /// Returns the wait of a server that is connected to some of the `silent` voters, but has never
+    /// had a frame from them.
     pub(in crate::node) fn waits_as_ignored(&self, silent: &BTreeSet<NodeId>) -> Option<Waiting> {
         self.admission.waits_as_ignored(&self.admission_context(), silent)
     }
@@ -181,6 +202,7 @@ impl Node {
     /// Returns this member's description of itself for the probes of a transport.
     pub(crate) fn presence(&self) -> Bytes {
         let presence = self.admission.presence(&self.admission_context());
+        // The recipient is unknown and is not checked, so the frame is addressed to this member.
         self.frame(self.config.id, Body::PeerProbe(presence)).bytes
     }
 
@@ -200,6 +222,7 @@ impl Node {
         if self.has_state() || self.ended.is_some() {
             return;
         }
+        // The findings may complete the bootstrap, or cause a write or a message.
         self.drain.is_due = true;
         self.run_admission(|admission, cx, out| admission.check_findings(cx, findings, out));
     }

@@ -5,6 +5,9 @@
 //! deduplicates the frame, and the change is sent to another leader only once it is certain that
 //! the first will never propose it (docs/design/requests.md, "Commands outside a session"). A
 //! change that is already in effect is rejected.
+//!
+//! The *context* of a change is an id that travels with it into the log entry or the rejection, so
+//! that the requesting member recognizes the outcome.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +24,7 @@ use crate::{
 /// A membership change that was requested on this member and has not been applied yet.
 #[derive(Debug)]
 pub(in crate::node) struct PendingChange {
+    /// The ticket under which the outcome is reported.
     pub(in crate::node) ticket: Ticket,
     pub(in crate::node) change: MembershipChange,
     /// Whether to proceed even if the responsive voters are not a quorum afterwards.
@@ -43,13 +47,15 @@ pub(in crate::node) struct Sent {
 }
 
 impl Sent {
-    /// Creates an attempt whose context consists of its frame `number` and this boot's `nonce`.
+    /// Creates an attempt whose context consists of its frame `number`, which is unique within a
+    /// boot, and the random `nonce` of this boot.
     fn new(term: u64, number: u64, nonce: u64) -> Self {
         Self { term, context: (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes() }
     }
 
     /// Returns the frame number, which the leader uses for deduplication.
     fn number(&self) -> u64 {
+        // The number is the upper half of the context.
         let high = u128::from_le_bytes(self.context) >> 64;
         u64::try_from(high).expect("a u128 shifted right by 64 fits in a u64")
     }
@@ -108,6 +114,7 @@ impl Node {
         let change = pending.change;
         let force = pending.force;
 
+        // A leader proposes its own change directly.
         if leader != self.config.id {
             let change = change.encode(Bytes::copy_from_slice(&context));
             self.send(leader, Body::ChangeAsk(ChangeAsk { change, term, number, force }));
@@ -136,8 +143,9 @@ impl Node {
             return Err(StepError::Message { from, why });
         };
         if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
-            let knows_no_majority = self.releases.of(from) >= Some(NO_MAJORITY_LEFT_SINCE);
-            let why = why.map(|why| encode_refusal(why, knows_no_majority));
+            let understands_no_majority_left =
+                self.releases.of(from) >= Some(NO_MAJORITY_LEFT_SINCE);
+            let why = why.map(|why| encode_refusal(why, understands_no_majority_left));
             self.send(from, Body::ChangeRefused { context, why });
         }
         Ok(())
@@ -190,6 +198,7 @@ impl Node {
         let waited_ticks = self.clock.tick - pending.tick;
         let was_sent = pending.sent.is_some();
         if waited_ticks > 0 && waited_ticks % repeat_ticks == 0 {
+            // The frame or the rejection may have been lost.
             self.repeat_change();
         }
         if waited_ticks >= timeout_ticks {
@@ -250,6 +259,8 @@ impl Node {
         force: bool,
         context: Bytes,
     ) -> Result<(), Option<RequestError>> {
+        // A new leader may not have applied the latest change yet, so the checks below could be
+        // wrong.
         if !self.consensus.committed_in_term() {
             return Err(None);
         }
@@ -274,9 +285,12 @@ impl Node {
                 self.send_removal(id, None);
                 Err(Some(RequestError::Membership(MembershipError::IdReused(id))))
             }
-            // The requesting member has checked the rules, but this leader may not have applied
-            // the entry that raised them.
+            // A demotion needs the rules of a later release than the first. The requesting member
+            // has checked that they are in force, but this leader may not have applied that entry
+            // yet.
             MembershipChange::Demote(_) if self.check_release(DEMOTION).is_err() => Err(None),
+            // This leader has stopped serving until it has a successor, and must not let other
+            // voters form a quorum (see `replication::suspension`).
             MembershipChange::Promote(_) if self.defers_promotion() => Err(None),
             MembershipChange::Promote(id)
                 if self.membership.members.contains_key(&id)
@@ -303,7 +317,8 @@ impl Node {
     /// (docs/design/membership.md, "Keeping a quorum"). `Err(None)` means that the caller should
     /// retry later.
     fn check_quorum_after(&mut self, change: MembershipChange) -> Result<(), Option<RequestError>> {
-        if let Some(silent) = self.lost_majority(change) {
+        if let Some(silent) = self.voters_missing_for_quorum(change) {
+            // A retry must wait for new responses.
             self.heard.quorum_check = None;
             // A new leader may not have heard from every live member yet.
             let is_new_leader = self.leadership.as_ref().is_some_and(|leadership| {
@@ -333,15 +348,16 @@ fn to_request_error(error: ChangeError) -> Option<RequestError> {
         ChangeError::RemovesLeader => MembershipError::RemovesLeader,
         ChangeError::LastVoter => MembershipError::LastVoter,
         ChangeError::TooMany(max) => MembershipError::TooMany(max),
-        _ => MembershipError::UnderWay,
+        ChangeError::UnderWay => MembershipError::UnderWay,
     }))
 }
 
-/// Encodes a rejection for the wire. Release 0.1 does not know `NoMajorityLeft`, and receives
-/// `LastVoter` instead.
-fn encode_refusal(why: RequestError, knows_no_majority: bool) -> ChangeRefusal {
+/// Encodes a rejection for the wire, as a reason code with a member id and a number, which are 0 if
+/// the reason has none. A member of release 0.1 does not know `NoMajorityLeft`, and receives the
+/// nearest reason, `LastVoter`, instead.
+fn encode_refusal(why: RequestError, understands_no_majority_left: bool) -> ChangeRefusal {
     let (reason, node, number) = match why {
-        RequestError::NoMajorityLeft { silent } if knows_no_majority => {
+        RequestError::NoMajorityLeft { silent } if understands_no_majority_left => {
             return ChangeRefusal { reason: NO_MAJORITY_LEFT, node: 0, number: 0, silent };
         }
         RequestError::Membership(why) => why.to_numbers(),

@@ -1,5 +1,8 @@
-//! Tracking of full disks. Each member announces when its disk is full, and a leader with a full
-//! disk transfers its leadership to a voter with free space.
+//! Tracking of full disks. Each member announces when its disk is full, in a `Hello` (a greeting)
+//! to every peer, and a leader with a full disk transfers its leadership to a voter with free
+//! space.
+//!
+//! This file also reports writes that take too long, which *block* the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,9 +49,10 @@ impl Node {
         members
     }
 
-    /// Warns when a write has stalled. A write that waits for space was already
-    /// reported by [`set_disk`](Self::set_disk).
+    /// Warns when a write has stalled. A write that waits for space was already reported by
+    /// [`set_disk`](Self::set_disk). Call this once per tick.
     pub(in crate::node) fn warn_of_stalled_write(&self) {
+        // The equality makes it one warning per write.
         let is_due = self.disk.waited(self.clock.tick) == self.disk.stall_ticks();
         if is_due && !self.disk.is_out_of_space() {
             slog::warn!(
@@ -91,7 +95,7 @@ impl Node {
             );
         }
 
-        // Each greeting includes the state of the sender's disk.
+        // Each greeting includes the state of the sender's disk. `false` asks for no reply.
         for member in self.others() {
             self.greet(member, false);
         }
@@ -106,6 +110,8 @@ impl Node {
             return;
         }
         let status = self.status();
+        // Members with full disks are excluded. So is one that lags (is not `synced`), because no
+        // write is accepted while it catches up.
         let next = status.next_leader(&status.full_disks);
         if let Some(to) = next.filter(|id| status.synced.contains(id)) {
             slog::info!(self.config.logger, "transferring leadership to a member with free space";
@@ -116,5 +122,6 @@ impl Node {
     }
 }
 
-/// The number of election timeouts for which a report of a full disk is valid.
+/// The number of election timeouts for which a report of a full disk is valid. It is repeated once
+/// in each, so a few lost greetings do not end it.
 const REPORT_VALID_ELECTIONS: u64 = 4;

@@ -1,7 +1,11 @@
 //! Tracking of which peers are responsive.
 //!
-//! The leader uses this to check membership changes. A change that leaves no quorum of responsive,
-//! up-to-date voters would halt the cluster, possibly permanently.
+//! A peer is *responsive* if a frame of it has been accepted within an election timeout, and
+//! *silent* otherwise. On the leader, it *keeps up* if it also lacks no entry that is older than a
+//! few election timeouts.
+//!
+//! The leader uses this to check membership changes. A change that leaves no quorum of voters that
+//! keep up would halt the cluster, possibly permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,18 +23,19 @@ pub(in crate::node) struct PeerActivity {
     last_frame_ticks: BTreeMap<NodeId, u64>,
     /// The peers whose connections have closed since their last frames.
     closed: BTreeSet<NodeId>,
+    /// On the leader, set while a change of the voters waits for their responses.
     pub(in crate::node) quorum_check: Option<QuorumCheck>,
 }
 
-/// The wait of a change of the voters for their responses.
+/// A leader's wait for fresh responses from the voters, before it proposes a change of the voters.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct QuorumCheck {
     /// The tick at which the wait began.
-    since: u64,
+    since_tick: u64,
     /// The last index of the log at that tick.
     last_index: u64,
     /// The tick at which the change was last tried.
-    tried_at: u64,
+    tried_tick: u64,
 }
 
 impl PeerActivity {
@@ -48,6 +53,7 @@ impl PeerActivity {
         }
     }
 
+    /// Discards the state of a member that has been removed.
     pub(in crate::node) fn forget(&mut self, member: NodeId) {
         self.last_frame_ticks.remove(&member);
         self.closed.remove(&member);
@@ -64,7 +70,7 @@ impl PeerActivity {
     }
 
     /// Returns `true` if a frame from `member` was accepted later than `tick`.
-    fn after(&self, member: NodeId, tick: u64) -> bool {
+    fn has_sent_since(&self, member: NodeId, tick: u64) -> bool {
         self.last_frame_ticks.get(&member).is_some_and(|last| *last > tick)
     }
 }
@@ -81,8 +87,9 @@ impl Node {
         }
         self.consensus.note_alive(peer);
         if self.following.leader == Some(peer) {
-            // The leader's heartbeats wait behind the frame, so this member cannot answer them. A
-            // read round shows the leader instead that this member still follows it.
+            // The leader's heartbeats wait behind the frame, so this member cannot answer them. It
+            // requests a read index instead, which shows the leader that this member still follows
+            // it.
             self.drain.is_due = true;
             self.reads.rounds.repeat();
         }
@@ -92,8 +99,10 @@ impl Node {
     /// their senders, whose heartbeats wait behind those frames.
     pub(in crate::node) fn tick_pieces(&mut self) {
         let heartbeat_ticks = u64::from(self.config.heartbeat_ticks);
-        for address in std::mem::take(&mut self.fragments.sending) {
+        for address in std::mem::take(&mut self.fragments.piece_senders) {
+            // Pieces carry no member id, only the transport's name for their sender.
             for peer in self.ids_at(address) {
+                // A recent whole frame has already shown that the peer is alive.
                 if !self.heard.within(peer, self.clock.tick, heartbeat_ticks) {
                     self.partial_frame(peer);
                 }
@@ -132,7 +141,7 @@ impl Node {
     }
 
     /// Returns the unresponsive or lagging voters, if the others are not a quorum after `change`.
-    pub(in crate::node) fn lost_majority(
+    pub(in crate::node) fn voters_missing_for_quorum(
         &self,
         change: MembershipChange,
     ) -> Option<BTreeSet<NodeId>> {
@@ -151,6 +160,8 @@ impl Node {
     /// Returns `true` if a quorum of the voters after `change` has responded since the change was
     /// requested, and has acknowledged the log up to then. Without this check, a member that has
     /// just crashed, or whose disk has just filled up, would count as responsive.
+    ///
+    /// The first call starts the check, and the caller retries until it passes.
     pub(in crate::node) fn has_confirmed_quorum(&mut self, change: MembershipChange) -> bool {
         let mut after = self.membership.clone();
         after.apply(change);
@@ -159,15 +170,17 @@ impl Node {
             return true;
         }
 
-        // The responses since the start of an old check show nothing about the present. A pending
-        // change is retried on every tick, and waits for as long as a slow voter may lag.
+        // Each retry of a change continues the same check, for as long as a voter that keeps up may
+        // lag. An older or abandoned check starts anew, because the responses since its start show
+        // nothing about the present.
         let tick = self.clock.tick;
+        let retry_ticks_max = u64::from(self.config.election_ticks) * ABANDONED_CHECK_ELECTIONS;
         let is_current = |check: &QuorumCheck| {
-            let is_abandoned = tick - check.tried_at > 2 * u64::from(self.config.election_ticks);
-            !is_abandoned && tick - check.since <= u64::from(self.consensus.lag_ticks_max())
+            let is_abandoned = tick - check.tried_tick > retry_ticks_max;
+            !is_abandoned && tick - check.since_tick <= u64::from(self.consensus.lag_ticks_max())
         };
-        let (since, last_index) = match self.heard.quorum_check {
-            Some(check) if is_current(&check) => (check.since, check.last_index),
+        let (since_tick, last_index) = match self.heard.quorum_check {
+            Some(check) if is_current(&check) => (check.since_tick, check.last_index),
             _ => (tick, self.consensus.last_index()),
         };
 
@@ -175,19 +188,25 @@ impl Node {
             let has_log = Mutant::LaggingCounted.active()
                 || self.consensus.progress(voter).is_some_and(|known| known.matched >= last_index);
             voter == self.config.id
-                || (self.heard.after(voter, since) && has_log && self.keeps_up(voter))
+                || (self.heard.has_sent_since(voter, since_tick) && has_log && self.keeps_up(voter))
         };
         let confirmed = voters.iter().filter(|&&voter| has_responded(voter)).count();
-        // A promotion that a lost partner never acknowledges would prevent the tie-break.
+        // Of two voters, each can go on alone if the other, its partner, is lost
+        // (docs/design/tie-break.md). A promotion in the log forbids that, so it is proposed only
+        // if the partner is likely to acknowledge it.
         let lacks_partner = matches!(change, MembershipChange::Promote(_))
             && self.consensus.partner().is_some_and(|partner| !has_responded(partner.member));
         let has_quorum = confirmed * 2 > voters.len() && !lacks_partner;
-        let check = QuorumCheck { since, last_index, tried_at: tick };
+        let check = QuorumCheck { since_tick, last_index, tried_tick: tick };
         self.heard.quorum_check = if has_quorum { None } else { Some(check) };
         has_quorum
     }
 }
 
 /// Partial frames count as a sign of life for this many election timeouts after the peer's last
-/// whole frame.
+/// whole frame. With the default intervals, that is enough for a frame of 1 MiB on a link of 10
+/// Mbit/s with a long round trip.
 const PARTIAL_FRAME_ELECTIONS: u64 = 6;
+/// The election timeouts without a retry after which a quorum check counts as abandoned. A change
+/// is retried after a tick, or after a round trip if a follower has requested it.
+const ABANDONED_CHECK_ELECTIONS: u64 = 2;

@@ -3,6 +3,9 @@
 //!
 //! Every member derives it from the applied entries, and each snapshot contains it. Raft keeps its
 //! own copy of the voters and learners, but knows neither the stores nor the removed ids.
+//!
+//! A member's *store* is the random id of its data directory. It is unknown until the leader has
+//! seen the member and logged it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +57,8 @@ impl Membership {
         }
     }
 
-    /// Returns the error for a change that is invalid in this membership.
+    /// Returns the error for a change that is known to be invalid in this membership. Each kind of
+    /// change can fail for only a few reasons, so its last arm is the one that remains.
     pub(crate) fn refusal(&self, change: MembershipChange) -> MembershipError {
         match change {
             MembershipChange::AddLearner(id) if self.removed.contains(&id) => {
@@ -86,6 +90,7 @@ impl Membership {
         }
     }
 
+    /// Returns the store of a member, if the log has recorded it.
     pub(crate) fn store(&self, id: NodeId) -> Option<StoreId> {
         self.members.get(&id).and_then(|member| member.store)
     }
@@ -108,7 +113,8 @@ impl Membership {
         SnapshotMeta { index, term, voters, learners }
     }
 
-    /// Encodes the members and the removed ids for a snapshot.
+    /// Encodes the members, as length-delimited records, and the removed ids, as little-endian
+    /// `u64`s, for a snapshot.
     pub(crate) fn encode(&self) -> (Bytes, Bytes) {
         let mut members = BytesMut::new();
         for (id, member) in &self.members {
@@ -140,10 +146,10 @@ impl Membership {
             }
         }
 
-        if removed.len() % 8 != 0 {
+        if removed.len() % size_of::<u64>() != 0 {
             return None;
         }
-        for mut id in removed.chunks_exact(8) {
+        for mut id in removed.chunks_exact(size_of::<u64>()) {
             let id = NodeId::new(id.get_u64_le())?;
             if membership.members.contains_key(&id) || !membership.removed.insert(id) {
                 return None;

@@ -2,6 +2,18 @@
 //!
 //! A frame from a peer passes `fragments`, `order` and the node's admission before `peers`
 //! dispatches it.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `admitting` | connects the node to its admission |
+//! | `changes`, `membership` | requests to change the members, and the replicated result |
+//! | `fragments`, `order` | split frames, and frames that have overtaken earlier ones |
+//! | `heard`, `full_disks`, `releases` | which peers respond, lack space, or run which release |
+//! | `next_leader` | the target of a leadership transfer |
+//! | `numbered` | transports that name servers by number instead of by member id |
+//! | `owner` | the input from the `Member` that runs the node |
+//! | `restore` | the wait of a restored cluster for its voters |
+//! | `ties` | the loss of one of two voters |
 
 mod admitting;
 pub(super) mod changes;

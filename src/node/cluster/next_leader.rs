@@ -1,5 +1,7 @@
 //! The choice of the voter to which a leader hands over (docs/design/membership.md, "Leadership
 //! transfer").
+//!
+//! A voter is *synced* if it responds to the leader and lacks only recent entries.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +17,8 @@ impl Status {
     pub fn next_leader(&self, excluded: &BTreeSet<NodeId>) -> Option<NodeId> {
         let mut candidates = Vec::new();
         for (&id, member) in &self.members {
-            // The state of a connection may be a second old, and an acknowledgement is newer.
+            // The state of a connection may be a second old, so a synced voter counts as reachable
+            // anyway. So does one on which the transport has not reported.
             let is_reachable =
                 self.synced.contains(&id) || self.peers.get(&id).is_none_or(|peer| peer.connected);
             if member.voter && is_reachable && self.leader != Some(id) && !excluded.contains(&id) {

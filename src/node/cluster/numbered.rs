@@ -1,8 +1,13 @@
 //! Addressing by server number, for a transport that does not follow changes of member ids
 //! (docs/design/identity.md, "Servers that lose their store").
 //!
-//! A frame names member ids, and travels between server numbers. [`Addressing`] translates between
-//! the two. `admission::numbered` finds out which id a server has now.
+//! A *server* is a process with a fixed number. If it loses its store, it rejoins under a new
+//! member id that equals its number modulo `Config::id_modulus`. The new id is the *successor* of
+//! the old one. An *address* is the name that the transport has for a member: the number, or else
+//! the id.
+//!
+//! A frame names member ids, and travels between addresses. [`Addressing`] translates between the
+//! two. `admission::numbered` finds out which id a server has now.
 
 #[cfg(feature = "driver")]
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +26,7 @@ use crate::{mutant::Mutant, node::Restored, wire::Pin};
 pub(in crate::node) struct Addressing {
     /// The modulus that turns a member id into a server number, if the transport uses numbers.
     modulus: Option<NonZeroU64>,
-    /// The number of this server.
+    /// The number of this server, if the transport uses numbers.
     own: Option<NodeId>,
 }
 
@@ -34,7 +39,8 @@ impl Addressing {
         Self { own: Some(by_number.address_of(config.id)), ..by_number }
     }
 
-    /// Returns the address for a frame to `id`, or `None` if that is an earlier id of this server.
+    /// Returns the address for a frame to `id`, or `None` if that is another id of this server, to
+    /// which nothing can be sent.
     pub(in crate::node) fn route(self, id: NodeId) -> Option<NodeId> {
         let address = self.address_of(id);
         if self.own == Some(address) { None } else { Some(address) }
@@ -60,9 +66,11 @@ impl Addressing {
 }
 
 impl Ended {
-    /// Returns whether the cluster may accept the server of an empty member under another id.
+    /// Returns whether the cluster has rejected this member's id, so that it may accept the same
+    /// server under another one. This is meaningful only for a member without data.
     pub(crate) fn rejects_id(&self) -> bool {
-        // A wiped member that joins may notice it first from the leader's commit index.
+        // A wiped member that joins may notice its loss first from a heartbeat whose commit index
+        // is beyond its log, which stops it with `Consensus`.
         matches!(self, Self::Wiped { .. } | Self::Removed { .. } | Self::Consensus { .. })
     }
 }
@@ -100,6 +108,7 @@ impl Node {
         let cx = self.admission_context();
         let mut ids = self.admission.recent_answers(&cx);
         ids.retain(|&id| {
+            // An id that was never a member can have acknowledged nothing.
             cx.is_outsider(id) || (self.is_responsive(id) && self.has_latest_change(id))
         });
         ids
@@ -112,6 +121,7 @@ impl Node {
     /// Returns each unresponsive member whose server answers with another id, with that id.
     pub(crate) fn successors(&self) -> BTreeMap<NodeId, NodeId> {
         let mut successors = BTreeMap::new();
+        // This member may itself be the successor of an earlier id of its server.
         for new in self.answering().into_iter().chain([self.config.id]) {
             for old in self.ids_at(self.address_of(new)) {
                 if old != new && !self.is_responsive(old) {
@@ -140,7 +150,8 @@ impl Node {
 
 #[cfg(feature = "driver")]
 impl Restored {
-    /// Returns whether the store has met a cluster while it had no data.
+    /// Returns whether a process with a cluster's data has contacted this store while it was empty.
+    /// The store then never bootstraps a cluster.
     pub(crate) fn has_met_cluster(&self) -> bool {
         self.record().is_some_and(|record| record.has_met_cluster)
     }
@@ -151,6 +162,7 @@ impl Restored {
         if record.founder {
             return None;
         }
+        // The record lists the store of each known member, including this one.
         let pins = Pin::decode_all(record.pins).ok()?;
         pins.into_iter().find(|pin| pin.incarnation.store == self.store).map(|pin| pin.node)
     }
@@ -158,12 +170,14 @@ impl Restored {
 
 /// Returns whether `id` is not the first member id of its server.
 ///
-/// The first id is the server's number, except that server 0 starts with the id `modulus`.
+/// The first id is the server's number, except that server 0 starts with the id `modulus`. Later
+/// ids add at least twice the modulus to the number.
 pub(crate) fn is_replacement(id: NodeId, modulus: NonZeroU64) -> bool {
     id.as_u64() / modulus >= 2
 }
 
-/// Returns the id that holds the place of the server of `id` when it is added as an observer.
+/// Returns the id that holds the place of the server of `id` when it is added as an observer, a
+/// learner that must not be promoted. Returns `None` if that id would be out of range.
 ///
 /// The server's real id replaces it. Removed ids are replicated for good, so the marker outlasts
 /// restarts and changes of the leader, and earlier releases need not understand it.
@@ -173,5 +187,6 @@ pub(crate) fn observer_marker(id: NodeId, modulus: NonZeroU64) -> Option<NodeId>
 }
 
 /// The multiple of the modulus in a marker id. It is above the multiples in the ids that servers
-/// take, and low enough to keep a marker below 2^53.
+/// take, which end at 9,001. With the modulus of 10^12, it keeps a marker below 2^53, so that JSON
+/// parsers do not round it.
 const MARKER_FACTOR: u64 = 9_005;

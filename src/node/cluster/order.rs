@@ -4,7 +4,10 @@
 //! A frame that follows a gap has no effect, and makes its sender repeat all that is in flight. On
 //! a link that reorders frames, the repetition would have another gap. Such a frame therefore waits
 //! briefly for its predecessors. Its position is the log index of an append, or the number of a
-//! forwarded request.
+//! forwarded request. Each member numbers the requests that it forwards consecutively.
+//!
+//! A *split* frame is one that travels in pieces (see `fragments`). A *link tick* is the node's
+//! tick or 50 ms, whichever is longer.
 //!
 //! Invariant: frames are only delayed or dropped, as the network may do, and are bounded in number
 //! and size. The first frame of each sender is bounded in age, and the others wait only for it.
@@ -37,22 +40,23 @@ pub(in crate::node) struct Order {
     /// For the senders in `held`, the tick at which any frame of theirs has last arrived.
     last_arrivals: BTreeMap<NodeId, u64>,
     /// On the leader, the newest request of each member that has been processed.
-    requests: SmallMap<NodeId, Request>,
+    newest_requests: SmallMap<NodeId, RequestPosition>,
 }
 
+/// A frame that waits for an earlier one.
 #[derive(Debug)]
 struct Held {
     frame: Frame,
     bytes: usize,
     /// The tick at which the frame arrived.
-    tick: u64,
+    arrival_tick: u64,
     /// The id of the sender's newest split frame that was incomplete when this one arrived.
-    incomplete: Option<u64>,
+    newest_incomplete: Option<u64>,
 }
 
 /// The position of a request that a member has forwarded to the leader.
 #[derive(Clone, Copy, Debug)]
-struct Request {
+struct RequestPosition {
     sender: Incarnation,
     term: u64,
     number: u64,
@@ -75,11 +79,11 @@ impl Node {
             self.note_request(&frame);
             return Some(frame);
         };
-        let incomplete = self.fragments.incomplete(peer).map(|ids| *ids.end());
+        let newest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.end());
         let order = &mut self.order;
         order.arrivals += 1;
         order.bytes += bytes;
-        let held = Held { frame, bytes, tick, incomplete };
+        let held = Held { frame, bytes, arrival_tick: tick, newest_incomplete };
         order.last_arrivals.insert(peer, tick);
         order.held.insert((peer, position, order.arrivals), held);
         None
@@ -120,10 +124,12 @@ impl Node {
     /// long enough, or too much is held.
     fn is_due(&self, peer: NodeId, held: &Held) -> bool {
         // If an earlier split frame still lacks pieces, that frame may be the missing one, and it
-        // gets the time for a retransmission.
+        // gets the time for a retransmission. Split frames are numbered in the order in which they
+        // are sent, so the comparison leaves out those that have begun after the held frame.
         let oldest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.start());
-        let awaits_pieces = oldest_incomplete.is_some() && oldest_incomplete <= held.incomplete;
-        let ticks = self.clock.tick - held.tick;
+        let awaits_pieces =
+            oldest_incomplete.is_some() && oldest_incomplete <= held.newest_incomplete;
+        let ticks = self.clock.tick - held.arrival_tick;
         let has_expired = if awaits_pieces {
             self.config.link_ticks(ticks) > REPAIR_LINK_TICKS
         } else {
@@ -141,6 +147,9 @@ impl Node {
     fn early_position(&self, frame: &Frame) -> Option<u64> {
         let term = self.consensus.term();
         if let Body::Raft(message) = &frame.body {
+            // `index` is that of the entry before the append. Until the log has an entry of this
+            // term, the leader is still searching for the end of the log, and needs the rejection
+            // at once.
             let is_early = is_append(message)
                 && message.index > self.consensus.last_index()
                 && message.term == term
@@ -148,20 +157,20 @@ impl Node {
             return if is_early { Some(message.index) } else { None };
         }
 
-        let request = Request::of(frame).filter(|request| request.term == term)?;
-        let newest = self.order.requests.get(&frame.from)?;
+        let request = RequestPosition::of(frame).filter(|request| request.term == term)?;
+        let newest = self.order.newest_requests.get(&frame.from)?;
         let is_early = request.follows(newest) && request.number - newest.number > 1;
         if is_early { Some(request.number) } else { None }
     }
 
     /// Records the number of a request that is about to be handled, to detect a gap after it.
     fn note_request(&mut self, frame: &Frame) {
-        let Some(request) = Request::of(frame) else { return };
+        let Some(request) = RequestPosition::of(frame) else { return };
         let members = &self.membership.members;
         if request.term != self.consensus.term() || !members.contains_key(&frame.from) {
             return;
         }
-        let requests = &mut self.order.requests;
+        let requests = &mut self.order.newest_requests;
         if !requests.get(&frame.from).is_some_and(|newest| newest.follows(&request)) {
             requests.insert(frame.from, request);
         }
@@ -188,10 +197,11 @@ impl Order {
             bytes,
             self.held.values().map(|held| held.bytes),
         )?;
+        // Only the first frame of each sender is bounded in age.
         let mut previous = None;
         for (&(peer, ..), held) in self.held.iter().take(SCAN_MAX) {
             let is_first = previous.replace(peer) != Some(peer);
-            let ticks = tick - held.tick;
+            let ticks = tick - held.arrival_tick;
             let has_expired = is_first && config.link_ticks(ticks) > REPAIR_LINK_TICKS;
             ensure!(!has_expired, "a frame of member {peer} has been held for {ticks} ticks");
         }
@@ -199,7 +209,8 @@ impl Order {
     }
 }
 
-impl Request {
+impl RequestPosition {
+    /// Returns the position of `frame`, if it is a forwarded request.
     fn of(frame: &Frame) -> Option<Self> {
         let (Body::Forward(Forward { term, number, .. })
         | Body::ChangeAsk(ChangeAsk { term, number, .. })
@@ -237,7 +248,7 @@ mod tests {
         let message = cluster.node(id(1)).frame(id(2), Body::DigestAsk { index: 1 });
         let valid = || {
             let frame = Frame::decode(&message.bytes, usize::MAX).expect("it is valid");
-            let held = Held { frame, bytes: 10, tick: 100, incomplete: None };
+            let held = Held { frame, bytes: 10, arrival_tick: 100, newest_incomplete: None };
             Order { held: [((id(1), 5, 1), held)].into(), bytes: 10, ..Order::default() }
         };
         assert_detected::<Order>(
@@ -248,7 +259,7 @@ mod tests {
                 ("bytes are held", |order| order.bytes += FRAME_BYTES_MAX),
                 ("for 100 ticks", |order| {
                     for held in order.held.values_mut() {
-                        held.tick = 0;
+                        held.arrival_tick = 0;
                     }
                 }),
             ],

@@ -2,6 +2,10 @@
 //!
 //! A frame is reassembled (`fragments`), decoded, put back in its sender's order (`order`) and
 //! checked by the node's admission. Only then is its body dispatched.
+//!
+//! The admission verifies the sender's store and its *boot*, which is one run of that member. A
+//! *quarantined* member has a diverged state, and handles only the frames that replace it. A
+//! snapshot is *staged* once its data is on this member's disk, before Raft learns of it.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -84,6 +88,7 @@ impl Node {
     ///
     /// Returns a [`StepError`] if the frame was rejected.
     pub fn step(&mut self, from: NodeId, bytes: Bytes) -> Result<(), StepError> {
+        // Raft accepts no input while the node is blocked by a write.
         self.check_no_write()?;
         if let Some(ended) = &self.ended {
             return Err(StepError::Ended(ended.clone()));
@@ -98,6 +103,7 @@ impl Node {
             self.admission.count_refused_frame();
             self.note_rejected(from, error);
         }
+        // This frame may have closed the gap behind which others wait.
         self.handle_held_frames();
         result
     }
@@ -149,7 +155,11 @@ impl Node {
             body if self.is_quarantined() => self.handle_in_quarantine(from, body),
             // Raft must not depend on a boot that a crash of this member could forget.
             Body::Raft(_) if self.admission.is_unrecorded(from) => Ok(()),
+            // One of two voters must not form a quorum with a process that may be a copy of the
+            // other.
             Body::Raft(message) if self.ignores_for_tie(from, &message) => Ok(()),
+            // A voter that has stopped serving until it has a successor must not let another member
+            // lead (see `replication::suspension`).
             Body::Raft(message) if self.withholds_vote(&message) => Ok(()),
             Body::Raft(message) => self.handle_raft_message(from, message),
             body => self.handle_body(from, body),
@@ -162,6 +172,7 @@ impl Node {
         // A leader that restarts comes back as a follower.
         self.note_likely_cause(peer, Cause::Restarted);
         self.consensus.suspect(peer);
+        // The digests that it has reported describe the state of its previous boot.
         self.integrity.digests.forget(peer);
     }
 
@@ -175,9 +186,11 @@ impl Node {
             return Ok(());
         }
 
+        // Accept only as many entries as fit on the disk.
         let fitting = self.disk.fitting(&message.entries);
         if fitting < message.entries.len() {
-            // The leader resends the remaining entries, and there may be space by then.
+            // The leader resends the remaining entries, and there may be space by then. The size is
+            // kept so that the member can tell that its own disk holds up the commits.
             self.commit_progress.dropped_entry_bytes = message.entries[fitting].data.len();
             message.entries.truncate(fitting);
             if fitting == 0 {
@@ -186,6 +199,8 @@ impl Node {
         }
 
         self.note_raft_message(&message);
+        // The message shows which term, vote and entries are durable on its sender. That is
+        // recorded to detect a later rollback of its store, even if Raft ignores the message.
         let promise = self.consensus.promise(from, &message);
         let result = self.consensus.step(from, message);
         self.check_consensus();
@@ -217,7 +232,7 @@ impl Node {
             return None;
         }
 
-        let (_, members) = incoming.staged.as_deref()?;
+        let (_, members) = incoming.decoded.as_deref()?;
         let own = members.meta(meta.index, meta.term);
         if are_same_ids(&own.voters, &meta.voters) && are_same_ids(&own.learners, &meta.learners) {
             return None;
@@ -249,9 +264,13 @@ impl Node {
                     let _ = self.transfer_leader(to);
                 }
             }
+            // A follower asks for the index that its linearizable reads must wait for. The leader
+            // confirms its leadership for all such requests together, in a round.
             Body::ReadIndex { context, is_deferrable, promise } => {
                 if self.leadership.is_some() {
                     self.consensus.note_alive(from);
+                    // Unlike the promise in a Raft message, this one lets the leader extend its
+                    // permit to serve (see `replication::promises`).
                     if let Some(promise) = promise {
                         self.handle_promise(from, promise);
                     }
@@ -259,9 +278,14 @@ impl Node {
                 }
             }
             Body::ReadIndexReply { context, index, term, stalled_bytes, permit } => {
+                // A response from the leader of an earlier term confirms nothing about the present.
                 if term == self.consensus.term() {
+                    // The index also shows how far this member lags, and `stalled_bytes` whether
+                    // the leader is unable to commit. Both affect its readiness.
                     self.freshness.leader_reported(index, stalled_bytes);
                     if let Some(began) = self.confirm_round(context, index) {
+                        // With automatic recovery, the response says how long the leader's permit
+                        // to serve lasts.
                         self.handle_permit_notice(permit, began);
                     }
                 }
@@ -276,6 +300,7 @@ impl Node {
                 }
             }
             Body::SnapshotStaged { index, term, .. } => self.handle_staged(from, index, term),
+            // `handle_frame` and the admission have handled these.
             Body::Hello(_) | Body::Raft(_) | Body::Refused { .. } | Body::PeerProbe(_) => {}
             body => self.handle_verification_message(from, body),
         }
@@ -289,6 +314,7 @@ impl Node {
         if let Some(message) = message {
             self.send(from, Body::Raft(message));
         } else if let Some(outgoing) = self.transfers.outgoing.get_mut(&from) {
+            // This member cannot complete the transfer, so it stops retaining the log for it.
             outgoing.awaited = false;
         }
         self.consensus.report_snapshot(from, is_delivered);
@@ -297,6 +323,7 @@ impl Node {
     /// Returns `true` if this member is the leader of `term` and the frame is not a duplicate.
     /// Records the frame's `number`, so that later copies are duplicates.
     pub(in crate::node) fn takes_forward(&mut self, from: NodeId, term: u64, number: u64) -> bool {
+        // Each boot of the sender numbers its frames anew.
         let nonce = self.admission.pin(from).map_or(0, |pin| pin.boot.nonce);
         let leads = self.leadership.is_some() && term == self.consensus.term();
         leads && self.following.replays.accept(term, from, nonce, number)
@@ -312,6 +339,7 @@ impl Node {
         }
         // The sender's responses to heartbeats may be queued behind its commands.
         self.consensus.note_alive(from);
+        // A restored cluster accepts no commands until it has enough voters.
         if self.waits_after_restore().is_some() {
             // The sender does not know of the wait yet. It repeats the frame.
             return Ok(());
@@ -346,6 +374,7 @@ impl Node {
 
 /// The validated content of a [`Forward`].
 struct ForwardedCommands {
+    /// The renewals of sessions and leases. The leader collects these, and logs them together.
     keep_alives: Vec<KeepAlive>,
     /// Runs of the other commands, still encoded. Each fits in an entry, unless it is a single
     /// larger command.
@@ -377,6 +406,7 @@ impl ForwardedCommands {
                     parts.push(commands.slice(part));
                     part = end..end;
                 }
+                // The command does not fit into the current run, so it begins the next one.
                 Ok(_) if end - part.start > entry_bytes_max => {
                     parts.push(commands.slice(part));
                     part = start..end;

@@ -1,12 +1,12 @@
 //! Tracking of the release that each member runs, and activation of a release's rules.
 //!
-//! A release's changes to the replicated state take effect at one log entry, and only once every
-//! member supports them. A cluster starts with the rules of the first release. If all founders
-//! support newer rules, the leader activates them with its first entry. In a running cluster, it
-//! activates them at an administrator's request, or once all members have supported them for
-//! [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The upgrade can be rolled back until
-//! then. A release without such changes has the rules of its predecessor, so there is nothing to
-//! activate, and it can always be rolled back.
+//! The *rules* of a release are its version of the replicated state machine. They take effect at
+//! one log entry, and only once every member supports them. A cluster starts with the rules of the
+//! first release. If all founders support newer rules, the leader activates them with its first
+//! entry. In a running cluster, it activates them at an administrator's request, or once all
+//! members have supported them for [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The
+//! upgrade can be rolled back until then. A release that does not change the state machine has the
+//! rules of its predecessor, so there is nothing to activate, and it can always be rolled back.
 
 use std::collections::BTreeSet;
 
@@ -95,8 +95,8 @@ impl Node {
         Err(SubmitError::NeedsRelease { needed, held_back_by: self.members_before(needed) })
     }
 
-    /// Returns the rules of this member's release if they can be activated, which requires all
-    /// members to support them.
+    /// Returns the rules that an administrator's request to finish the upgrade activates: those of
+    /// this member's release. Fails unless all members support them.
     pub(in crate::node) fn release_to_finish(&self) -> Result<Release, SubmitError> {
         let needed = self.config.release.rules();
         match self.upgrade() {
@@ -131,7 +131,8 @@ impl Node {
         };
         self.releases.supported = Some(Supported { release: target, since_tick });
 
-        // A new cluster has no upgrade to roll back, so it does not wait.
+        // A cluster gets its lineage with its first commands. A new one has no upgrade to roll
+        // back, so it does not wait.
         let is_new = self.namespace.lineage() == Lineage::NONE;
         if let Some(limits) = limits {
             leadership.propose_founding(target, &limits);
@@ -140,12 +141,17 @@ impl Node {
         }
     }
 
-    /// On the first leader of a new cluster, returns the command that shortens its history
-    /// (docs/design/releases.md, "Limits").
+    /// On the first leader of a new cluster, returns the command that shortens its history of
+    /// changes, which saves memory (docs/design/releases.md, "Limits").
+    ///
+    /// The bootstrap snapshot cannot have the shorter limit, because founders of all releases must
+    /// agree on that snapshot.
     fn founding_limits(&mut self) -> Option<Command> {
         let is_new = self.is_leader()
             && self.namespace.lineage() == Lineage::NONE
             && self.namespace.release() == Release::FIRST;
+        // A configured limit is kept. So is the old default if a founder runs a release before 0.4,
+        // which introduced the shorter one.
         if !is_new
             || self.config.is_history_configured
             || !self.members_before(Release::V0_4).is_empty()

@@ -1,7 +1,10 @@
 //! The wait of a restored cluster for its voters (docs/design/identity.md, "Restored clusters").
 //!
 //! Each restore of a backup starts a separate cluster. At most one of them can gain a majority of
-//! the configured voters, so only that one may serve clients.
+//! the configured voters, so only that one may serve clients. It is *in service* from then on.
+//!
+//! The replicated `awaited_voters` is `None` in a cluster that is in service. Otherwise it is the
+//! required number of voters, or 0 if no leader has logged one yet.
 
 use crate::{
     mutant::Mutant,
@@ -41,12 +44,14 @@ impl Node {
     fn required_voters(&self) -> Option<usize> {
         let logged = self.namespace.ancestry().awaited_voters?;
         let required = match self.config.configured_voters {
+            // This member's configuration does not give the number of voters.
             0 => usize::try_from(logged).unwrap_or(usize::MAX),
             // A numbered server that loses its disk may restore the backup again, and so count in
             // two majorities. Such a cluster therefore waits for all of its voters.
             configured if self.is_numbered() => configured,
             configured => configured / 2 + 1,
         };
+        // Neither the log nor the configuration has a number, so there is nothing to wait for.
         if required == 0 || Mutant::RestoredServesAlone.active() {
             return None;
         }

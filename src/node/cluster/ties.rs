@@ -1,8 +1,12 @@
 //! The node's part in a tie-break (docs/design/tie-break.md, "Noticing a loss").
 //!
-//! The node notices that the other of two voters is lost, and reports that *tie* in its status. The
-//! `Member` that owns it then claims the offer in the anchor's record, and reports a win. The rules
-//! that make this safe are in `consensus`. The times here affect only how soon a claim is made.
+//! Each of two voters is the *partner* of the other. One may go on alone if it wins the *offer*, a
+//! random number in the anchor's record, with a compare-and-set. The leader *confirms* each offer
+//! in a log entry that names the processes of both voters, and only those may claim it.
+//!
+//! The node notices that its partner is lost, and reports that *tie* in its status. The `Member`
+//! that owns the node then claims the offer, and reports a win. The rules that make this safe are
+//! in `consensus`. The times here affect only how soon a claim is made.
 
 use crate::{
     consensus::{OfferId, Partner, Process},
@@ -12,7 +16,7 @@ use crate::{
     wire::RaftMessage,
 };
 
-/// What the owner of the node has last read in the anchor's record.
+/// The facts that the owner of the node has last read in the anchor's record.
 #[cfg(feature = "tcp")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Recorded {
@@ -30,7 +34,9 @@ pub(crate) enum RecordedOffer {
     Unknown,
     /// The record has no offer, as after a deletion.
     Missing,
+    /// No process has claimed the offer yet.
     Open(OfferId),
+    /// A process, possibly this one, has won the offer.
     Won(OfferId),
 }
 
@@ -43,18 +49,19 @@ pub(in crate::node) struct Ties {
 }
 
 impl Node {
-    /// Sets what the owner has found in the record.
+    /// Passes on the facts that the owner has read in the record.
     #[cfg(feature = "tcp")]
     pub(crate) fn set_recorded(&mut self, recorded: Recorded) {
         self.ties.recorded_offer = recorded.offer;
-        // With this option, the operator has accepted the loss of committed entries.
+        // A member whose log ends before the recorded commit must not lead, unless the operator has
+        // accepted the loss of committed entries with this option.
         if !self.config.accept_cut_tail {
             self.consensus.raise_floor(recorded.commit);
         }
         self.drain.is_due = true;
     }
 
-    /// Tells the node that the record names it as the winner of `offer`.
+    /// Tells the node that the record names the process with `boot_nonce` as the winner of `offer`.
     #[cfg(feature = "tcp")]
     pub(crate) fn win_offer(&mut self, offer: OfferId, boot_nonce: u64) {
         // The call may have been meant for a previous node of this process.
@@ -87,8 +94,8 @@ impl Node {
         }
 
         let Some(follower) = self.consensus.other_voter() else { return };
-        // A confirmation that cannot be committed would void the one in force, if that has another
-        // offer.
+        // With a confirmation of another offer in its log, this member cannot claim the present
+        // one. If the follower never acknowledged that entry, it could claim neither.
         if self.ties.tie.is_some() || !self.keeps_up(follower) {
             return;
         }
@@ -97,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Finds out whether this member is in a tie.
+    /// Begins or ends a tie, depending on whether the partner is lost and the offer can be claimed.
     pub(in crate::node) fn update_tie(&mut self) {
         let is_lost = self.consensus.partner().is_some_and(|partner| self.is_lost(partner));
         let offer = if is_lost { self.consensus.claimable_offer() } else { None };
@@ -140,6 +147,7 @@ impl Node {
     /// Returns whether this member cannot expect to commit together with `partner`.
     fn is_lost(&self, partner: Partner) -> bool {
         let running = self.process_of(partner.member).map(|process| process.boot_nonce);
+        // The confirmation names no process of a partner that has just been promoted.
         let has_restarted = partner.boot_nonce.is_some()
             && partner.boot_nonce != running
             && self.is_offer_in_record(partner);

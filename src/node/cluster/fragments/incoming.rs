@@ -1,8 +1,16 @@
-//! The receiver's side: assembles frames, and requests their missing pieces in rounds.
+//! The receiver's side: assembles frames, and requests their missing pieces in rounds
+//! (docs/design/frames.md, "Fragments").
+//!
+//! A sender normally sends all pieces of a frame in a *burst*. After heavy losses, it only
+//! *announces* the frame with its last piece, and waits for requests. A frame is *stalled* if it
+//! was announced, or if its pieces have stopped arriving.
 //!
 //! A *round* is a set of pieces that have been requested from one sender together. It ends when its
 //! last piece arrives, or when it times out. The number of pieces per round, the *window*, grows
 //! until the transport's queue overflows.
+//!
+//! A `Split` identifies a frame by its id and its sizes. Times are in link ticks, of at least 50
+//! ms.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,6 +31,7 @@ use crate::{
     wire::{Fragment, MISSING_MAX, Split},
 };
 
+/// The frames that are being assembled, and the requests for their pieces.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     tick: u64,
@@ -35,6 +44,7 @@ pub(super) struct Incoming {
     arrivals: Arrivals,
     /// The frames that were completed last. Late duplicates of their pieces are ignored.
     completed: VecDeque<(NodeId, Split)>,
+    /// The ids of frames that are so old that their senders have forgotten them.
     stale: StaleIds,
 }
 
@@ -67,8 +77,8 @@ struct Pull {
     round_trip_ticks: u64,
     /// The pieces of the current round, in the order in which they are sent.
     round: BTreeSet<(Split, u32)>,
-    /// The pieces of the round before it, if the last of them has arrived.
-    previous: BTreeSet<(Split, u32)>,
+    /// The pieces of the previous round, if its last piece has arrived.
+    previous_round: BTreeSet<(Split, u32)>,
     /// Whether the round that was checked last has lost half of its pieces.
     was_lossy: bool,
     /// The tick at which the round was first requested, until one of its pieces arrives.
@@ -76,7 +86,7 @@ struct Pull {
     /// The tick of the last request, or of the last requested piece.
     active_tick: u64,
     /// The number of consecutive requests that have timed out without any piece.
-    failures: u32,
+    timeouts: u32,
 }
 
 impl Incoming {
@@ -110,11 +120,14 @@ impl Incoming {
         self.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
         frame.progress_tick = self.tick;
         if frame.pieces.len() == 2 {
+            // A damaged id would make current frames look stale, so an id counts only once a second
+            // piece has confirmed it.
             self.stale.note(from, split.id, self.tick);
         }
 
-        // A sender that waits for requests sends only the last piece. The last piece of a burst
-        // can also arrive first, so the id must be marked as well.
+        // A sender that waits for requests sends only the last piece. The last piece of a burst can
+        // also arrive first, so the id must be marked as well. A small frame is always sent in a
+        // burst.
         let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
@@ -149,10 +162,12 @@ impl Incoming {
         };
         if let Some(round) = ended_round {
             self.check_previous_round(from, round.clone());
-            // Skip the rest of that round, which may only have been overtaken.
+            // Skip the rest of that round, which may only have been overtaken. Only the window
+            // limits the number of pieces.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
-            // This may be a reordered burst from 0.3, which a single request does not slow down.
+            // Release 0.3 does not mark its ids, so this may be a reordered burst of such a sender.
+            // The round is limited to the pieces of one request, which do not slow the burst down.
             self.request(from, &BTreeSet::new(), MISSING_MAX, out);
         }
     }
@@ -194,7 +209,7 @@ impl Incoming {
             let (from, split) = key;
             let idle_ticks = tick - frame.progress_tick;
             // A piece that was only overtaken arrives within a tick, unless it is large.
-            let overtaken_ticks = (split.piece_bytes() / TICK_BYTES) as u64;
+            let overtaken_ticks = (split.piece_bytes() / BYTES_PER_TICK) as u64;
             let extra_ticks = self.arrivals.extra_ticks(key, frame.progress_tick);
             frame.is_stalled |= idle_ticks > 1 + overtaken_ticks.max(extra_ticks);
             if idle_ticks > RETAINED_TICKS {
@@ -232,7 +247,7 @@ impl Incoming {
     /// still missing are lost.
     fn check_previous_round(&mut self, from: NodeId, ended: BTreeSet<(Split, u32)>) {
         let pull = self.pulls.get_mut(&from).expect("a round has just ended");
-        let previous = mem::replace(&mut pull.previous, ended);
+        let previous = mem::replace(&mut pull.previous_round, ended);
         let mut lost = 0;
         for &(split, index) in &previous {
             if let Some(frame) = self.frames.get(&(from, split)) {
@@ -240,7 +255,8 @@ impl Incoming {
             }
         }
 
-        // A single lossy round may only have lost a request.
+        // A single lossy round may only have lost a request, so the window shrinks after two in a
+        // row.
         let is_lossy = lost > 0 && 2 * lost >= previous.len();
         if is_lossy && pull.was_lossy {
             pull.overflow();
@@ -263,8 +279,9 @@ impl Incoming {
         let stalled =
             self.frames.iter_mut().filter(|(key, frame)| key.0 == from && frame.is_stalled);
         let mut stalled: Vec<_> = stalled.collect();
-        if pull.failures > 0 {
-            // The sender may have forgotten the oldest, which late copies of their pieces revive.
+        if pull.timeouts > 0 {
+            // The sender may have forgotten the oldest frames, which late copies of their pieces
+            // keep alive here.
             stalled.reverse();
         }
 
@@ -290,7 +307,7 @@ impl Incoming {
         if !pull.round.is_empty() {
             pull.active_tick = self.tick;
             // A repeated request keeps the time of the first one, which an answer may belong to.
-            if pull.failures == 0 || pull.unanswered_since.is_none() {
+            if pull.timeouts == 0 || pull.unanswered_since.is_none() {
                 pull.unanswered_since = Some(self.tick);
             }
         }
@@ -353,11 +370,11 @@ impl Pull {
             has_overflowed: false,
             round_trip_ticks: 0,
             round: BTreeSet::new(),
-            previous: BTreeSet::new(),
+            previous_round: BTreeSet::new(),
             was_lossy: false,
             unanswered_since: None,
             active_tick: tick,
-            failures: 0,
+            timeouts: 0,
         }
     }
 
@@ -370,10 +387,11 @@ impl Pull {
             self.round_trip_ticks = (tick - since).min(ROUND_TRIP_TICKS_MAX);
         }
         self.active_tick = tick;
-        self.failures = 0;
+        self.timeouts = 0;
         if self.round.last() != Some(&piece) {
             return None;
         }
+        // Only a full round shows that the link can take the window.
         if self.round.len() >= self.window {
             let growth = if self.has_overflowed { 1 } else { self.window };
             self.window = WINDOW_MAX.min(self.window + growth);
@@ -391,21 +409,22 @@ impl Pull {
     /// round trip with exponential backoff. Afterwards, the pieces must follow each other closely.
     fn is_overdue(&self, tick: u64, extra_ticks: u64) -> bool {
         let is_answered = self.unanswered_since.is_none();
-        let timeout = if is_answered { 1 } else { self.round_trip_ticks + (1 << self.failures) };
+        // More than one tick must pass, so that the wait includes at least one whole tick.
+        let timeout = if is_answered { 1 } else { self.round_trip_ticks + (1 << self.timeouts) };
         tick - self.active_tick > timeout + extra_ticks
     }
 
     /// Ends an overdue round. Returns its pieces if the sender no longer has them.
     fn time_out(&mut self) -> BTreeSet<(Split, u32)> {
         let round = mem::take(&mut self.round);
-        self.previous.clear();
+        self.previous_round.clear();
         if self.unanswered_since.is_none() {
             // The first pieces have arrived, and the tail was dropped.
             self.overflow();
-        } else if self.failures < FAILURES_MAX {
-            self.failures += 1;
+        } else if self.timeouts < TIMEOUTS_MAX {
+            self.timeouts += 1;
         } else {
-            self.failures = 0;
+            self.timeouts = 0;
             return round;
         }
         BTreeSet::new()
@@ -415,16 +434,17 @@ impl Pull {
 /// An estimate of the memory that a piece uses besides its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 96;
 /// The bytes that arrive in one tick, at the rate that is assumed for retransmissions.
-const TICK_BYTES: usize = LinkSpeed::RETRANSMIT.bytes_per_tick();
+const BYTES_PER_TICK: usize = LinkSpeed::RETRANSMIT.bytes_per_tick();
 /// The longest additional wait for a slow piece. It leaves most of the time for which a frame is
 /// kept to its repair.
 const EXTRA_TICKS_MAX: u64 = RETAINED_TICKS / 4;
-/// The maximum number of pieces in a round.
+/// The maximum number of pieces in a round, which takes 32 requests.
 const WINDOW_MAX: usize = 32 * MISSING_MAX;
-/// The upper bound of a measured round trip. A longer measurement includes a lost request.
+/// The upper bound of a measured round trip, which is above the longest supported one of 300 ms. A
+/// longer measurement includes a lost request.
 const ROUND_TRIP_TICKS_MAX: u64 = 8;
 /// The number of repetitions of an unanswered request, after which its frames are abandoned.
-const FAILURES_MAX: u32 = 3;
+const TIMEOUTS_MAX: u32 = 3;
 
 #[cfg(test)]
 mod tests {

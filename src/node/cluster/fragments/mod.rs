@@ -1,14 +1,16 @@
 //! Splitting and reassembly of frames that exceed the transport's size limit
 //! (docs/design/frames.md, "Fragments").
 //!
-//! A frame is normally sent in one burst, and the receiver requests the pieces that were lost. A
-//! transport with a short queue drops the tail of every such burst, so after a heavy loss the
-//! receiver pulls all pieces for a while, at a pace that it adapts.
+//! Such a frame is split into *pieces*. They are normally sent in one *burst*, and the receiver
+//! requests those that were lost. A transport with a short queue drops the tail of every such
+//! burst. After a heavy loss, the link therefore counts as *congested* for a while, and the
+//! receiver *pulls* the pieces: it requests all of them, at a pace that it adapts.
 //!
-//! All times here are in link ticks, at most 20 per second (`Config::link_ticks`).
+//! All times here are in link ticks. A link tick is the node's tick or 50 ms, whichever is longer
+//! (`Config::link_ticks`).
 //!
-//! Invariant: retained and incomplete frames are each bounded in number, size and age. Checked by
-//! `check_invariants`.
+//! Invariant: the frames that the sender retains, and those that are incomplete on the receiver,
+//! are each bounded in number, size and age. Checked by `check_invariants`.
 
 mod incoming;
 mod outgoing;
@@ -32,17 +34,18 @@ use crate::{
 pub(in crate::node) struct Fragments {
     outgoing: Outgoing,
     incoming: Incoming,
-    /// The peers from which a piece has arrived in this tick of the node.
-    pub(super) sending: BTreeSet<NodeId>,
+    /// The peers from which a piece has arrived in this tick of the node. They count as alive.
+    pub(super) piece_senders: BTreeSet<NodeId>,
 }
 
 impl Fragments {
-    /// Creates the state for a transport with that size `limit`. `nonce` is the boot's nonce.
+    /// Creates the state for a transport with that size `limit`. `nonce` is the random number of
+    /// this run of the member, from which the ids of its split frames are derived.
     pub(in crate::node) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
             outgoing: Outgoing::new(limit, nonce),
             incoming: Incoming::default(),
-            sending: BTreeSet::new(),
+            piece_senders: BTreeSet::new(),
         }
     }
 
@@ -63,7 +66,7 @@ impl Fragments {
         match Fragment::decode(&message)? {
             None => Ok(Some(message)),
             Some(Fragment::Piece { frame, index, bytes }) => {
-                self.sending.insert(from);
+                self.piece_senders.insert(from);
                 Ok(self.incoming.add_piece((from, frame), index, &bytes, out))
             }
             Some(Fragment::Missing { id, indexes }) => {
@@ -102,14 +105,17 @@ fn transfer_ticks(bytes: usize) -> u64 {
     (bytes / LinkSpeed::SLOWEST.bytes_per_tick()) as u64
 }
 
-/// The bound on the size of retained frames, and on that of incomplete ones. The largest frame fits
-/// even in the smallest pieces.
+/// The bound on the size of retained frames, and on that of incomplete ones. The additional half
+/// covers the memory overhead of each piece, so that the largest frame fits even in the smallest
+/// pieces.
 const BYTES_MAX: usize = FRAME_BYTES_MAX / 2 * 3;
 /// The bound on the number of retained, of incomplete and of recently completed frames.
 const FRAMES_MAX: usize = 1_024;
-/// The time for which an unused frame is kept. Its sender keeps a large one longer.
+/// The time for which an unused frame is kept: 2 s, which allows for several requests on a long
+/// link. Its sender keeps a large one longer.
 const RETAINED_TICKS: u64 = 40;
-/// The number of pieces in the first request. A frame with no more pieces is always sent whole.
+/// The number of pieces in the first request. A frame with no more pieces is always sent in a
+/// burst.
 const WINDOW_FIRST: usize = 8;
 
 #[cfg(test)]

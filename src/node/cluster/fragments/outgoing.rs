@@ -1,4 +1,11 @@
-//! The sender's side: splits frames, and retains them for requests of missing pieces.
+//! The sender's side: splits frames, and retains them for requests of missing pieces
+//! (docs/design/frames.md, "Fragments").
+//!
+//! The pieces of a frame are normally sent together, in a *burst*. A link is *congested* if it has
+//! recently lost much of a burst. Directly after such a loss, large frames are *pulled* instead:
+//! only their last piece is sent, and the receiver requests the others at its own pace.
+//!
+//! Times are in link ticks, of at least 50 ms.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,6 +20,7 @@ use crate::{
     wire::{Fragment, MISSING_MAX, Split},
 };
 
+/// The split frames that a node has sent.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     /// The transport's size limit.
@@ -42,13 +50,15 @@ pub(super) struct Sent {
     /// The tick at which the frame was sent, or a piece of it was last requested.
     used_tick: u64,
     /// The number of pieces that have been requested, or `None` if they were not sent in a burst.
-    requested: Option<usize>,
+    requested_pieces: Option<usize>,
 }
 
 impl Outgoing {
     pub(super) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
             limit,
+            // The factor, 2^64 divided by the golden ratio, spreads consecutive nonces. Clearing
+            // the lowest bit makes the id even.
             next_id: nonce.wrapping_mul(0x9e37_79b9_7f4a_7c15) & !1,
             tick: 0,
             frames: VecDeque::new(),
@@ -66,9 +76,11 @@ impl Outgoing {
     }
 
     fn send_split(&mut self, message: Message, limit: usize, out: &mut Vec<Message>) {
-        let is_congested =
-            self.congested.get(&message.to).is_some_and(|since| self.tick - since <= PULLED_TICKS);
-        if self.is_being_pulled(&message, is_congested) {
+        let is_pull_only = self
+            .congested
+            .get(&message.to)
+            .is_some_and(|loss_tick| self.tick - loss_tick <= PULL_ONLY_TICKS);
+        if self.is_being_pulled(&message, is_pull_only) {
             // This is a retransmission of a frame that is still on its way.
             return;
         }
@@ -76,14 +88,14 @@ impl Outgoing {
         let burst = Split::new(self.next_id, message.bytes.len(), limit);
         self.next_id = self.next_id.wrapping_add(2);
         // On a congested link, a large burst would displace the pieces that have been requested.
-        let is_burst = !is_congested || burst.pieces() as usize <= WINDOW_FIRST;
+        let is_burst = !is_pull_only || burst.pieces() as usize <= WINDOW_FIRST;
         let split = if is_burst { burst } else { burst.pulled() };
         let sent = Sent {
             to: message.to,
             split,
             frame: message.bytes,
             used_tick: self.tick,
-            requested: if is_burst { Some(0) } else { None },
+            requested_pieces: if is_burst { Some(0) } else { None },
         };
         // The last piece alone makes the receiver request the others.
         let first = if is_burst { 0 } else { split.pieces() - 1 };
@@ -97,11 +109,13 @@ impl Outgoing {
     }
 
     /// Returns `true` if the receiver is fetching the pieces of an identical frame on request.
-    fn is_being_pulled(&self, message: &Message, is_congested: bool) -> bool {
+    fn is_being_pulled(&self, message: &Message, is_pull_only: bool) -> bool {
         let newest_first = self.frames.iter().rev();
         let mut active = newest_first.take_while(|sent| self.tick - sent.used_tick <= ACTIVE_TICKS);
         active.any(|sent| {
-            let is_pulled = is_congested || sent.requested != Some(0);
+            // A burst of which nothing was requested may have been lost entirely, so its copy is
+            // sent, unless the link cannot take bursts now.
+            let is_pulled = is_pull_only || sent.requested_pieces != Some(0);
             is_pulled && sent.to == message.to && sent.frame == message.bytes
         })
     }
@@ -114,9 +128,11 @@ impl Outgoing {
 
         // Only a burst shows what the transport can take. One request does not, because reordering
         // can cause it, and neither does the loss of a few pieces.
-        if let Some(requested) = &mut sent.requested {
+        if let Some(requested) = &mut sent.requested_pieces {
             let is_first = *requested == 0;
             *requested = requested.saturating_add(indexes.len());
+            // A quarter of the pieces may be lost: at least those of the receiver's first round,
+            // and at most those that fit in one request.
             let tolerated = (sent.split.pieces() as usize / 4).clamp(WINDOW_FIRST, MISSING_MAX);
             if !is_first && *requested > tolerated {
                 self.congested.insert(to, self.tick);
@@ -135,7 +151,7 @@ impl Outgoing {
         {
             self.forget_oldest();
         }
-        self.congested.retain(|_, since| tick - *since <= CONGESTED_TICKS);
+        self.congested.retain(|_, loss_tick| tick - *loss_tick <= CONGESTED_TICKS);
     }
 
     pub(super) fn congested(&self) -> impl Iterator<Item = NodeId> + '_ {
@@ -177,11 +193,14 @@ impl Sent {
     }
 }
 
-/// The time after its last use for which a frame counts as being on its way.
+/// The time after its last use for which a frame counts as being on its way, so that an identical
+/// one is not sent.
 const ACTIVE_TICKS: u64 = 2;
-/// The time after a heavy loss at which the sender tries a burst again.
-const PULLED_TICKS: u64 = 20;
-/// The time after a heavy loss for which the link counts as congested.
+/// The time after a heavy loss for which large frames are only pulled. The sender then tries a
+/// burst again, because pulling takes more round trips.
+const PULL_ONLY_TICKS: u64 = 20;
+/// The time after a heavy loss for which the link is reported as congested, so that Raft sends less
+/// on it. This spans several attempts at a burst.
 const CONGESTED_TICKS: u64 = 200;
 
 #[cfg(test)]

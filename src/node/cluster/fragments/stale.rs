@@ -1,7 +1,12 @@
 //! Recognizes late copies of the pieces of frames that their sender has long forgotten.
 //!
-//! Each such piece would begin a frame whose other pieces are requested in vain. A steady trickle
-//! of them would keep the requests of all current frames waiting.
+//! A large frame travels in pieces, and its sender retains it for [`RETAINED_TICKS`] to answer
+//! requests for lost ones. A later copy of a piece would begin a frame whose other pieces are
+//! requested in vain. A steady trickle of them would keep the requests of all current frames
+//! waiting.
+//!
+//! Frame ids count up within a *boot*, one run of the sender. The newest id is sampled once per
+//! `RETAINED_TICKS`, so all ids below the sample before the last are older than that.
 
 use super::{FRAMES_MAX, RETAINED_TICKS};
 use crate::{
@@ -12,14 +17,14 @@ use crate::{
 /// The progress of the ids of each boot of each sender. The ids of a boot count up from a random
 /// number, so their upper half tells the boots apart.
 #[derive(Debug, Default)]
-pub(super) struct StaleIds(SmallMap<(NodeId, u64), Marks>);
+pub(super) struct StaleIds(SmallMap<(NodeId, u64), NewestIds>);
 
 /// The newest frame id of one boot, now and at two earlier times.
 #[derive(Debug)]
-struct Marks {
+struct NewestIds {
     newest: u64,
     /// The newest id at the start of the current period of [`RETAINED_TICKS`].
-    aging: Option<u64>,
+    last_sample: Option<u64>,
     /// The newest id at the start of the period before it. The sender has forgotten earlier ids.
     stale_below: Option<u64>,
     /// The tick of the last frame. The least recently used boot is evicted first.
@@ -29,13 +34,13 @@ struct Marks {
 impl StaleIds {
     /// Records a frame of which two pieces have arrived. The id of a single one may be damaged.
     pub(super) fn note(&mut self, from: NodeId, id: u64, tick: u64) {
-        let fresh = Marks { newest: id, aging: None, stale_below: None, used_tick: tick };
-        let marks = self.0.entry((from, boot_of(id))).or_insert(fresh);
-        marks.newest = marks.newest.max(id);
-        marks.used_tick = tick;
+        let fresh = NewestIds { newest: id, last_sample: None, stale_below: None, used_tick: tick };
+        let ids = self.0.entry((from, boot_of(id))).or_insert(fresh);
+        ids.newest = ids.newest.max(id);
+        ids.used_tick = tick;
 
         if self.0.len() > FRAMES_MAX {
-            let oldest = self.0.iter().min_by_key(|(_, marks)| marks.used_tick);
+            let oldest = self.0.iter().min_by_key(|(_, ids)| ids.used_tick);
             let (&oldest, _) = oldest.expect("it is not empty");
             self.0.remove(&oldest);
         }
@@ -43,14 +48,15 @@ impl StaleIds {
 
     /// Returns whether a later frame of the sender has arrived at least [`RETAINED_TICKS`] ago.
     pub(super) fn contains(&self, from: NodeId, id: u64) -> bool {
-        let stale_below = self.0.get(&(from, boot_of(id))).and_then(|marks| marks.stale_below);
+        let stale_below = self.0.get(&(from, boot_of(id))).and_then(|ids| ids.stale_below);
         stale_below.is_some_and(|limit| id < limit)
     }
 
+    /// Samples the newest ids at the start of each period.
     pub(super) fn tick(&mut self, tick: u64) {
         if tick % RETAINED_TICKS == 0 {
-            for marks in self.0.values_mut() {
-                marks.stale_below = marks.aging.replace(marks.newest);
+            for ids in self.0.values_mut() {
+                ids.stale_below = ids.last_sample.replace(ids.newest);
             }
         }
     }
