@@ -1,8 +1,10 @@
 //! The receiver's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
 //!
-//! The receiver pulls the offset that it needs next, and decodes each chunk as it arrives. A
-//! lagging member also writes the chunks to its disk. A quarantined member uses the same type to
-//! copy the state of a peer, and keeps that copy only in memory.
+//! The receiver *pulls* the offset that it needs next, and the sender responds with a *window* of
+//! chunks from there. Each chunk is decoded as it arrives. A lagging member also *stages* the
+//! chunks: it writes them to its disk, beside its current snapshot. A quarantined member, whose
+//! state has diverged, uses the same type to copy the state of a peer, and keeps that copy only in
+//! memory.
 
 use bytes::Bytes;
 
@@ -35,19 +37,21 @@ pub(crate) struct Incoming {
     /// The chunks that have overtaken the one at `offset`. At most a window is kept.
     early: Vec<Chunk>,
     /// The decoded state, once the snapshot is complete.
-    pub(crate) staged: Option<Box<(Namespace, Membership)>>,
+    pub(crate) decoded: Option<Box<(Namespace, Membership)>>,
     /// Whether the complete snapshot is durable.
     pub(crate) durable: bool,
     /// The tick at which the last chunk arrived, or at which the current leader was first notified
     /// of the durable snapshot.
     pub(crate) progress_tick: u64,
-    /// The tick at which a chunk was last requested or received.
-    asked_tick: u64,
+    /// The tick at which a chunk was last requested or received. The timeout of a pull counts from
+    /// it.
+    active_tick: u64,
     /// The tick at which the last chunk arrived, whether or not it was new.
     arrived_tick: u64,
     /// The most ticks that the link has taken for one chunk, or 0 if that has not been measured.
     slowest_chunk_ticks: u64,
-    /// The leader (and its term) that offered a different snapshot and was notified of this one.
+    /// The leader (and its term) that has offered a different snapshot, and has been told that this
+    /// one is already durable. Each leader gets time to use it only once.
     pub(crate) notified_leader: Option<(NodeId, u64)>,
 }
 
@@ -55,7 +59,7 @@ pub(crate) struct Incoming {
 #[derive(Debug)]
 pub(crate) enum Received {
     /// The chunk is not the expected one, so the offset has not changed.
-    Stale,
+    NoProgress,
     /// The offset has advanced, and more chunks follow.
     More,
     /// The last chunk has arrived. Staging the writes completes the snapshot.
@@ -73,10 +77,10 @@ impl Incoming {
             crc: 0,
             decoder: Some(decoder),
             early: Vec::new(),
-            staged: None,
+            decoded: None,
             durable: false,
             progress_tick: tick,
-            asked_tick: tick,
+            active_tick: tick,
             arrived_tick: tick,
             slowest_chunk_ticks: 0,
             notified_leader: None,
@@ -93,19 +97,21 @@ impl Incoming {
     ) -> Received {
         let id = SnapshotId { index: chunk.index, term: chunk.term };
         if id != self.id {
-            return Received::Stale;
+            return Received::NoProgress;
         }
 
         let is_duplicate = chunk.offset < self.offset;
         self.record_arrival(is_duplicate, tick);
 
+        // An empty chunk would not advance the offset, unless it is the last one, with the
+        // checksum.
         let is_empty = chunk.bytes.is_empty() && chunk.crc.is_none();
         if is_empty || is_duplicate || self.decoder.is_none() {
-            return Received::Stale;
+            return Received::NoProgress;
         }
         if chunk.offset > self.offset {
             self.keep_early(chunk);
-            return Received::Stale;
+            return Received::NoProgress;
         }
 
         self.progress_tick = tick;
@@ -125,7 +131,7 @@ impl Incoming {
     /// Updates the timers that decide when a pull is repeated.
     fn record_arrival(&mut self, is_duplicate: bool, tick: u64) {
         // The link is still delivering, so a repeated pull would only queue more copies.
-        self.asked_tick = tick;
+        self.active_tick = tick;
         if is_duplicate {
             // A duplicate was queued behind the previous chunk, so the gap between the two is the
             // time that the link takes for one chunk. Any other gap may be due to a loss.
@@ -148,7 +154,7 @@ impl Incoming {
     /// Decodes the chunk that starts at `self.offset`, and adds it to `writes`.
     fn append(&mut self, chunk: Chunk, writes: &mut Vec<SnapshotWrite>) -> Received {
         let Some(decoder) = self.decoder.as_mut() else {
-            return Received::Stale;
+            return Received::NoProgress;
         };
         self.crc = crc32c::crc32c_append(self.crc, &chunk.bytes);
         self.offset += chunk.bytes.len() as u64;
@@ -165,10 +171,10 @@ impl Incoming {
             return Received::Corrupt(format!("checksum is {:08x}, expected {crc:08x}", self.crc));
         }
         let Some(decoder) = self.decoder.take() else {
-            return Received::Stale;
+            return Received::NoProgress;
         };
         match decode(decoder) {
-            Ok(staged) => self.staged = Some(Box::new(staged)),
+            Ok(decoded) => self.decoded = Some(Box::new(decoded)),
             Err(why) => return Received::Corrupt(why),
         }
         writes.push(SnapshotWrite::Finish { length: self.offset, crc });
@@ -181,13 +187,13 @@ impl Incoming {
     /// longer than an election timeout, and the copies from repeated pulls would fill the link.
     pub(crate) fn is_overdue(&self, tick: u64, election_ticks: u64) -> bool {
         let expected_ticks = self.slowest_chunk_ticks.min(CHUNK_ELECTIONS_MAX * election_ticks);
-        tick - self.asked_tick >= expected_ticks + election_ticks
+        tick - self.active_tick >= expected_ticks + election_ticks
     }
 
     /// Makes `from` the sender, and returns the request for the next chunk to send to it.
     pub(crate) fn pull_from(&mut self, from: NodeId, tick: u64) -> Body {
         self.from = from;
-        self.asked_tick = tick;
+        self.active_tick = tick;
         let SnapshotId { index, term } = self.id;
         Body::SnapshotPull { index, term, offset: self.offset }
     }
@@ -199,5 +205,6 @@ impl Incoming {
     }
 }
 
-/// The longest time that a link is assumed to take for one chunk, in election timeouts.
+/// The longest time that a link is assumed to take for one chunk, in election timeouts. Without a
+/// limit, one pause of the sender would delay every later retry.
 const CHUNK_ELECTIONS_MAX: u64 = 4;

@@ -3,6 +3,10 @@
 //! The snapshot is durable, verified and decoded before Raft learns of it. After the state is
 //! replaced, watches resume from the snapshot's history, then session commands are answered from
 //! its session table, and finally all other commands that were sent fail with an unknown outcome.
+//!
+//! The *manifest* is the file that names a store's current snapshot. A member is *quarantined* if
+//! its state has diverged from that of the majority, and then copies the state of a peer. The
+//! *epoch* of a session changes whenever a client attaches it to a member.
 
 use std::mem;
 
@@ -27,6 +31,7 @@ impl Node {
         };
 
         let previous_zxid = self.namespace.zxid();
+        // The snapshot covers all entries that were waiting to be applied.
         self.unapplied.clear();
         self.membership = membership;
         self.admission.forget(&self.membership.removed);
@@ -60,7 +65,7 @@ impl Node {
         if incoming.id.index != index {
             return None;
         }
-        let (namespace, membership) = *incoming.staged?;
+        let (namespace, membership) = *incoming.decoded?;
         let bytes = usize::try_from(incoming.offset).unwrap_or(usize::MAX);
         Some((namespace, membership, bytes))
     }
@@ -68,8 +73,11 @@ impl Node {
     /// Replaces the state with `namespace`, the state at `index`.
     pub(in crate::node) fn switch_state(&mut self, index: u64, namespace: Namespace) {
         let old = mem::replace(&mut self.namespace, namespace);
+        // Freeing a large tree takes long, so the caller of the node does it, possibly on another
+        // thread.
         self.drain.garbage.add(Some(old));
         self.scans.clear();
+        // The new state does not include the part of an entry that the old one had applied.
         self.unapplied.rewind();
         self.log.applied = index;
         self.integrity.digests.restart(EntryDigest::new(index, &self.namespace));
@@ -88,6 +96,8 @@ impl Node {
                 Some(_) => {}
             }
         }
+        // No events were reported for the skipped entries. Watches take them from the history in
+        // the new state, and the claims of locks are checked against its tree.
         self.watches.installed(zxid);
         self.claims.installed(&self.namespace);
         self.pending.installed();
@@ -121,15 +131,20 @@ impl Node {
                 let answer = self.pending.answer_seq(session, epoch, seq, zxid, result);
                 self.drain.outputs.extend(answer);
             }
+            // The session's remaining commands are not in the snapshot, so they are sent again.
+            // Reads that waited for the answered ones can start.
             self.pending.resend.insert(session);
             self.unblock(session);
         }
 
+        // The entries that have ended these leases were skipped, so their holders are told here.
         for (session, lease) in self.pending.leases() {
             if self.namespace.lease(lease).is_none() {
                 self.end_lease(session, lease);
             }
         }
+        // The snapshot may include keep-alives and other commands in flight, whose entries this
+        // member will never apply. Keep-alives are sent again under new numbers.
         self.pending.keep_alives.renumber(self.clock.now.mono);
         let epoch_of = |session| self.namespace.session(session).map(|state| state.epoch);
         self.pending.fail_installed_attaches(epoch_of, zxid, &mut self.drain.outputs);

@@ -20,13 +20,14 @@ pub(crate) struct Outgoing {
     pub(crate) id: SnapshotId,
     /// The frozen state, from which `stream` is restarted if the receiver goes back.
     source: Source,
+    /// The encoder of the chunks. It only moves forward.
     stream: Stream,
     chunk_bytes: usize,
     election_ticks: u64,
     /// The offset of the last pull that was served.
-    pulled: Option<u64>,
-    /// The encoded chunks from `pulled` on. Invariant: they are contiguous, and end at the offset
-    /// of `stream`. Checked by `check_invariants`.
+    pulled_offset: Option<u64>,
+    /// The encoded chunks from `pulled_offset` on. Invariant: they are contiguous, and end at the
+    /// offset of `stream`. Checked by `check_invariants`.
     chunks: VecDeque<Chunk>,
     /// How many of `chunks` have been sent since the last loss.
     in_flight: usize,
@@ -35,8 +36,9 @@ pub(crate) struct Outgoing {
     progress_tick: u64,
     /// The last tick at which the snapshot was offered to the peer.
     offered_tick: u64,
-    /// Whether Raft is waiting for this snapshot. The log is retained while it is, up to a
-    /// deadline. Afterwards the transfer can be resumed only if the log still starts early enough.
+    /// Whether Raft is waiting for this snapshot. The log after the snapshot is retained while it
+    /// is, up to a deadline. Afterwards the transfer can be resumed only if the log still starts
+    /// early enough.
     pub(crate) awaited: bool,
 }
 
@@ -57,7 +59,7 @@ impl Outgoing {
             source,
             chunk_bytes,
             election_ticks: config.election_ticks.into(),
-            pulled: None,
+            pulled_offset: None,
             chunks: VecDeque::new(),
             in_flight: 0,
             window: Window::new(),
@@ -69,10 +71,11 @@ impl Outgoing {
 
     /// Handles a pull, and returns the chunks to send.
     pub(crate) fn pull(&mut self, offset: u64, tick: u64) -> Vec<Chunk> {
-        if self.pulled.is_some_and(|pulled| offset <= pulled) {
-            // A pull for a lower offset was usually just delayed in the network. If it asks for
-            // the start, or the transfer has paused, the receiver has started over instead.
-            let is_overtaken = self.pulled != Some(offset)
+        if self.pulled_offset.is_some_and(|pulled| offset <= pulled) {
+            // A pull for a lower offset was usually just delayed in the network. If it asks for the
+            // start, or the transfer has paused, the receiver has started over instead. A receiver
+            // repeats a pull after an election timeout, so half of that tells a pause from a delay.
+            let is_overtaken = self.pulled_offset != Some(offset)
                 && offset > 0
                 && tick - self.progress_tick < self.election_ticks / 2;
             if is_overtaken {
@@ -86,8 +89,8 @@ impl Outgoing {
         if !self.seek(offset) {
             return Vec::new();
         }
-        if self.pulled != Some(offset) {
-            self.pulled = Some(offset);
+        if self.pulled_offset != Some(offset) {
+            self.pulled_offset = Some(offset);
             self.progress_tick = tick;
         }
 
@@ -125,7 +128,8 @@ impl Outgoing {
         tick - self.progress_tick >= ticks_max
     }
 
-    /// Returns whether the offer, or a later message, appears to have been lost.
+    /// Returns whether Raft waits for this transfer, and nothing has happened for `ticks_max`
+    /// ticks. The offer, or a later message, has then probably been lost.
     pub(crate) fn is_unanswered(&self, tick: u64, ticks_max: u64) -> bool {
         self.awaited && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
     }
@@ -212,7 +216,8 @@ impl Window {
             return;
         };
         let chunks = match tick - sent_tick {
-            // A short link needs no large window, and encoding one would delay the leader's writes.
+            // The round trip took less than a tick. Such a short link needs no large window, and
+            // encoding one would delay the leader's writes, so the window shrinks slowly.
             0 => self.chunks - self.chunks.div_ceil(8),
             ticks if ticks <= election_ticks => self.chunks * 2,
             // The link is saturated, and heartbeats wait behind the queued chunks.
@@ -230,7 +235,8 @@ pub(super) const WINDOW_CHUNKS_MAX: usize = 256;
 const WINDOW_CHUNKS_MIN: usize = 2;
 /// The most chunks that one pull releases, so that a growing window leaves gaps for heartbeats.
 const BURST_CHUNKS_MAX: usize = 3;
-/// The maximum number of chunks that one pull encodes and discards to reach its offset.
+/// The maximum number of chunks that one pull encodes and discards to reach its offset, which
+/// bounds the time for which it holds up the node.
 const SKIPPED_CHUNKS_MAX: usize = 256;
 
 #[cfg(test)]

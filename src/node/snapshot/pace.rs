@@ -4,7 +4,8 @@
 //! most, so the chunks of each tick are spread over that tick. The node has no clock that is finer
 //! than a tick, and measures the time within a tick by counting its writes.
 
-/// The schedule of a snapshot's chunks. `writes` is always the number of writes issued so far.
+/// The schedule of a snapshot's chunks. Each tick *releases* some chunks, and the node's writes to
+/// its disk *take* them. `writes` is always the number of writes that the node has issued so far.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     /// The rate while the log grows slowly.
@@ -17,9 +18,9 @@ pub(crate) struct Pace {
     writes_at_tick: u64,
     /// The growth of the log at the last tick, in chunks.
     log_chunks_at_tick: usize,
-    /// The number of writes from one that has chunks to the next.
+    /// The number of writes between two that take chunks.
     stride: u64,
-    /// The number of writes from which the next chunks may be taken.
+    /// The value of `writes` from which the next chunks may be taken.
     next_write: u64,
 }
 
@@ -31,12 +32,15 @@ impl Pace {
     /// Releases the chunks of one tick. `log_chunks` is the growth of the log since the snapshot
     /// began, in chunks.
     pub(super) fn tick(&mut self, writes: u64, log_chunks: usize) {
-        let grown = log_chunks.saturating_sub(self.log_chunks_at_tick);
+        let log_growth = log_chunks.saturating_sub(self.log_chunks_at_tick);
         self.log_chunks_at_tick = log_chunks;
-        let ahead = grown.saturating_mul(LOG_FACTOR).min(AHEAD_CHUNKS_MAX);
-        let chunks = self.chunks_per_tick.max(ahead).max(grown);
+        // Under load, the snapshot is written several times as fast as the log, up to a limit. It
+        // is never slower than the log, which would otherwise grow without bound.
+        let outpacing = log_growth.saturating_mul(LOG_FACTOR).min(OUTPACING_CHUNKS_MAX);
+        let chunks = self.chunks_per_tick.max(outpacing).max(log_growth);
 
-        // This tick is expected to have as many writes as the previous one.
+        // This tick is expected to have as many writes as the previous one. The additional gap lets
+        // the last chunk fall within the tick.
         self.stride = (writes - self.writes_at_tick) / (chunks as u64 + 1);
         self.writes_at_tick = writes;
         self.next_write = self.next_write.min(writes + self.stride);
@@ -44,6 +48,7 @@ impl Pace {
         // If chunks are left over from the previous tick, the disk completes too few writes. It
         // then gets several chunks per write, so that the snapshot still reaches the rate.
         self.chunks_per_write = self.chunks_due.clamp(1, chunks);
+        // The backlog is limited, so that a stall of the disk is not followed by a long burst.
         self.chunks_due = (self.chunks_due + chunks).min(2 * chunks);
     }
 
@@ -59,11 +64,12 @@ impl Pace {
     }
 }
 
-/// The factor by which a snapshot outpaces the log. The frozen state keeps every value that is
-/// replaced meanwhile, so this bounds the additional memory to about a quarter of the tree.
+/// The factor by which a snapshot outpaces the log. A snapshot is written from a frozen copy of the
+/// state, which keeps every value that is replaced meanwhile. This bounds that additional memory to
+/// about a quarter of the tree.
 const LOG_FACTOR: usize = 4;
 /// The most chunks per tick, unless the log itself grows faster.
-const AHEAD_CHUNKS_MAX: usize = 128;
+const OUTPACING_CHUNKS_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,9 @@
 //! The rule for starting a local snapshot (docs/design/snapshots.md, "Schedule").
 //!
 //! Normally, a snapshot is due once the log on disk has outgrown the state. Writing it slows the
-//! member down, and commits wait if a majority is slow, so the voters take turns: the wall clock is
-//! divided into time slots, one for each voter. If the log reaches the configured limit first, the
-//! snapshot starts at once.
+//! member down, and commits wait if a majority is slow, so the voters alternate: the wall clock is
+//! divided into *rounds*, with one time *slot* for each voter. If the log reaches the configured
+//! limit first, the snapshot is *urgent*, and starts at once.
 
 use crate::{config::Config, time::as_micros, wire::LogEntry};
 
@@ -19,7 +19,9 @@ pub(in crate::node) struct Growth {
 impl Growth {
     pub(in crate::node) fn add<'a>(&mut self, entries: impl IntoIterator<Item = &'a LogEntry>) {
         for entry in entries {
-            // An entry often has a batch to itself. In a `Store`, this also bounds the rows.
+            // The log writes each batch of entries in whole sectors, and an entry often has a batch
+            // to itself. If a key-value `Store` holds the log instead, this minimum size also
+            // bounds the number of its rows.
             let stored = (entry.data.len() + BATCH_OVERHEAD_BYTES).next_multiple_of(SECTOR_BYTES);
             self.data_bytes = self.data_bytes.saturating_add(entry.data.len());
             self.stored_bytes = self.stored_bytes.saturating_add(stored);
@@ -37,7 +39,7 @@ pub(in crate::node) struct Schedule {
     is_demanded: bool,
     /// The tick at which the last snapshot was started or received.
     started_tick: u64,
-    /// The ticks for which a due snapshot has waited for this member's turn.
+    /// The ticks for which a due snapshot has waited for this member's slot.
     waited_ticks: u64,
 }
 
@@ -55,7 +57,7 @@ impl Schedule {
     }
 
     /// Makes a snapshot start at once if the recovered log is long enough for one. A member that
-    /// restarts often might never run long enough for the minimum gap to pass and its turn to come.
+    /// restarts often might never run long enough for the minimum gap to pass and its slot to come.
     pub(in crate::node) fn recovered(&mut self, config: &Config) {
         self.is_demanded |= self.has_outgrown_state(config);
     }
@@ -70,9 +72,14 @@ impl Schedule {
         *self = Self::new(self.snapshot_bytes, tick);
     }
 
-    /// Returns whether a snapshot must start now, without waiting for this member's turn. `rank` is
+    /// Returns whether a snapshot must start now, without waiting for this member's slot. `rank` is
     /// `None` on a learner.
-    pub(super) fn is_urgent(&self, config: &Config, rank: Option<Rank>, is_full: bool) -> bool {
+    pub(super) fn is_urgent(
+        &self,
+        config: &Config,
+        rank: Option<Rank>,
+        is_disk_full: bool,
+    ) -> bool {
         // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
         let frees_space = self.growth.stored_bytes >= FULL_DISK_BYTES.max(self.snapshot_bytes);
 
@@ -84,12 +91,12 @@ impl Schedule {
             None => 0,
         };
         self.is_demanded
-            || (is_full && frees_space)
+            || (is_disk_full && frees_space)
             || self.growth.data_bytes as u64 >= limit - reduction
     }
 
-    /// Returns whether a snapshot is due, and it is this member's turn. Call this once per tick.
-    pub(super) fn poll_turn(
+    /// Returns whether a snapshot is due, and it is this member's slot. Call this once per tick.
+    pub(super) fn poll_slot(
         &mut self,
         config: &Config,
         rank: Option<Rank>,
@@ -98,6 +105,7 @@ impl Schedule {
     ) -> bool {
         let tick_us = as_micros(config.tick_interval);
         let gap_ticks = as_micros(config.retention.snapshot_gap) / tick_us;
+        // The minimum gap keeps a busy member from spending much of its time on snapshots.
         if tick - self.started_tick < gap_ticks || !self.has_outgrown_state(config) {
             return false;
         }
@@ -106,30 +114,34 @@ impl Schedule {
             return true;
         };
 
-        let turn_ticks = self.turn_ticks(config);
-        let round_ticks = turn_ticks * voters;
+        let slot_ticks = self.slot_ticks(config);
+        let round_ticks = slot_ticks * voters;
         let tick_in_round = wall_ms.saturating_mul(1_000) / tick_us % round_ticks;
-        // A snapshot that starts in the first quarter of a turn ends within that turn.
-        let start = position * turn_ticks;
-        let is_own_turn = (start..start + turn_ticks / 4).contains(&tick_in_round);
+        // A snapshot that starts in the first quarter of a slot ends within that slot.
+        let start = position * slot_ticks;
+        let is_own_slot = (start..start + slot_ticks / 4).contains(&tick_in_round);
 
         // The wall clock may stand still or jump, so the wait is limited to one round.
         self.waited_ticks += 1;
-        is_own_turn || self.waited_ticks > round_ticks
+        is_own_slot || self.waited_ticks > round_ticks
     }
 
-    /// Returns the length of one voter's turn, which is enough to write a snapshot.
-    fn turn_ticks(&self, config: &Config) -> u64 {
+    /// Returns the length of one voter's slot, which is enough to write a snapshot.
+    fn slot_ticks(&self, config: &Config) -> u64 {
         let bytes_per_tick = CHUNKS_PER_TICK * config.limits.snapshot_chunk_bytes;
         let write_ticks = (self.snapshot_bytes / bytes_per_tick) as u64;
-        // Rounded, so that members whose last snapshots differ somewhat agree on the turns.
-        (write_ticks + write_ticks / 3).next_power_of_two().max(TURN_TICKS_MIN)
+        // A snapshot may start a quarter into its slot, so the slot is a third longer than the
+        // write. It is rounded, so that members whose last snapshots differ somewhat agree on the
+        // slots.
+        (write_ticks + write_ticks / 3).next_power_of_two().max(SLOT_TICKS_MIN)
     }
 
     /// Returns whether the log on disk has grown enough to be worth replacing with a snapshot.
     fn has_outgrown_state(&self, config: &Config) -> bool {
-        // This stays below the limit, so that there is time to wait for a turn.
+        // Waiting for twice the size of the state limits the share of snapshots in the disk's
+        // writes. The threshold stays below the limit, so that there is time to wait for a slot.
         let by_state = self.snapshot_bytes.saturating_mul(2).min(self.limit_bytes(config) / 4 * 3);
+        // A small state would be rewritten all the time without this minimum.
         self.growth.stored_bytes >= by_state.max(config.retention.snapshot_bytes)
     }
 
@@ -145,10 +157,11 @@ impl Schedule {
 pub(super) const CHUNKS_PER_TICK: usize = 8;
 /// The headers of a batch, an entry and a hard state in the write-ahead log.
 const BATCH_OVERHEAD_BYTES: usize = 120;
+/// The unit to which the write-ahead log pads each batch.
 const SECTOR_BYTES: usize = 512;
-/// The log growth that triggers a snapshot on a full disk.
+/// The least growth of the log that triggers a snapshot on a full disk.
 const FULL_DISK_BYTES: usize = 1 << 20;
 /// The voters' limits lie below the configured limit by up to that limit divided by this number.
 const LIMIT_SPREAD: u64 = 8;
-/// The length of the shortest turn.
-const TURN_TICKS_MIN: u64 = 16;
+/// The length of the shortest slot, whose first quarter still spans several ticks.
+const SLOT_TICKS_MIN: u64 = 16;

@@ -1,8 +1,15 @@
-//! The methods of [`Node`] that start its own snapshots, and drive the transfers of snapshots
-//! between members (docs/design/snapshots.md).
+//! The methods of [`Node`] that start its own (*local*) snapshots, and drive the transfers of
+//! snapshots between members (docs/design/snapshots.md).
+//!
+//! A leader *offers* a snapshot to a member that lacks entries which the log no longer has. That
+//! member *pulls* the chunks, and *stages* them: it writes them beside its current snapshot. Once
+//! it reports that, the leader sends Raft's snapshot message, which *installs* the snapshot.
 //!
 //! The disk stages one snapshot at a time, so a member either writes its own or receives the
 //! leader's, and the leader's takes precedence. A member may send several snapshots meanwhile.
+//!
+//! Dropping a frozen state can take long, so it goes to `drain.garbage`, which the caller of the
+//! node frees. `disk.next` is the write that the next drain issues.
 
 use crate::{
     consensus::Replication,
@@ -26,6 +33,7 @@ use crate::{
 impl Node {
     /// Advances the snapshots in progress, and starts a local one if the log has grown enough.
     pub(in crate::node) fn tick_transfers(&mut self) {
+        // The state has diverged, and must be neither saved nor sent.
         if self.is_quarantined() {
             return;
         }
@@ -33,6 +41,7 @@ impl Node {
             self.tick_outgoing();
         }
         self.tick_incoming();
+        // No entry has been applied here, but a transfer that has ended no longer retains the log.
         self.compact_tail(0);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
@@ -55,7 +64,7 @@ impl Node {
 
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
-        let is_overdue = incoming.staged.is_none() && incoming.is_overdue(tick, election_ticks);
+        let is_overdue = incoming.decoded.is_none() && incoming.is_overdue(tick, election_ticks);
         if is_overdue && !Mutant::TransferNotResumed.active() {
             // The request or its response appears to have been lost.
             let from = incoming.from;
@@ -122,11 +131,13 @@ impl Node {
     fn start_snapshot(&mut self) {
         let index = self.log.applied;
         let tick = self.clock.tick;
-        let is_possible = self.transfers.local.is_none()
-            && self.transfers.incoming.is_none()
+        let is_staging = self.transfers.local.is_some() || self.transfers.incoming.is_some();
+        // A snapshot is the state after one whole entry of the local log. A large entry is applied
+        // in steps, and a state that was copied from a peer can be ahead of the log.
+        let is_at_log_entry = !self.is_within_entry() && self.consensus.applied_index() >= index;
+        let is_possible = !is_staging
             && index > self.log.snapshot_index
-            && !self.is_within_entry()
-            && self.consensus.applied_index() >= index
+            && is_at_log_entry
             && self.disk.may_stage(self.log.schedule.snapshot_bytes, tick);
         if !is_possible {
             return;
@@ -138,7 +149,7 @@ impl Node {
         let rank = self.rank();
         let schedule = &mut self.log.schedule;
         if !schedule.is_urgent(&self.config, rank, self.disk.usage.is_full)
-            && !schedule.poll_turn(&self.config, rank, tick, self.clock.now.wall_ms)
+            && !schedule.poll_slot(&self.config, rank, tick, self.clock.now.wall_ms)
         {
             return;
         }
@@ -175,6 +186,7 @@ impl Node {
             let SnapshotId { index, term } = local.id;
             self.log.snapshot_index = index;
             self.log.schedule.snapshot_bytes = local.bytes();
+            // Unlike a snapshot from the leader, this one leaves the entries after it in the log.
             self.disk.next.snapshot.push(SnapshotWrite::Install { index, term, reset_log: false });
             self.disk.next.compact_to = Some(index);
             // This snapshot replaces any diverged one on disk, and becomes durable before the
@@ -244,8 +256,9 @@ impl Node {
             return;
         }
         let is_staged = self.transfers.incoming.as_ref().is_some_and(|incoming| incoming.durable);
+        // The size of the snapshot is not known yet, so this only checks that there is any space.
+        // The leader repeats the offer, and there may be free space by then.
         if !is_staged && !self.disk.may_stage(0, self.clock.tick) {
-            // The leader repeats the offer, and there may be free space by then.
             return;
         }
 
@@ -274,7 +287,7 @@ impl Node {
                 incoming.progress_tick = tick;
             }
             answer = Some(incoming.staged_message());
-        } else if is_same && incoming.staged.is_none() {
+        } else if is_same && incoming.decoded.is_none() {
             // A sender repeats its offer even while copies of earlier chunks are arriving. Another
             // pull would then only queue more copies.
             if incoming.is_overdue(tick, election_ticks) || incoming.from != from {
@@ -303,6 +316,7 @@ impl Node {
         self.drain.garbage.add(local);
 
         self.disk.next.snapshot.push(SnapshotWrite::Begin { index, term });
+        // The new tree shares its unchanged znodes with the present one, which saves memory.
         let decoder = Decoder::new(self.config.cluster).sharing(&self.namespace);
         let mut incoming = Incoming::new(from, id, decoder, tick);
         self.send(from, incoming.pull_from(from, tick));
@@ -320,7 +334,7 @@ impl Node {
         };
         match incoming.receive(chunk, self.clock.tick, &mut self.disk.next.snapshot) {
             // The leader is notified of a finished snapshot only once that is durable.
-            Received::Stale | Received::Finished => {}
+            Received::NoProgress | Received::Finished => {}
             Received::More => {
                 let pull = incoming.pull_from(from, self.clock.tick);
                 self.send(from, pull);
@@ -336,7 +350,7 @@ impl Node {
 
     /// Reports that a snapshot could not be written for lack of disk space or file descriptors.
     ///
-    /// Call this before [`persisted`](Self::persisted) if everything in that write is durable
+    /// Call this before [`confirm`](Self::confirm) if everything in that write is durable
     /// except for the snapshot. No data is lost: the log is retained, and a new snapshot is started
     /// when there is enough space.
     pub fn snapshot_dropped(&mut self) {
@@ -377,7 +391,8 @@ impl Node {
         let Some(incoming) = &mut self.transfers.incoming else {
             return;
         };
-        let Some((namespace, _)) = incoming.staged.as_deref() else {
+        // The snapshot whose write has completed may have been replaced by another transfer since.
+        let Some((namespace, _)) = incoming.decoded.as_deref() else {
             return;
         };
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {

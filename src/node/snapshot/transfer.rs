@@ -2,10 +2,11 @@
 //! locally, sent to a lagging member, or received from a peer. An [`Image`] gives the application
 //! the same encoding, as a backup.
 //!
-//! The receiver pulls a snapshot in chunks, so a transfer leaves room for heartbeats and can be
-//! resumed. The sender serves it in any Raft role and, within limits, retains the log that follows
-//! the snapshot. Raft learns of the snapshot only after the receiver has verified and durably
-//! staged all of it (docs/design/snapshots.md, "Transfer").
+//! A *frozen* state is an immutable copy that shares its memory with the live state, so it can be
+//! encoded while the member continues. The receiver pulls a snapshot in chunks, so a transfer
+//! leaves room for heartbeats and can be resumed. The sender serves it in any Raft role and, within
+//! limits, retains the log that follows the snapshot. Raft learns of the snapshot only after the
+//! receiver has verified and durably staged all of it (docs/design/snapshots.md, "Transfer").
 
 use std::{
     fmt,
@@ -40,6 +41,7 @@ pub(crate) struct Local {
     pub(crate) id: SnapshotId,
     pub(crate) pace: Pace,
     stream: Stream,
+    /// Whether the write that creates the snapshot's file has been issued.
     has_begun: bool,
 }
 
@@ -66,16 +68,14 @@ pub struct Image {
     content: Content,
 }
 
+/// The data of an [`Image`].
 #[derive(Clone, Debug)]
 enum Content {
+    /// The state of a member in this process, which is encoded on demand.
     Frozen(Box<Source>),
     /// An encoded image received from a member.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only drivers receive one"))]
-    Received {
-        zxid: Zxid,
-        lineage: Lineage,
-        chunks: Arc<[Bytes]>,
-    },
+    Received { zxid: Zxid, lineage: Lineage, chunks: Arc<[Bytes]> },
 }
 
 impl Image {
@@ -83,7 +83,8 @@ impl Image {
         Self { index, content: Content::Frozen(Box::new(source)) }
     }
 
-    /// Returns the header that is sent to a remote client before the chunks.
+    /// Returns the header that is sent to a remote client before the chunks: the index and the
+    /// zxid, in little-endian order, and the lineage.
     #[cfg(feature = "driver")]
     pub(crate) fn head(&self) -> Bytes {
         let mut head = self.index.to_le_bytes().to_vec();
@@ -262,6 +263,7 @@ pub(super) struct Stream {
 }
 
 impl Source {
+    /// Returns an encoder at the start of the snapshot, for chunks of about `chunk_bytes`.
     pub(super) fn stream(&self, chunk_bytes: usize) -> Stream {
         let (members, removed) = self.membership.encode();
         let mut encoder = Encoder::new(self.frozen.clone(), self.cluster, members, removed);
@@ -346,6 +348,7 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
+    /// Returns `true` if no snapshot is in progress.
     #[cfg(feature = "driver")]
     pub(crate) fn is_empty(&self) -> bool {
         let Self { outgoing, states, incoming, local } = self;
@@ -387,5 +390,5 @@ pub(crate) fn remove_matching(
     if over.is_empty() { None } else { Some(over) }
 }
 
-/// The chunk size of an image.
+/// The chunk size of an image, which [`Image::chunks`] documents.
 const IMAGE_CHUNK_BYTES: usize = 1 << 20;

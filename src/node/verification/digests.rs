@@ -1,6 +1,11 @@
 //! Digests of the members' states, and comparisons of them (docs/design/divergence.md,
 //! "Comparing").
 //!
+//! A *digest* is a hash of the whole state after one log entry. From time to time, the leader logs
+//! a request for a *comparison* at an earlier index, and each member then *reports* its digest at
+//! that index to all others. A *mark* is the digest after a single transaction, of which an entry
+//! can have many. Marks only serve to find the first bad transaction after a mismatch.
+//!
 //! All members apply the same entry at an index, so their states at that index must be equal. The
 //! index alone therefore identifies a comparison, whichever leader requested it. Each member
 //! evaluates the result for itself, and only a majority of the voters is decisive.
@@ -16,8 +21,6 @@ use crate::{
 };
 
 /// Bounded histories of this member's recent digests, and of those reported by its peers.
-///
-/// A mark is the digest recorded after a single transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     /// The digests after the most recent entries, with consecutive indexes.
@@ -29,7 +32,7 @@ pub(crate) struct Digests {
     comparisons: VecDeque<Comparison>,
     /// The newest reports of each voter, this member included: index and digest.
     reports: SmallMap<NodeId, VecDeque<(u64, u64)>>,
-    /// Requests from peers for the digest at an index that has not been applied yet.
+    /// For each peer, the index that it has asked for, and that has not been applied yet.
     deferred_requests: BTreeMap<NodeId, u64>,
     /// The last index at which a majority had the same digest as this member, or 0.
     agreed_index: u64,
@@ -73,7 +76,7 @@ struct Comparison {
     /// The tick at which the missing reports were last requested.
     asked_tick: u64,
     /// The number of times that they have been requested.
-    tries: u32,
+    requests: u32,
 }
 
 /// A mismatch between this member's digest and that of a majority.
@@ -90,7 +93,8 @@ pub(crate) struct Minority {
 }
 
 impl Digests {
-    /// Discards the digests of the old state after it was replaced.
+    /// Discards the digests of the old state after it was replaced. `at` is the digest of the new
+    /// one. The reports and requests of peers do not depend on the local state, and are kept.
     pub(crate) fn restart(&mut self, at: EntryDigest) {
         *self = Self {
             entries: VecDeque::from([at]),
@@ -110,13 +114,14 @@ impl Digests {
         self.transactions += 1;
     }
 
-    /// Records an applied entry. `changes` is set if it does more than request a comparison.
-    pub(crate) fn push_entry(&mut self, at: EntryDigest, changes: bool, tick: u64) {
+    /// Records an applied entry. `changes_state` is set if it does more than request a comparison.
+    /// Otherwise each comparison would make another one due.
+    pub(crate) fn push_entry(&mut self, at: EntryDigest, changes_state: bool, tick: u64) {
         if self.entries.len() == ENTRIES_KEPT {
             self.entries.pop_front();
         }
         self.entries.push_back(at);
-        if changes {
+        if changes_state {
             self.changed_index = at.index;
             self.changed_tick.get_or_insert(tick);
         }
@@ -124,6 +129,9 @@ impl Digests {
 
     /// Returns whether the leader should request a comparison at the last entry. Returns `false` if
     /// nothing has changed since the previous one.
+    ///
+    /// One is due after `entries_max` entries, after many transactions, or `ticks_max` ticks after
+    /// a change.
     pub(crate) fn is_due(&self, entries_max: usize, tick: u64, ticks_max: u64) -> bool {
         let entries = self.changed_index.saturating_sub(self.compared);
         let waited = self.changed_tick.map_or(0, |since| tick - since);
@@ -139,13 +147,16 @@ impl Digests {
     }
 
     /// Returns the digest at `index`, if it is still retained.
-    pub(crate) fn after(&self, index: u64) -> Option<u64> {
-        self.at(index).map(|entry| entry.digest)
+    pub(crate) fn digest_at(&self, index: u64) -> Option<u64> {
+        self.entry_at(index).map(|entry| entry.digest)
     }
 
     /// Starts a comparison at an earlier index, as requested by the log. Returns this member's
     /// digest at that index, or `None` if it is unknown, in which case this member does not take
     /// part.
+    ///
+    /// It also returns `None` if the index is already being compared, or is covered by an
+    /// agreement. `own` is this member's id.
     pub(crate) fn start_comparison(
         &mut self,
         index: u64,
@@ -158,7 +169,7 @@ impl Digests {
         // Changes between `index` and the request still need a comparison of their own.
         self.changed_tick = if self.changed_index > self.compared { Some(tick) } else { None };
 
-        let at = self.at(index)?;
+        let at = self.entry_at(index)?;
         let is_pending = self.comparisons.iter().any(|comparison| comparison.at.index == index);
         if is_pending || index <= self.agreed_index {
             return None;
@@ -170,7 +181,8 @@ impl Digests {
         if voters.contains(&own) {
             self.record_report(own, index, at.digest);
         }
-        let comparison = Comparison { at, voters, started_tick: tick, asked_tick: tick, tries: 0 };
+        let comparison =
+            Comparison { at, voters, started_tick: tick, asked_tick: tick, requests: 0 };
         self.comparisons.push_back(comparison);
         Some(at.digest)
     }
@@ -196,11 +208,11 @@ impl Digests {
     pub(crate) fn compare(&mut self, tick: u64, timeout_ticks: u64) -> Option<Minority> {
         let mut agreed = None;
         for comparison in &self.comparisons {
-            let votes = self.votes(comparison.at.index, &comparison.voters);
-            let Some(majority_digest) = majority(&votes, comparison.voters.len()) else {
+            let digests_by_voter = self.reports_at(comparison.at.index, &comparison.voters);
+            let Some(majority_digest) = majority(&digests_by_voter, comparison.voters.len()) else {
                 let has_timed_out = tick - comparison.started_tick >= timeout_ticks;
-                if is_unresolved(&votes, comparison.voters.len(), has_timed_out) {
-                    self.unresolved = Some((comparison.at.index, votes));
+                if is_unresolved(&digests_by_voter, comparison.voters.len(), has_timed_out) {
+                    self.unresolved = Some((comparison.at.index, digests_by_voter));
                 }
                 continue;
             };
@@ -211,7 +223,8 @@ impl Digests {
                 continue;
             }
 
-            let in_majority = votes.iter().filter(|&(_, &vote)| vote == majority_digest);
+            let in_majority =
+                digests_by_voter.iter().filter(|&(_, &reported)| reported == majority_digest);
             let voters = in_majority.map(|(&id, _)| id).collect_set();
             let last_good = agreed.map(|(_, zxid)| zxid).or(self.agreed_zxid);
             return Some(Minority { index, zxid, own_digest, majority_digest, voters, last_good });
@@ -236,11 +249,12 @@ impl Digests {
     ) -> Vec<(NodeId, u64)> {
         let mut missing_reports = Vec::new();
         for comparison in &mut self.comparisons {
-            if tick - comparison.asked_tick < interval_ticks || comparison.tries == TRIES_MAX {
+            if tick - comparison.asked_tick < interval_ticks || comparison.requests == REQUESTS_MAX
+            {
                 continue;
             }
             comparison.asked_tick = tick;
-            comparison.tries += 1;
+            comparison.requests += 1;
             let index = comparison.at.index;
             for &voter in &comparison.voters {
                 let reports = self.reports.get(&voter);
@@ -270,7 +284,7 @@ impl Digests {
             if index > last.index {
                 continue;
             }
-            if let Some(digest) = self.after(index) {
+            if let Some(digest) = self.digest_at(index) {
                 answers.push((peer, index, digest));
             }
         }
@@ -278,7 +292,7 @@ impl Digests {
         answers
     }
 
-    /// Returns the oldest marks after `zxid`.
+    /// Returns the oldest marks after `zxid`, as many as fit in one message.
     pub(crate) fn marks_after(&self, zxid: Zxid) -> Vec<(Zxid, u64)> {
         let from = self.marks.partition_point(|mark| mark.0 <= zxid);
         self.marks.range(from..).take(MARKS_MAX).copied().collect()
@@ -295,14 +309,14 @@ impl Digests {
         self.marks.front().is_none_or(|first| zxid < first.0)
     }
 
-    fn at(&self, index: u64) -> Option<EntryDigest> {
+    fn entry_at(&self, index: u64) -> Option<EntryDigest> {
         let first = self.entries.front()?.index;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;
         self.entries.get(at).copied()
     }
 
     /// Returns the digests that `voters` have reported for `index`.
-    fn votes(&self, index: u64, voters: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
+    fn reports_at(&self, index: u64, voters: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
         voters.iter().filter_map(|&voter| Some((voter, self.report(voter, index)?))).collect_map()
     }
 
@@ -314,37 +328,44 @@ impl Digests {
 }
 
 /// Returns the digest reported by more than half of the voters, if any.
-pub(crate) fn majority(votes: &BTreeMap<NodeId, u64>, voters: usize) -> Option<u64> {
+pub(crate) fn majority(digests_by_voter: &BTreeMap<NodeId, u64>, voters: usize) -> Option<u64> {
     let needed = if Mutant::AnyDigestBelieved.active() { 1 } else { voters / 2 + 1 };
-    votes.values().copied().find(|&digest| count(votes, digest) >= needed)
+    digests_by_voter.values().copied().find(|&digest| count(digests_by_voter, digest) >= needed)
 }
 
 /// Returns whether a comparison without a majority should be reported. That requires differing
 /// digests, and that the missing reports have timed out or could not complete a majority.
-fn is_unresolved(votes: &BTreeMap<NodeId, u64>, voters: usize, has_timed_out: bool) -> bool {
-    let distinct = votes.values().copied().collect_set();
-    let missing = voters - votes.len();
-    let largest_group = distinct.iter().map(|digest| count(votes, *digest)).max().unwrap_or(0);
+fn is_unresolved(
+    digests_by_voter: &BTreeMap<NodeId, u64>,
+    voters: usize,
+    has_timed_out: bool,
+) -> bool {
+    let distinct = digests_by_voter.values().copied().collect_set();
+    let missing = voters - digests_by_voter.len();
+    let largest_group =
+        distinct.iter().map(|digest| count(digests_by_voter, *digest)).max().unwrap_or(0);
     let is_hopeless = largest_group + missing <= voters / 2;
     distinct.len() > 1 && (is_hopeless || has_timed_out)
 }
 
-fn count(votes: &BTreeMap<NodeId, u64>, digest: u64) -> usize {
-    votes.values().filter(|vote| **vote == digest).count()
+fn count(digests_by_voter: &BTreeMap<NodeId, u64>, digest: u64) -> usize {
+    digests_by_voter.values().filter(|reported| **reported == digest).count()
 }
 
-/// The number of entry digests retained. Exceeds the number of entries between two comparisons.
+/// The number of entry digests retained. It is twice the largest `Limits::compare_entries_max`, the
+/// number of entries between two comparisons.
 const ENTRIES_KEPT: usize = 8_192;
-/// The number of marks retained.
+/// The number of marks retained, which take 1 MiB.
 const MARKS_KEPT: usize = 65_536;
 /// The number of transactions that triggers a comparison. The retained marks span several of them.
 const TRANSACTIONS_MAX: usize = 16_384;
-/// The maximum number of pending comparisons.
+/// The maximum number of pending comparisons. The oldest is dropped, because a later one also
+/// detects a lasting difference.
 const COMPARISONS_MAX: usize = 8;
-/// The number of reports retained per voter.
+/// The number of reports retained per voter, one for each comparison that can be pending.
 const REPORTS_MAX: usize = 8;
-/// The maximum number of requests for a missing report.
-const TRIES_MAX: u32 = 8;
+/// The maximum number of requests for a missing report, whose voter may be down for good.
+const REQUESTS_MAX: u32 = 8;
 
 #[cfg(test)]
 mod tests {
@@ -401,7 +422,7 @@ mod tests {
     #[test]
     fn only_the_newest_digests_marks_comparisons_and_reports_are_kept() {
         let mut digests = applied(ENTRIES_KEPT as u64 + 1);
-        assert_eq!([1, 2].map(|index| digests.after(index)), [None, Some(DIGEST)]);
+        assert_eq!([1, 2].map(|index| digests.digest_at(index)), [None, Some(DIGEST)]);
         for zxid in 1..=MARKS_KEPT as u64 + 1 {
             digests.push_mark(Zxid::new(zxid), DIGEST);
         }

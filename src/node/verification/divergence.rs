@@ -1,14 +1,15 @@
 //! Detection and replacement of a diverged state (docs/design/divergence.md, "Quarantine").
 //!
-//! A member whose state differs from that of a majority of the voters is quarantined. Its consensus
-//! is paused as if the process had stopped: it does not vote, acknowledge entries, answer requests
-//! or serve snapshots.
+//! A *digest* is a hash of the state after a log entry, and a *mark* is one after a transaction.
+//! Members compare their digests when the log requests it. A member whose state differs from that
+//! of a majority of the voters is *quarantined*. Its consensus is paused as if the process had
+//! stopped: it does not vote, acknowledge entries, answer requests or serve snapshots.
 //!
 //! Its log is intact, and Raft ignores a snapshot that the log already covers, so only the state is
 //! replaced. The member copies the state of a peer, possibly at an index beyond its own log, and
 //! adopts it once a majority of the voters has confirmed its digest. Entries up to that index then
-//! change only the membership. Until a snapshot of the new state is durable, the member's own
-//! record marks the snapshot on disk as unusable.
+//! change only the membership. Until a snapshot of the new state is durable, the member's local
+//! record says that the snapshot on disk is unusable.
 
 use std::{collections::BTreeSet, mem};
 
@@ -26,7 +27,7 @@ use crate::{
         },
         verification::{
             digests::{EntryDigest, Minority},
-            integrity::{Phase, Quarantine, Replaced, Retry, Staged, Verdict},
+            integrity::{Phase, Quarantine, ReceivedState, Replaced, Retry, Verdict},
         },
     },
     wire::{Body, Chunk, DigestReport},
@@ -48,6 +49,8 @@ impl Node {
         let entries_max = self.config.limits.compare_entries_max;
         let digests = &self.integrity.digests;
         let is_due = digests.is_due(entries_max, self.clock.tick, timeout_ticks);
+        // A single member has no peer to compare with. A new leader first applies the entries of
+        // earlier terms, which may already request a comparison.
         if !is_due || self.membership.members.len() < 2 || !self.consensus.committed_in_term() {
             return;
         }
@@ -149,11 +152,12 @@ impl Node {
     pub(in crate::node) fn handle_verification_message(&mut self, from: NodeId, body: Body) {
         let digests = &mut self.integrity.digests;
         match body {
+            // Digests of different versions of the hash function cannot be compared.
             Body::DigestReport(report) if report.version == Digest::VERSION => {
                 digests.record_report(from, report.index, report.digest);
                 self.compare_digests();
             }
-            Body::DigestAsk { index } => match digests.after(index) {
+            Body::DigestAsk { index } => match digests.digest_at(index) {
                 Some(digest) => self.report_digest(from, index, digest),
                 None if index > self.log.applied => digests.defer_request(from, index),
                 // The digest is no longer retained, or a snapshot has skipped that index.
@@ -174,12 +178,14 @@ impl Node {
         from: NodeId,
         body: Body,
     ) -> Result<(), StepError> {
+        // This is the last entry that the local state includes, in whole or in part.
         let begun_index = self.begun_index();
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return Ok(());
         };
         let is_current_peer = quarantine.peer == Some(from);
         match (&quarantine.phase, body) {
+            // A response for another position is a late one.
             (Phase::Search(searched), Body::Marks { after, items })
                 if is_current_peer && *searched == after =>
             {
@@ -229,8 +235,9 @@ impl Node {
     /// those members may all have left, and others may have joined.
     fn known_members(&self) -> BTreeSet<NodeId> {
         let mut all = self.admission.pinned_members().chain(self.others()).collect_set();
-        if let Some(Quarantine { phase: Phase::Verify(staged), .. }) = &self.integrity.quarantine {
-            all.extend(&staged.voters);
+        if let Some(Quarantine { phase: Phase::Verify(received), .. }) = &self.integrity.quarantine
+        {
+            all.extend(&received.voters);
         }
         all.remove(&self.config.id);
         all
@@ -245,8 +252,10 @@ impl Node {
             "index" => minority.index, "own" => minority.own_digest,
             "majority" => minority.majority_digest
         );
-        // The mark is stored, so that a restart does not trust a snapshot of the diverged state.
+        // The index is stored, so that a restart does not trust a snapshot of the diverged state.
         self.admission.set_diverged_at(minority.index);
+        // Nothing that depends on the diverged state may leave this member: no proposal, no
+        // response to a follower's read, and no queued message.
         self.leadership = None;
         self.reads.rounds.drop_remote();
         self.drain.messages.clear();
@@ -285,6 +294,7 @@ impl Node {
     fn try_next_peer(&mut self) {
         let all = self.known_members();
         if let Some(quarantine) = &mut self.integrity.quarantine {
+            // `None` orders before every id.
             let next = all.iter().copied().find(|&id| quarantine.peer < Some(id));
             quarantine.peer = next.or(all.first().copied());
             let old = mem::replace(&mut quarantine.phase, Phase::RequestState);
@@ -300,6 +310,7 @@ impl Node {
         let Some(term) = self.consensus.term_at(index) else {
             return;
         };
+        // A state that this member has itself copied may be ahead of its log.
         if index < from_index || self.consensus.applied_index() < index || self.is_within_entry() {
             return;
         }
@@ -321,12 +332,12 @@ impl Node {
         };
         // The copy is written later, as a snapshot of this member.
         match incoming.receive(chunk, self.clock.tick, &mut Vec::new()) {
-            Received::Stale => {}
+            Received::NoProgress => {}
             Received::More => self.send_repair_request(),
             Received::Finished => {
                 let index = incoming.id.index;
-                if let Some(staged) = incoming.staged.take() {
-                    let (namespace, membership) = *staged;
+                if let Some(decoded) = incoming.decoded.take() {
+                    let (namespace, membership) = *decoded;
                     quarantine.stage(index, namespace, &membership);
                     // The received membership may include voters that have not been queried yet.
                     self.send_repair_request();
@@ -356,12 +367,14 @@ impl Node {
 
     /// Ends the quarantine, and switches to the verified state.
     fn replace_state(&mut self) {
-        let Some(Quarantine { mismatch, phase: Phase::Verify(staged), .. }) =
+        let Some(Quarantine { mismatch, phase: Phase::Verify(received), .. }) =
             self.integrity.quarantine.take()
         else {
             return;
         };
-        let Staged { index, namespace, .. } = *staged;
+        let ReceivedState { index, namespace, .. } = *received;
+        // The cluster has other intervals than this member's configuration, so this member would
+        // measure time differently.
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
             self.end(Ended::OtherParameters(other));
             return;
@@ -377,7 +390,8 @@ impl Node {
         // Take a snapshot as soon as the log has reached this index.
         self.log.demand_snapshot();
         self.resume_after_switch(common_zxid);
-        // If this member is still the Raft leader, it reinitializes its leader state.
+        // The next drain then sees a change of the leader. If this member is still the Raft leader,
+        // that restores the leader's state, which the quarantine has dropped.
         self.following.leader = None;
         self.following.term = 0;
     }

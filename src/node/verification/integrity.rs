@@ -1,6 +1,10 @@
 //! The result of comparing this member's state with those of its peers, and the progress of
 //! replacing it if it has diverged (docs/design/divergence.md, "Quarantine").
 //!
+//! A member is *quarantined* while its state differs from that of a majority of the voters. A
+//! *digest* is a hash of the state after a log entry. A *mark* is one after a single transaction,
+//! and only serves to tell the operator which transaction was the first bad one.
+//!
 //! A replacement goes through the variants of [`Phase`] in order. If a peer stops responding, or
 //! its state is rejected, the replacement returns to [`Phase::RequestState`] with the next peer.
 
@@ -51,6 +55,7 @@ impl Integrity {
         self.replaced.is_some_and(|replaced| index <= replaced.index)
     }
 
+    /// Returns the finding for the status. A present problem takes precedence over a past one.
     pub(in crate::node) fn divergence(&self) -> Option<Divergence> {
         if let Some(quarantine) = &self.quarantine {
             return Some(Divergence::Quarantined(quarantine.mismatch));
@@ -68,7 +73,7 @@ impl Integrity {
 pub(in crate::node) struct Quarantine {
     pub(in crate::node) mismatch: Mismatch,
     /// The last transaction covered by the comparison.
-    zxid: Zxid,
+    compared_zxid: Zxid,
     pub(in crate::node) phase: Phase,
     /// The peer that is currently being queried.
     pub(in crate::node) peer: Option<NodeId>,
@@ -91,7 +96,7 @@ pub(in crate::node) enum Phase {
     /// Receiving the peer's state.
     Fetch(Box<Incoming>),
     /// Waiting for a majority of the voters in the received state to confirm its digest.
-    Verify(Box<Staged>),
+    Verify(Box<ReceivedState>),
 }
 
 /// The reaction to a request that has timed out.
@@ -114,7 +119,7 @@ pub(in crate::node) enum Verdict {
 
 /// A state received from a peer, not yet verified.
 #[derive(Debug)]
-pub(in crate::node) struct Staged {
+pub(in crate::node) struct ReceivedState {
     pub(in crate::node) index: u64,
     pub(in crate::node) digest: u64,
     pub(in crate::node) namespace: Namespace,
@@ -124,6 +129,7 @@ pub(in crate::node) struct Staged {
 impl Quarantine {
     /// Resumes a quarantine that began during an earlier boot.
     pub(in crate::node) fn reopened(index: u64) -> Self {
+        // The marks were in memory, so the search for the first bad transaction is skipped.
         let mismatch = Mismatch { index, last_good: None, first_bad: None };
         Self::new(mismatch, Zxid::ZERO, Phase::RequestState, None)
     }
@@ -137,9 +143,9 @@ impl Quarantine {
         Self::new(mismatch, zxid, phase, peer)
     }
 
-    fn new(mismatch: Mismatch, zxid: Zxid, phase: Phase, peer: Option<NodeId>) -> Self {
+    fn new(mismatch: Mismatch, compared_zxid: Zxid, phase: Phase, peer: Option<NodeId>) -> Self {
         let votes = BTreeMap::new();
-        Self { mismatch, zxid, phase, peer, asked_tick: 0, timeouts: 0, votes }
+        Self { mismatch, compared_zxid, phase, peer, asked_tick: 0, timeouts: 0, votes }
     }
 
     /// Returns the index of the state that is being copied.
@@ -147,14 +153,15 @@ impl Quarantine {
         match &self.phase {
             Phase::Search(_) | Phase::RequestState => None,
             Phase::Fetch(incoming) => Some(incoming.id.index),
-            Phase::Verify(staged) => Some(staged.index),
+            Phase::Verify(received) => Some(received.index),
         }
     }
 
-    /// Returns the next request. `is_repeat` is set if the previous one timed out.
+    /// Returns the request of the current phase. `is_repeat` is set if the previous one timed out.
+    /// `index_min` is the lowest index of a state that this member can accept.
     pub(in crate::node) fn next_request(
         &mut self,
-        applied: u64,
+        index_min: u64,
         tick: u64,
         is_repeat: bool,
     ) -> Body {
@@ -164,13 +171,14 @@ impl Quarantine {
         }
         match &mut self.phase {
             Phase::Search(after) => Body::MarksAsk { after: *after },
-            Phase::RequestState => Body::StateAsk { index: applied },
+            Phase::RequestState => Body::StateAsk { index: index_min },
             Phase::Fetch(incoming) => incoming.pull_from(incoming.from, tick),
-            Phase::Verify(staged) => Body::DigestAsk { index: staged.index },
+            Phase::Verify(received) => Body::DigestAsk { index: received.index },
         }
     }
 
-    /// Returns how to retry the current request, or `None` if it has not timed out yet.
+    /// Returns how to retry the current request, or `None` if its response is not overdue, which it
+    /// is after `answer_ticks`.
     pub(in crate::node) fn poll_timeout(&mut self, tick: u64, answer_ticks: u64) -> Option<Retry> {
         let is_due = match &self.phase {
             Phase::Fetch(incoming) => incoming.is_overdue(tick, answer_ticks),
@@ -181,9 +189,12 @@ impl Quarantine {
         }
         self.timeouts += 1;
         let tries_max = match self.phase {
-            // The peer may not have applied this far yet.
+            // A message may have been lost, and another peer would have to start over.
             Phase::Search(_) | Phase::Fetch(_) => 3,
+            // Nothing is lost by moving on, and this peer may not have applied far enough.
             Phase::RequestState => 1,
+            // The request goes to all peers, and a majority may need time to apply that far. Giving
+            // up discards the received state.
             Phase::Verify(_) => 20,
         };
         Some(if self.timeouts < tries_max { Retry::SameRequest } else { Retry::NextPeer })
@@ -192,7 +203,9 @@ impl Quarantine {
     /// Searches a peer's marks for the first difference, and selects the next phase.
     pub(in crate::node) fn search(&mut self, own: &Digests, peer_marks: &[(Zxid, u64)]) {
         self.phase = Phase::RequestState;
-        for &(zxid, peer_mark) in peer_marks.iter().take_while(|(zxid, _)| *zxid <= self.zxid) {
+        for &(zxid, peer_mark) in
+            peer_marks.iter().take_while(|(zxid, _)| *zxid <= self.compared_zxid)
+        {
             match own.mark(zxid) {
                 Some(own_mark) if own_mark == peer_mark => self.mismatch.last_good = Some(zxid),
                 // This member no longer has a mark that old, which shows no difference.
@@ -206,16 +219,16 @@ impl Quarantine {
 
         match peer_marks.last() {
             // The response was full, so the peer may have further marks.
-            Some(&(last, _)) if peer_marks.len() == MARKS_MAX && last < self.zxid => {
+            Some(&(last, _)) if peer_marks.len() == MARKS_MAX && last < self.compared_zxid => {
                 self.phase = Phase::Search(last);
             }
             // The state diverged after the last transaction, or the marks do not go back far
             // enough.
-            _ => self.mismatch.first_bad = Some(self.zxid),
+            _ => self.mismatch.first_bad = Some(self.compared_zxid),
         }
     }
 
-    /// Stages the complete state of the peer for verification.
+    /// Keeps the complete state of the peer until a majority has reported its digest.
     pub(in crate::node) fn stage(
         &mut self,
         index: u64,
@@ -224,18 +237,19 @@ impl Quarantine {
     ) {
         let digest = namespace.digest().value;
         let voters = membership.voters();
-        self.phase = Phase::Verify(Box::new(Staged { index, digest, namespace, voters }));
+        self.phase = Phase::Verify(Box::new(ReceivedState { index, digest, namespace, voters }));
     }
 
     /// Returns whether a majority of the voters has the received state, or `None` if no digest has
     /// a majority yet.
     pub(in crate::node) fn verdict(&self) -> Option<Verdict> {
-        let Phase::Verify(staged) = &self.phase else {
+        let Phase::Verify(received) = &self.phase else {
             return None;
         };
-        let votes = self.votes.iter().filter(|(id, _)| staged.voters.contains(id));
+        // Learners report digests too, but do not count.
+        let votes = self.votes.iter().filter(|(id, _)| received.voters.contains(id));
         let votes = votes.map(|(id, digest)| (*id, *digest)).collect_map();
-        let digest = majority(&votes, staged.voters.len())?;
-        Some(if digest == staged.digest { Verdict::Confirmed } else { Verdict::Rejected })
+        let digest = majority(&votes, received.voters.len())?;
+        Some(if digest == received.digest { Verdict::Confirmed } else { Verdict::Rejected })
     }
 }
