@@ -9,7 +9,7 @@ use quorate::{
     ClusterId, Config, Consistency, NodeId,
     client::{Client, Session},
     driver::{Driver, Host, Inbox},
-    recipes::State,
+    node::recipes::State,
     tcp::TcpTransport,
     tree::CreateMode,
 };

@@ -13,8 +13,10 @@ use std::{
 use quorate::{
     ClusterId, Config, NodeId, Now, Zxid,
     error::{Detach, SubmitError},
-    node::{Message, Node, Output, Request, Seq, WatchId},
-    recipes::{Action, Election, Failure, Input, Layout, State},
+    node::{
+        Message, Node, Output, Request, Seq, WatchId,
+        recipes::{Action, Election, Failure, Input, Layout, State},
+    },
     tree::{Filter, Identities, List, Secret, Txn, Watch},
     wal::{MemoryFs, Wal},
 };

@@ -12,7 +12,7 @@ use std::{cell::RefCell, collections::BTreeMap, process::ExitCode, rc::Rc, time:
 use quorate::{
     Consistency, Path,
     client::{Acquire, Completion, LockGuard, Session, Written},
-    recipes::State,
+    node::recipes::State,
     sim::{Application, Cluster, FaultKind, Faults, Instance, Plan, Violation, search},
     tree::{CreateMode, Op, Txn},
 };

@@ -196,7 +196,7 @@ impl LeaseId {
     /// Creates an id, or returns `None` if `id` is 0 or at least 2^56.
     ///
     /// ```
-    /// use quorate::{LeaseId, SessionId};
+    /// use quorate::tree::{LeaseId, SessionId};
     /// let session = SessionId::new(7).expect("not 0");
     /// assert_eq!(LeaseId::new(7), Some(session.lease()));
     /// ```

@@ -175,7 +175,7 @@ pub mod upgrading {}
 #[doc = link_script!()]
 pub mod split_brain {}
 
-// The program of this page is tested in examples/service.
+// The program of this page is tested in tests/programs/service.
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/observing.md")]
 #[doc = link_script!()]

@@ -84,7 +84,7 @@ macro_rules! calls {
         ) -> Completion<$crate::client::Deletion> {
             let handle = self.clone();
             let deletion = $crate::client::Deletion::of_range(range, move |txn| handle.txn(txn));
-            self.client().await_write(deletion)
+            self.client().run_cancellable_write(deletion)
         }
 
         /// Like [`delete_in_steps`](Self::delete_in_steps), but a

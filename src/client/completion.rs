@@ -230,7 +230,7 @@ pub(crate) struct Promise<T> {
 
 impl<T> Promise<T> {
     /// Marks the request as submitted: its outcome is unknown until the response arrives.
-    pub(crate) fn submitted(&mut self) {
+    pub(crate) fn mark_submitted(&mut self) {
         self.submitted = true;
     }
 
@@ -436,7 +436,7 @@ mod tests {
         let error = completion.wait().expect_err("nobody answered");
         assert!(!error.outcome_unknown(), "{error}");
         let (completion, mut promise) = Completion::<u64>::pair();
-        promise.submitted();
+        promise.mark_submitted();
         drop(promise);
         let error = completion.wait().expect_err("nobody answered");
         assert!(error.outcome_unknown(), "{error}");

@@ -1,8 +1,8 @@
 //! Calls that read or control the local member directly, without going through the log.
 //!
 //! A member can replace its node, and the new node may start with an older tree. Each call that
-//! exposes the tree therefore first calls `Node::check_floor`, which fails until the new node has
-//! reached the state that the handles may already have seen.
+//! exposes the tree therefore first calls `Node::check_read_floor`, which fails until the new node
+//! has reached the state that the handles may already have seen.
 
 use std::fmt;
 
@@ -40,7 +40,7 @@ impl LocalCall {
     /// Creates the call that returns the tree as `caller` may see it.
     pub(super) fn view(caller: Caller, promise: Promise<View>) -> Self {
         Self::on_node(NO_VIEW, promise, move |node| {
-            node.check_floor()?;
+            node.check_read_floor()?;
             Ok(node.view_of(&caller)?)
         })
     }
@@ -48,7 +48,7 @@ impl LocalCall {
     /// Creates the call that returns the tree and its history as `caller` may see them.
     pub(super) fn past(caller: Caller, promise: Promise<Past>) -> Self {
         Self::on_node(NO_HISTORY, promise, move |node| {
-            node.check_floor()?;
+            node.check_read_floor()?;
             Ok(node.past_of(&caller)?)
         })
     }
@@ -68,7 +68,7 @@ impl LocalCall {
         match self {
             Self::Status(promise) => promise.fill(Ok(node.status())),
             Self::Image(promise) => {
-                promise.fill(node.check_floor().map(|()| node.image()).map_err(Error::from));
+                promise.fill(node.check_read_floor().map(|()| node.image()).map_err(Error::from));
             }
             Self::TransferLeader(to, promise) => {
                 promise.fill(node.transfer_leader(to).map_err(Error::from));

@@ -100,7 +100,7 @@ pub use crate::task::Clock;
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
-/// use quorate::{Consistency, CreateMode};
+/// use quorate::{Consistency, tree::CreateMode};
 /// let path = "/config".parse()?;
 /// client.create(&path, "v1", CreateMode::Persistent).wait()?;
 /// let (data, stat) = client.get(&path, Consistency::Linearizable).wait()?;
@@ -186,7 +186,7 @@ impl Client {
     ///
     /// ```no_run
     /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use quorate::{Acl, CreateMode, DigestId, Identities, Identity};
+    /// use quorate::tree::{Acl, CreateMode, DigestId, Identities, Identity};
     /// let ann = Identity::Digest(DigestId::new("ann", "password hash")?);
     /// let ann = client.with_identities(Identities::new([ann])?);
     /// let path = "/ann".parse()?;
@@ -356,7 +356,7 @@ impl Client {
     /// is no leader.
     pub fn promote_when_ready(&self, id: NodeId, timeout: Duration) -> Completion<()> {
         let client = self.clone();
-        self.await_write(async move {
+        self.run_cancellable_write(async move {
             let deadline = client.now().saturating_add(timeout);
             loop {
                 match client.promote(id).await {

@@ -42,7 +42,7 @@ impl Client {
 
     /// Like [`run_cancellable`](Self::run_cancellable), for work that writes. If the host stops
     /// first, the error says that the outcome is unknown.
-    pub(crate) fn await_write<T: Send + 'static>(
+    pub(crate) fn run_cancellable_write<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Completion<T> {
@@ -60,7 +60,7 @@ impl Client {
         // A host that stops drops its tasks, whose writes may still be applied. One that has
         // already stopped never starts the work.
         if effect == Effect::Writes && !self.is_stopped() {
-            promise.submitted();
+            promise.mark_submitted();
         }
         (completion, self.spawn_cancellable(work.map(|result| promise.fill(result))))
     }

@@ -186,7 +186,7 @@ impl Published {
     }
 
     /// Returns whether the view was read since the last call.
-    pub(crate) fn take_wanted(&self) -> bool {
+    pub(crate) fn take_was_requested(&self) -> bool {
         self.was_requested.swap(false, Ordering::Relaxed)
     }
 

@@ -15,10 +15,10 @@ use tracing::{Value, field};
 /// ```
 /// # use quorate::{ClusterId, Config, NodeId};
 /// let id = NodeId::new(1).expect("not 0");
-/// let logger = quorate::tracing_logger().new(slog::o!("zone" => "eu-1"));
+/// let logger = quorate::options::tracing_logger().new(slog::o!("zone" => "eu-1"));
 /// let config = Config::founding(ClusterId::named("orders"), id, [id]).logger(logger).build()?;
 /// # drop(config);
-/// # Ok::<(), quorate::ConfigError>(())
+/// # Ok::<(), quorate::options::ConfigError>(())
 /// ```
 pub fn tracing_logger() -> Logger {
     Logger::root(Events, slog::o!())

@@ -32,7 +32,7 @@ pub(crate) use self::{
     anchored::{ANCHORED_TTL_MAX, AnchoredStart},
     limits::Parameters,
     position::StoredPosition,
-    recovery::{RecoverySetting, RecoveryWait},
+    recovery::{ClusterWait, RecoveryWait},
     retention::{NEW_HISTORY_BYTES, Retention},
 };
 pub use self::{limits::Limits, parameters::OtherParameters};
@@ -47,7 +47,7 @@ pub use self::{limits::Limits, parameters::OtherParameters};
 ///     .tick_interval(Duration::from_millis(20))
 ///     .build()?;
 /// assert_eq!(config.election_timeout(), Duration::from_millis(200));
-/// # Ok::<(), quorate::ConfigError>(())
+/// # Ok::<(), quorate::options::ConfigError>(())
 /// ```
 #[derive(Clone)]
 pub struct Config {

@@ -24,7 +24,7 @@ pub(crate) struct RecoveryWait {
 
 /// The cluster wait, which is part of the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct RecoverySetting {
+pub(crate) struct ClusterWait {
     pub(crate) wait: RecoveryWait,
     /// The transaction that has set the wait. If the wait is changed and changed back, this keeps a
     /// permit from before the changes from counting again.

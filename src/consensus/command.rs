@@ -202,7 +202,7 @@ impl Consensus {
     /// Proposes a membership change. `context` is returned when the change is applied.
     ///
     /// An accepted change may still be replaced by an empty entry, or be invalid when it is
-    /// applied. Only `applied_change` gives the outcome.
+    /// applied. Only `apply_membership_entry` gives the outcome.
     ///
     /// # Errors
     ///
@@ -358,7 +358,10 @@ impl Consensus {
     /// # Errors
     ///
     /// Fails if the entry is out of order or cannot be decoded. The latter stops consensus.
-    pub(crate) fn applied_change(&mut self, entry: &LogEntry) -> Result<AppliedChange, ApplyError> {
+    pub(crate) fn apply_membership_entry(
+        &mut self,
+        entry: &LogEntry,
+    ) -> Result<AppliedChange, ApplyError> {
         if self.ended.is_some() {
             return Err(ApplyError::Ended);
         }

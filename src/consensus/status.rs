@@ -251,7 +251,7 @@ impl Consensus {
     }
 
     /// Returns the number of rejected messages, by reason.
-    pub(crate) fn counters(&self) -> &SmallMap<Rejected, u64> {
+    pub(crate) fn rejected_counts(&self) -> &SmallMap<Rejected, u64> {
         &self.rejected
     }
 }

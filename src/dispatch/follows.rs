@@ -33,7 +33,7 @@ use crate::{
     },
     collections::CollectOrdered,
     cost::{self, Unit},
-    dispatch::routes::{Routes, Waiter, Watching},
+    dispatch::routes::{Routes, Waiter, WatchOwner},
     id::Zxid,
     mutant::Mutant,
     namespace::View,
@@ -499,7 +499,7 @@ impl Follows {
         match endpoint.arm(group.any_cell().watch(), with_content) {
             Ok((watch, view)) => {
                 group.watch = Some(watch);
-                routes.watch(watch, Watching::Follower(id));
+                routes.watch(watch, WatchOwner::Follower(id));
                 // A remote client receives the znodes later.
                 if let Some(view) = view {
                     group.load_view(view);

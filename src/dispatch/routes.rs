@@ -49,7 +49,7 @@ pub(crate) struct Routes {
     pub(crate) sessions: Sessions,
     /// The requests in flight.
     requests: HashMap<Ticket, PendingRequest, FixedState>,
-    watches: HashMap<WatchId, Watching, FixedState>,
+    watches: HashMap<WatchId, WatchOwner, FixedState>,
     /// The outputs that the host's server has yet to take.
     routed: VecDeque<(ConnectionId, Routed)>,
     /// The counts of responses and events for the handles in this process.
@@ -102,7 +102,7 @@ pub(crate) enum Waiter {
 
 /// The owner of a watch.
 #[derive(Debug)]
-pub(crate) enum Watching {
+pub(crate) enum WatchOwner {
     /// A `Watcher`, with the credit for delivered events that it has yet to return. Only a debug
     /// assertion reads that count.
     Handle(Arc<Stream<Delivery>>, Cell<u64>),
@@ -277,17 +277,17 @@ impl Routes {
     }
 
     /// Registers the owner of a watch.
-    pub(crate) fn watch(&mut self, watch: WatchId, watching: Watching) {
-        let before = self.watches.insert(watch, watching);
+    pub(crate) fn watch(&mut self, watch: WatchId, owner: WatchOwner) {
+        let before = self.watches.insert(watch, owner);
         debug_assert!(before.is_none(), "{watch:?} has two owners");
     }
 
-    pub(super) fn watch_owner(&self, watch: WatchId) -> Option<&Watching> {
+    pub(super) fn watch_owner(&self, watch: WatchId) -> Option<&WatchOwner> {
         self.watches.get(&watch)
     }
 
     /// Removes a watch from the table without cancelling it, and returns its owner.
-    pub(super) fn take_watch_owner(&mut self, watch: WatchId) -> Option<Watching> {
+    pub(super) fn take_watch_owner(&mut self, watch: WatchId) -> Option<WatchOwner> {
         self.watches.remove(&watch)
     }
 
@@ -308,15 +308,15 @@ impl Routes {
 
         let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
         collections::sort_by_key(&mut watches, |(watch, _)| *watch);
-        for (_, watching) in watches {
-            match watching {
-                Watching::Handle(stream, _) => {
+        for (_, owner) in watches {
+            match owner {
+                WatchOwner::Handle(stream, _) => {
                     let was_submitted = false;
                     stream.end(gone.error(was_submitted));
                 }
-                Watching::Arming(promise, _) => promise.fail(Failure::Gone(gone)),
+                WatchOwner::Arming(promise, _) => promise.fail(Failure::Gone(gone)),
                 // These owners are ended by their own modules, or by the server.
-                Watching::Follower(_) | Watching::Runner(_) | Watching::Connection(..) => {}
+                WatchOwner::Follower(_) | WatchOwner::Runner(_) | WatchOwner::Connection(..) => {}
             }
         }
         self.sessions.end(gone);

@@ -9,7 +9,7 @@ use crate::time::Now;
 /// A [`Host`] or a [`ClientHost`], so that servers and workers can share one loop.
 ///
 /// ```
-/// use quorate::{Bytes, NodeId, driver::AnyHost, node::Ended};
+/// use quorate::{Bytes, NodeId, driver::AnyHost, status::Ended};
 ///
 /// /// Other tasks deliver the incoming messages to the host's inbox.
 /// async fn run(mut host: impl AnyHost, send: impl Fn(NodeId, Bytes)) -> Ended {

@@ -43,7 +43,7 @@ use crate::{
 /// let host = ClientHost::new(ClusterId::named("orders"), members, 1_200)?;
 /// let service = Service::new(host.client());
 /// // Spawn the loop of `AnyHost`, and deliver the members' messages to `host.inbox()`.
-/// # drop(service); Ok::<(), quorate::ConfigError>(())
+/// # drop(service); Ok::<(), quorate::options::ConfigError>(())
 /// ```
 #[doc(alias("worker", "RemoteHost"))]
 pub struct ClientHost {

@@ -101,7 +101,7 @@ fn drive(mut consensus: Consensus, input: &mut Input) {
         while let Some(batch) = consensus.drain() {
             for entry in &batch.committed {
                 if entry.kind == EntryKind::Membership {
-                    let _ = consensus.applied_change(entry);
+                    let _ = consensus.apply_membership_entry(entry);
                 }
                 consensus.applied(entry.index);
             }

@@ -44,8 +44,8 @@ pub(super) struct Store {
 impl Store {
     /// Returns whether the store was created by a founder to bootstrap a cluster, and not to join
     /// one. Returns `None` if no node has used it.
-    pub(super) fn is_founders(&self) -> Option<bool> {
-        self.restored.is_founders()
+    pub(super) fn is_of_founder(&self) -> Option<bool> {
+        self.restored.is_of_founder()
     }
 }
 

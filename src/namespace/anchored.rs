@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     config::{
-        ANCHORED_TTL_MAX, AnchoredStart, Parameters, RecoverySetting, RecoveryWait, StoredPosition,
+        ANCHORED_TTL_MAX, AnchoredStart, ClusterWait, Parameters, RecoveryWait, StoredPosition,
     },
     id::Lineage,
     mutant::Mutant,
@@ -116,7 +116,7 @@ impl Namespace {
     }
 
     /// Returns the setting for automatic recovery.
-    pub(crate) fn recovery(&self) -> Option<RecoverySetting> {
+    pub(crate) fn recovery(&self) -> Option<ClusterWait> {
         self.state.ancestry.recovery
     }
 
@@ -202,7 +202,7 @@ impl Frozen {
     }
 
     fn store_recovery(&mut self, wait: Option<RecoveryWait>) {
-        self.ancestry.recovery = wait.map(|wait| RecoverySetting { wait, zxid: self.zxid });
+        self.ancestry.recovery = wait.map(|wait| ClusterWait { wait, zxid: self.zxid });
         if let Some(wait) = wait {
             // Otherwise a snapshot with a TTL below the configured minimum would be refused.
             self.widest.ttl_us_min = self.widest.ttl_us_min.min(as_micros(wait.ttl_max()));

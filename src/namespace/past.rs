@@ -22,7 +22,7 @@ use crate::{
 /// memory, so drop it after use.
 ///
 /// ```no_run
-/// # use quorate::{Past, Zxid};
+/// # use quorate::{Zxid, tree::Past};
 /// # fn example(past: Past, seen: Zxid) -> Result<(), Box<dyn std::error::Error>> {
 /// let then = past.at(seen)?;
 /// println!("{:?}", then.read(&"/config".parse()?));

@@ -6,7 +6,7 @@ use super::{
     Namespace, history::History, overflow::Overflow, sessions::Sessions, snapshot::COUNTER_MAX,
 };
 use crate::{
-    config::RecoverySetting,
+    config::ClusterWait,
     id::{LeaseId, Lineage, StoreId, Zxid},
     mutant::Mutant,
     release::Release,
@@ -29,7 +29,7 @@ pub(crate) struct Ancestry {
     pub(crate) inherited: Option<u32>,
     /// The setting under which a successor may replace the cluster without an operator. Like
     /// `inherited`, it needs an anchor and the rules of 0.7.
-    pub(crate) recovery: Option<RecoverySetting>,
+    pub(crate) recovery: Option<ClusterWait>,
 }
 
 /// The reason why a cluster begins with the state of another one.

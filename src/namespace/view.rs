@@ -200,9 +200,12 @@ impl View {
     /// Returns one page of a znode's children.
     ///
     /// ```no_run
-    /// # use quorate::{OpError, Path, View};
+    /// # use quorate::{
+    /// #     Path,
+    /// #     tree::{OpError, View},
+    /// # };
     /// # fn all(view: &View, path: Path) -> Result<Vec<String>, OpError> {
-    /// let (mut list, mut names) = (quorate::List::of(path).prefix("job-"), Vec::new());
+    /// let (mut list, mut names) = (quorate::tree::List::of(path).prefix("job-"), Vec::new());
     /// loop {
     ///     let page = view.list(&list)?;
     ///     names.extend(page.children.into_iter().map(|child| child.name));

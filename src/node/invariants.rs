@@ -88,7 +88,9 @@ impl Node {
         self.freshness.check_invariants()?;
         // These are the snapshots for lagging members, and the copies of the state for diverged
         // ones.
-        for outgoing in self.transfers.outgoing.values().chain(self.transfers.states.values()) {
+        for outgoing in
+            self.transfers.outgoing.values().chain(self.transfers.to_quarantined.values())
+        {
             outgoing.check_invariants()?;
         }
         Ok(())

@@ -85,6 +85,8 @@ pub(crate) use admission::bootstrap_check;
 pub(crate) use cluster::numbered::is_replacement;
 #[cfg(feature = "zookeeper")]
 pub(crate) use cluster::numbered::observer_marker;
+#[cfg(feature = "tcp")]
+pub(crate) use cluster::owner::OwnerReport;
 pub use cluster::peers::StepError;
 #[cfg(feature = "tcp")]
 pub(crate) use cluster::ties::{Recorded, RecordedOffer};
@@ -368,7 +370,7 @@ impl Node {
 
         // A tick could start a campaign, which such a member must not do. A founder takes part only
         // once its bootstrap is complete.
-        if !self.admission.takes_part() || self.is_stopped_or_quarantined() {
+        if !self.admission.takes_part_in_raft() || self.is_stopped_or_quarantined() {
             return;
         }
         // A sole voter has no leader to wait for, so it need not wait for the election timeout.
@@ -680,7 +682,7 @@ impl Node {
     pub fn campaign(&mut self) {
         if self.check_no_write().is_ok()
             && !self.is_stopped_or_quarantined()
-            && self.admission.takes_part()
+            && self.admission.takes_part_in_raft()
         {
             self.drain.is_due = true;
             // An error means that this member is not eligible.

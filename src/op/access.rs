@@ -13,7 +13,7 @@ use thiserror::Error;
 /// A set of ZooKeeper's five ACL permissions.
 ///
 /// ```
-/// use quorate::Rights;
+/// use quorate::tree::Rights;
 /// let rights = Rights::READ | Rights::WRITE;
 /// assert!(rights.contains(Rights::READ) && !rights.contains(Rights::ADMIN));
 /// assert_eq!(format!("{rights:?}"), "rw");
@@ -109,9 +109,9 @@ impl DigestId {
     /// Returns [`AccessError::TooLong`] if `user` exceeds [`Acl::TEXT_BYTES_MAX`] bytes.
     ///
     /// ```
-    /// let ann = quorate::DigestId::of_password("ann", "pw")?;
+    /// let ann = quorate::tree::DigestId::of_password("ann", "pw")?;
     /// assert_eq!(ann.hash(), "RYbu6l5aZwqon8VWmkcGvezdzfc=");
-    /// # Ok::<(), quorate::AccessError>(())
+    /// # Ok::<(), quorate::tree::AccessError>(())
     /// ```
     #[cfg(any(feature = "tcp", feature = "zookeeper"))]
     pub fn of_password(user: &str, password: &str) -> Result<Self, AccessError> {
@@ -280,7 +280,7 @@ pub struct Grant {
 /// An access control list (ACL). Anything that it does not grant is denied. Cloning is cheap.
 ///
 /// ```
-/// use quorate::{Acl, DigestId, Grant, Principal, Rights};
+/// use quorate::tree::{Acl, DigestId, Grant, Principal, Rights};
 /// let acl = Acl::new([
 ///     Grant { principal: Principal::World, rights: Rights::READ },
 ///     Grant {
@@ -290,7 +290,7 @@ pub struct Grant {
 /// ])?;
 /// assert!(!format!("{acl:?}").contains("hash"));
 /// assert!(Acl::new([]).is_err(), "an ACL must have at least one entry");
-/// # Ok::<(), quorate::AccessError>(())
+/// # Ok::<(), quorate::tree::AccessError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acl(Arc<[Grant]>);

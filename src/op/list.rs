@@ -11,14 +11,17 @@ use crate::{
 /// A request for one page of a znode's children, in byte order of their names and at a single zxid.
 ///
 /// ```
-/// use quorate::{Children, List, Path};
+/// use quorate::{
+///     Path,
+///     tree::{Children, List},
+/// };
 /// let list = List::of("/locks/a".parse()?)
 ///     .prefix("lock-")
 ///     .only(Children::Ephemeral)
 ///     .limit(100)
 ///     .with_stat();
 /// assert_eq!(list.limit, 100);
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 ///
 /// To read all pages from one snapshot, pass it to [`Client::scan`](crate::Client::scan).

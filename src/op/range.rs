@@ -8,10 +8,10 @@ use crate::path::Path;
 /// within all given bounds, in byte order.
 ///
 /// ```
-/// use quorate::{Op, Txn, tree::ChildRange};
+/// use quorate::tree::{ChildRange, Op, Txn};
 /// let january = ChildRange::of("/logs".parse()?).start("2026-01").end("2026-02");
 /// let txn = Txn::new(Op::DeleteRange(january));
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChildRange {

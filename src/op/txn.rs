@@ -51,7 +51,7 @@ pub enum Check {
     /// The znode does not exist, or satisfies this condition. Requires the rules of release 0.4.
     ///
     /// ```
-    /// use quorate::{Check, Relation};
+    /// use quorate::tree::{Check, Relation};
     /// let different = Check::Value { is: Relation::NotEqual, to: "v1".into() };
     /// let absent_or_different = Check::AbsentOr(Box::new(different));
     /// ```
@@ -152,7 +152,10 @@ impl Relation {
 /// A guard on a fencing token makes any write conditional on still being the owner:
 ///
 /// ```
-/// use quorate::{Check, Guard, Op, Path, Txn, Zxid};
+/// use quorate::{
+///     Path, Zxid,
+///     tree::{Check, Guard, Op, Txn},
+/// };
 /// let lock: Path = "/locks/a/x-0000000000".parse()?;
 /// let fenced = Txn::new(Op::Set {
 ///     path: "/owner".parse()?,
@@ -161,19 +164,22 @@ impl Relation {
 /// })
 /// .guard(Guard { path: lock, check: Check::Czxid(Zxid::new(17)) });
 /// assert_eq!(fenced.guards().len(), 1);
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 ///
 /// With a second branch, a failed guard is not an error:
 ///
 /// ```
-/// use quorate::{Check, Guard, Op, Path, Txn};
+/// use quorate::{
+///     Path,
+///     tree::{Check, Guard, Op, Txn},
+/// };
 /// let path: Path = "/config".parse()?;
 /// let swap = Txn::all([Op::Set { path: path.clone(), data: "new".into(), version: None }])
 ///     .guard(Guard { path: path.clone(), check: Check::Version(3) })
 ///     .or_else([Op::GetIfPresent { path }]);
 /// assert_eq!(swap.ops().count(), 2);
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[doc(alias("multi", "transaction"))]
 #[derive(Clone, PartialEq, Eq, Debug)]

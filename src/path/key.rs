@@ -30,7 +30,7 @@ impl Path {
     /// assert_eq!(name, "tables._user-17~ff");
     /// let path = Path::new("/kv")?.join(&name)?;
     /// assert_eq!(Path::decode_key(path.name()).as_deref(), Some(&b"tables/user-17\xff"[..]));
-    /// # Ok::<(), quorate::PathError>(())
+    /// # Ok::<(), quorate::tree::PathError>(())
     /// ```
     #[doc(alias = "escape")]
     pub fn encode_key(key: impl AsRef<[u8]>) -> String {

@@ -16,7 +16,7 @@ use thiserror::Error;
 /// assert_eq!(path.parent().map(|p| p.to_string()), Some("/app".to_string()));
 /// assert_eq!(path.name(), "config");
 /// assert!("/app/../etc".parse::<Path>().is_err());
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(Arc<str>);

@@ -20,13 +20,13 @@ use crate::{
 ///
 /// ```
 /// use std::time::Duration;
-/// use quorate::recipes::{Election, Layout, State};
+/// use quorate::node::recipes::{Election, Layout, State};
 /// let mut election = Election::new(Layout::Kazoo, "/app/leader".parse()?);
 /// election.campaign([7; 16], "10.0.0.1:4000".into());
 /// assert!(election.action().is_some());
 /// assert_eq!(election.state(Duration::ZERO), State::Waiting { ahead: None });
 /// assert_eq!(election.proclaim("10.0.0.1:4001".into()), None); // only a leader proclaims
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[derive(Clone, Debug)]
 #[doc(alias("LeaderLatch", "leader election"))]

@@ -12,12 +12,12 @@
 /// ZooKeeper produces after an overflow, sorts first.
 ///
 /// ```
-/// use quorate::recipes::{Layout, Lock};
+/// use quorate::node::recipes::{Layout, Lock};
 /// // Contends with Curator's `InterProcessMutex("/locks/a")`:
 /// let curator = Lock::new(Layout::Curator, "/locks/a".parse()?);
 /// // Contends with kazoo's `client.Lock("/locks/a")`:
 /// let kazoo = Lock::new(Layout::Kazoo, "/locks/a".parse()?);
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 #[non_exhaustive]

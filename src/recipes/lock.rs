@@ -21,14 +21,14 @@ use crate::{
 ///
 /// ```
 /// use std::time::Duration;
-/// use quorate::recipes::{Action, Layout, Lock, State};
+/// use quorate::node::recipes::{Action, Layout, Lock, State};
 /// let mut lock = Lock::new(Layout::Curator, "/locks/a".parse()?);
 /// lock.acquire([7; 16], "me".into()); // 16 bytes from a good random source
 /// let action = lock.action();
 /// assert!(matches!(action, Some(Action::Submit(_)))); // its place in the queue
 /// assert_eq!(lock.action(), None); // waits for the reply, to be fed to `handle`
 /// assert_eq!(lock.state(Duration::ZERO), State::Waiting { ahead: None });
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[derive(Clone, Debug)]
 #[doc(alias("mutex", "InterProcessMutex"))]

@@ -20,11 +20,11 @@ use crate::{
 /// reported. Intermediate proposals may be skipped. It needs no session.
 ///
 /// ```
-/// use quorate::recipes::{Action, Observer};
+/// use quorate::node::recipes::{Action, Observer};
 /// let mut observer = Observer::new("/app/leader".parse()?);
 /// assert!(matches!(observer.action(), Some(Action::List { .. })));
 /// assert_eq!(observer.leadership(), None);
-/// # Ok::<(), quorate::PathError>(())
+/// # Ok::<(), quorate::tree::PathError>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct Observer {

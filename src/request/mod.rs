@@ -410,12 +410,12 @@ impl Watch {
     /// events.
     ///
     /// ```
-    /// use quorate::{EventKind, Filter, node::Watch};
+    /// use quorate::tree::{EventKind, Filter, Watch};
     /// let filter = Filter::Node("/config".parse()?);
     /// // ZooKeeper's one-shot watch of a znode's data.
     /// let (kinds, once) = (vec![EventKind::DataChanged, EventKind::Deleted], true);
     /// let watch = Watch { kinds, once, ..Watch::of(filter, 1) };
-    /// # Ok::<(), quorate::PathError>(())
+    /// # Ok::<(), quorate::tree::PathError>(())
     /// ```
     pub fn of(filter: Filter, credit: u32) -> Self {
         Self {

@@ -2,7 +2,8 @@
 //! and candidates").
 //!
 //! A [`Candidate`] only reads state that its [`Campaign`] publishes. The campaign runs on the host
-//! and makes the same [`Call`] as `Service::lead`, so both wait, retry and release in the same way.
+//! and makes the same [`JobCall`] as `Service::lead`, so both wait, retry and release in the same
+//! way.
 //!
 //! A *term* is one uninterrupted period of leadership. *Notice* asks a leader to stop, at a
 //! shutdown or when the instance is *unfit*: drained by an operator, or unable to write.
@@ -17,7 +18,7 @@ use slog::warn;
 use super::{
     Operation, Term,
     inner::Latch,
-    job::{Call, Kind, check_released},
+    job::{JobCall, Kind, check_released},
     recipes::ClaimRequest,
 };
 use crate::{
@@ -88,7 +89,7 @@ enum CampaignState {
 /// The task that makes the call of `lead`, with a job that publishes its term and waits for notice.
 struct Campaign {
     shared: Arc<Shared>,
-    call: Call,
+    call: JobCall,
 }
 
 impl Candidate {
@@ -106,7 +107,7 @@ impl Candidate {
             changed: Notify::default(),
             released: Latch::new(),
         });
-        let call = Call::new(request, Kind::Leadership);
+        let call = JobCall::new(request, Kind::Leadership);
         client.spawn(Campaign { shared: Arc::clone(&shared), call }.run());
 
         let candidate = Self(Arc::new(Owner { shared, client: client.clone() }));

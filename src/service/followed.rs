@@ -387,7 +387,7 @@ impl<T> Followed<T> {
     }
 
     /// Describes the followed path for a check of the changes that an ACL may hide.
-    pub(super) fn subject(&self) -> CheckedZnode {
+    pub(super) fn checked_znode(&self) -> CheckedZnode {
         let cell = &self.source.cell;
         let is_shown = self.apply_changes().0.current().contains_key(&cell.path);
         CheckedZnode { path: cell.path.clone(), shown_by: is_shown.then_some(cell.id) }

@@ -1,13 +1,13 @@
 //! The guard of a lock (docs/design/service.md, "Guards and candidates").
 //!
-//! A [`HeldLock`] is a lock's `Call` whose job is the code that holds the guard. The `JobGuard`
+//! A [`HeldLock`] is a lock's `JobCall` whose job is the code that holds the guard. The `JobGuard`
 //! inside it owns the claim, and releases that when it is dropped.
 
 use std::fmt;
 
 use super::{
     Term,
-    job::{Call, JobGuard, Kind, check_released},
+    job::{JobCall, JobGuard, Kind, check_released},
     recipes::ClaimRequest,
 };
 use crate::{
@@ -65,13 +65,13 @@ pub struct HeldLock {
     /// exists.
     job: JobGuard,
     /// Decides the result of [`release`](Self::release), by the same rules as for a closure.
-    call: Call,
+    call: JobCall,
 }
 
 impl HeldLock {
     /// Waits for the lock that `request` describes.
     pub(super) async fn acquire(request: ClaimRequest) -> Result<Self, Error> {
-        let mut call = Call::new(request, Kind::Lock);
+        let mut call = JobCall::new(request, Kind::Lock);
         let mut job = call.acquire().await?;
         // The guard may outlive the job that has acquired it, so all jobs around that one must know
         // of it too.
@@ -79,7 +79,7 @@ impl HeldLock {
         // A shutdown must not release the lock, because the holder may still rely on the lease that
         // its term has reported. This deliberate bug does so.
         if Mutant::ReleasesGuard.active() {
-            let closing = call.request.service.inner.closing.clone();
+            let closing = call.request.service.inner.terms_ended.clone();
             let term = job.term().clone();
             job.term().client().spawn(async move {
                 closing.wait().await;
@@ -116,7 +116,7 @@ impl HeldLock {
         // `None` tells `conclude` that the holder was interrupted. A lease can be renewed after it
         // has run out, so an earlier loss counts even if the term is held now.
         let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };
-        // `Call::end` would also fail if the holder has seen its notice. A guard has no output that
+        // `JobCall::end` would also fail if the holder has seen its notice. A guard has no output that
         // this could make doubtful.
         match call.conclude(job, output) {
             Ok(Some(((), releasing))) => {

@@ -19,7 +19,7 @@ use crate::{
     request::Consistency,
 };
 
-/// A znode that [`recheck`] looks at. [`Followed::subject`] describes that of a follower.
+/// A znode that [`recheck`] looks at. [`Followed::checked_znode`] returns that of a follower.
 pub(super) struct CheckedZnode {
     pub(super) path: Path,
     /// The id of a follower that shows the znode, and must be loaded again if the znode is gone.
@@ -66,7 +66,7 @@ pub(super) async fn check(
 /// This also works for a znode that was never readable. If the znode may become unreadable during
 /// the wait, [`recheck`] must run too.
 pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
-    let path = followed.subject().path;
+    let path = followed.checked_znode().path;
     let (_, version) = followed.read();
     // A version above 0 means that the follower is loaded. An earlier wait may have seen that load,
     // and a hidden znode has no further change, so `changed` could wait forever.

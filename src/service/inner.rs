@@ -7,7 +7,7 @@
 //!
 //! - `shutdown.begun`: all jobs have notice, and the service still works.
 //! - `shutdown.locks_refused`: no further lock is granted.
-//! - `closing`: all terms have ended, and new calls fail.
+//! - `terms_ended`: all terms have ended, and new calls fail.
 //! - `job_wait_over`: the jobs have returned, or have had their time.
 //! - `closed`: the queued writes have resolved, and the session is closed or left to expire.
 
@@ -66,7 +66,7 @@ pub(super) struct Inner {
     /// The first stages of the shutdown, in which jobs have notice and can still finish.
     pub(super) shutdown: GracefulShutdown,
     /// Set when the shutdown ends all terms. The value is the error for new calls.
-    pub(super) closing: Latch<Error>,
+    pub(super) terms_ended: Latch<Error>,
     /// The number of jobs that run under a claim. The session must not be closed while there are
     /// any.
     running_jobs: Mutex<usize>,
@@ -95,7 +95,7 @@ impl Inner {
             reporter: Reporter::default(),
             waits: Waits::default(),
             shutdown: GracefulShutdown::new(),
-            closing: Latch::new(),
+            terms_ended: Latch::new(),
             running_jobs: Mutex::new(0),
             job_ended: Notify::default(),
             jobs_abandoned: Latch::new(),
@@ -110,7 +110,7 @@ impl Inner {
 
     /// Fails if a shutdown has ended all terms. It still succeeds while jobs have their notice.
     pub(super) fn check_open(&self) -> Result<(), Error> {
-        match self.closing.get() {
+        match self.terms_ended.get() {
             Some(error) => Err(error),
             None => Ok(()),
         }
@@ -178,7 +178,7 @@ impl Inner {
         // Without a job to wait for, new calls fail at once, and not only when the task has run.
         if self.shutdown.is_empty() {
             self.shutdown.locks_refused.set(reason.clone());
-            self.closing.set(reason.clone());
+            self.terms_ended.set(reason.clone());
         }
 
         let inner = Arc::clone(self);
@@ -197,7 +197,7 @@ impl Inner {
             or(notice, inner.jobs_abandoned.wait()).await;
 
             inner.shutdown.locks_refused.set(reason.clone());
-            inner.closing.set(reason);
+            inner.terms_ended.set(reason);
             inner.closed.set(inner.close().await);
             inner.client.shared().services.end_shutdown();
         });
@@ -244,7 +244,7 @@ impl Shutdown for Inner {
         // such period for the running jobs and one for the locks that they take, or else for the
         // run with the longest notice.
         let mut jobs_timeout = JOB_GRACE;
-        if self.closing.get().is_none() {
+        if self.terms_ended.get().is_none() {
             jobs_timeout += self.shutdown.longest_limit().unwrap_or(2 * JOB_GRACE);
         }
 

@@ -32,7 +32,8 @@ impl Service {
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// let lease = service.grant_lease(std::time::Duration::from_secs(5)).await?;
     /// let path = "/shards/7".parse()?;
-    /// let claim = quorate::Op::PutLeased { path, data: "me".into(), lease: Some(lease.id()) };
+    /// use quorate::tree::Op;
+    /// let claim = Op::PutLeased { path, data: "me".into(), lease: Some(lease.id()) };
     /// service.txn(claim.into()).await?;
     /// # Ok(()) }
     /// ```

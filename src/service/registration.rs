@@ -123,7 +123,7 @@ impl Registration {
         let registration = Self { entry: Arc::clone(&entry), service: Arc::clone(service) };
         client.spawn(Reconciler { entry, service: Arc::downgrade(service), znode: None }.run());
         // The task owns the handle, so dropping the completion cancels the registration.
-        client.await_write(async move {
+        client.run_cancellable_write(async move {
             registration.entry.settled(0).await?;
             Ok(registration)
         })
@@ -146,7 +146,7 @@ impl Registration {
             state.requested = Revision { number: state.requested.number + 1, data };
             state.requested.number
         });
-        self.service.client.await_write(async move { entry.settled(number).await })
+        self.service.client.run_cancellable_write(async move { entry.settled(number).await })
     }
 
     /// Deletes the znode, as a drop does, and waits until it is gone. A server can thus deregister
@@ -171,7 +171,7 @@ impl Registration {
         let service = Arc::clone(&self.service);
         let client = service.client.clone();
         drop(self);
-        client.await_write(async move {
+        client.run_cancellable_write(async move {
             let timeout = service.client.sleep(service.client.call_timeout());
             let removed = entry.removed(&service).until(timeout).await;
             removed.unwrap_or_else(|()| Err(Error::timed_out()))

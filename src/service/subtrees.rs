@@ -45,7 +45,7 @@ impl Service {
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// let subtree = quorate::List::of("/config".parse()?).recursive().with_data();
+    /// let subtree = quorate::tree::List::of("/config".parse()?).recursive().with_data();
     /// let mut scan = service.scan(subtree).await?;
     /// while let Some(znode) = scan.next_async().await {
     ///     println!("{:?}", znode?);

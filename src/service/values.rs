@@ -122,7 +122,7 @@ impl Service {
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// use quorate::{Op, Txn};
+    /// use quorate::tree::{Op, Txn};
     /// let host = Op::Put { path: "/db/host".parse()?, data: "db-2".into() };
     /// let port = Op::Put { path: "/db/port".parse()?, data: "5433".into() };
     /// service.txn(Txn::all([host, port])).await?;

@@ -51,7 +51,7 @@ impl Writer {
     }
 
     pub(super) fn delete_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
-        self.client().await_write(Deletion::of_range(range, self.submitter()))
+        self.client().run_cancellable_write(Deletion::of_range(range, self.submitter()))
     }
 
     /// Returns the function that submits the steps of a deletion.

@@ -11,7 +11,11 @@ use crate::{client::Client, id::NodeId, sim::Rng};
 /// a process, such as the application's own files, with the test (`Rc<RefCell<..>>`).
 ///
 /// ```
-/// use quorate::{client::{Completion, Written}, sim::{Application, Instance}, CreateMode};
+/// use quorate::{
+///     client::{Completion, Written},
+///     sim::{Application, Instance},
+///     tree::CreateMode,
+/// };
 ///
 /// struct Greeter(Option<Completion<Written>>);
 ///

@@ -34,7 +34,10 @@ use crate::{
 ///
 /// ```
 /// use std::time::Duration;
-/// use quorate::{CreateMode, sim::{Cluster, Faults}};
+/// use quorate::{
+///     sim::{Cluster, Faults},
+///     tree::CreateMode,
+/// };
 /// let mut cluster = Cluster::builder().seed(7).nodes(3).faults(Faults::swarm()).build()?;
 /// let leader = cluster.run_until(Duration::from_secs(30), |it| it.leader())?;
 /// let client = cluster.client(leader).expect("it runs");

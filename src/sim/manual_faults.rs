@@ -92,7 +92,7 @@ impl Cluster {
     ///
     /// ```
     /// use std::time::Duration;
-    /// use quorate::{recipes::State, sim::Cluster};
+    /// use quorate::{node::recipes::State, sim::Cluster};
     /// let second = Duration::from_secs(1);
     /// let mut cluster = Cluster::builder().build()?;
     /// let holder = cluster.run_until(30 * second, |it| it.leader())?;

@@ -26,7 +26,7 @@
 //! use std::{cell::Cell, rc::Rc, time::Duration};
 //! use quorate::client::{Completion, Written};
 //! use quorate::sim::{Application, Cluster, Faults, Instance, Plan, Violation, search};
-//! use quorate::{CreateMode, Path};
+//! use quorate::{Path, tree::CreateMode};
 //!
 //! /// Writes its own znode repeatedly.
 //! struct Writer { path: Path, write: Option<Completion<Written>>, done: Rc<Cell<u64>> }

@@ -21,7 +21,11 @@ use crate::{
 ///
 /// ```
 /// use std::{cell::Cell, rc::Rc, time::Duration};
-/// use quorate::{CreateMode, client::Client, sim::{Cluster, Program, sleep}};
+/// use quorate::{
+///     client::Client,
+///     sim::{Cluster, Program, sleep},
+///     tree::CreateMode,
+/// };
 ///
 /// /// Production code: `sleep` comes from the runtime, such as `tokio::time::sleep`.
 /// async fn greet(client: Client, sleep: impl AsyncFn(Duration)) {

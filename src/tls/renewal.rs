@@ -52,7 +52,7 @@ impl Renewal {
         // Short-lived certificates are usually renewed with a third of their life left.
         let notice = SOON.min(ends_at.saturating_sub(since_epoch(period.start())) / 4);
         let port = self.port.as_ref().map_or("client", |(port, _)| port);
-        let expiry = CertificateExpiry { port, ends_at, is_due_at: ends_at.saturating_sub(notice) };
+        let expiry = CertificateExpiry { port, ends_at, renew_by: ends_at.saturating_sub(notice) };
         if let Some((_, mailbox)) = &self.port {
             mailbox.set_certificate(expiry);
         }

@@ -8,7 +8,7 @@ use crate::{id::Zxid, proto, time::as_micros};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PermitNotice {
     /// Identifies the setting for automatic recovery under which the permit was granted.
-    pub(crate) setting_zxid: Zxid,
+    pub(crate) cluster_wait_zxid: Zxid,
     pub(crate) remaining: Duration,
     /// The time on the leader's clock, if it asks the receiver for a [`PermitPromise`].
     pub(crate) asked_at: Option<Duration>,
@@ -25,7 +25,7 @@ pub(crate) struct PermitPromise {
 impl PermitNotice {
     pub(super) fn to_record(self) -> proto::PermitNotice {
         proto::PermitNotice {
-            setting_zxid: self.setting_zxid.as_u64(),
+            setting_zxid: self.cluster_wait_zxid.as_u64(),
             remaining_us: as_micros(self.remaining),
             asked_at_us: self.asked_at.map(as_micros),
         }
@@ -33,7 +33,7 @@ impl PermitNotice {
 
     pub(super) fn from_record(record: proto::PermitNotice) -> Self {
         Self {
-            setting_zxid: Zxid::new(record.setting_zxid),
+            cluster_wait_zxid: Zxid::new(record.setting_zxid),
             remaining: Duration::from_micros(record.remaining_us),
             asked_at: record.asked_at_us.map(Duration::from_micros),
         }

@@ -29,7 +29,10 @@ use crate::{
 /// zxids. TTLs and the grace period of empty containers start again.
 ///
 /// ```no_run
-/// use quorate::{Acl, ClusterId, Config, Lifetime, NodeId, Path};
+/// use quorate::{
+///     ClusterId, Config, NodeId, Path,
+///     tree::{Acl, Lifetime},
+/// };
 /// use quorate::zookeeper::{StoreBuilder, proto::StatRecord};
 ///
 /// let id = NodeId::new(1).expect("1 is a valid id");

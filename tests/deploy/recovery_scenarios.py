@@ -1,4 +1,4 @@
-"""The events of docs/anchor-events.md, "What happens", with `recover_after` and under HTTP traffic.
+"""The events of docs/failures.md, with `recover_after` and under HTTP traffic.
 
 No scenario calls a rescue. Except for that of a tie-break, pauses are only reported, because they
 depend on the load of the machine. The simulator checks their bounds.

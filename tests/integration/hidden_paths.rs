@@ -49,6 +49,22 @@ fn hidden_paths_in_node_name_the_documented_types() {
     assert_same!(node, quorate: Consistency);
 }
 
+#[test]
+fn the_hidden_module_of_recipes_names_the_documented_types() {
+    use quorate::{node::recipes as documented, recipes};
+
+    assert_same!(recipes, documented:
+        Action, Election, Failure, Input, Layout, Leadership, Lock, Observer, State,
+    );
+}
+
+#[test]
+fn the_former_name_of_a_failure_cause_remains() {
+    use quorate::service::{FailureCause, PartitionFailureCause};
+
+    assert_eq!(TypeId::of::<PartitionFailureCause>(), TypeId::of::<FailureCause>());
+}
+
 /// The items that are hidden because few programs need them, or a newer item has replaced them.
 const _: () = {
     use quorate::{

@@ -63,7 +63,7 @@ fn a_demoted_leader_steps_down_and_a_demoted_follower_keeps_its_leader() {
     for (mut node, known) in [(leader(), None), (follower(), Some(id(2)))] {
         let index = node.applied_index() + 1;
         let demotion = LogEntry::new(index, node.term(), EntryKind::Membership, data.clone());
-        node.applied_change(&demotion).unwrap();
+        node.apply_membership_entry(&demotion).unwrap();
         assert_eq!(node.learners(), [id(1)]);
         assert_eq!((node.role(), node.leader(), node.ended()), (Role::Follower, known, None));
     }
@@ -79,7 +79,7 @@ fn a_stopped_node_keeps_its_reason_and_refuses_everything() {
     node.step(id(3), heartbeat(4, 99)).unwrap_err();
     assert_eq!(node.transfer_leader(id(9)), Err(TransferError::Ended));
     assert_eq!(node.campaign(), Err(CampaignError::Ended));
-    assert_eq!(node.applied_change(&entry(7, 3)), Err(ApplyError::Ended));
+    assert_eq!(node.apply_membership_entry(&entry(7, 3)), Err(ApplyError::Ended));
     assert_eq!(node.snapshot_message(id(2), 6, 3), None);
     for _ in 0..100 {
         node.tick();

@@ -157,7 +157,7 @@ fn nothing_is_fed_while_a_barrier_is_out() {
     assert!(node.persisted().is_empty(), "once only");
     flush(&mut node);
     assert_eq!(node.ended(), None);
-    assert!(node.counters()[&Rejected::Ignored(Ignored::BarrierInFlight)] == 1);
+    assert!(node.rejected_counts()[&Rejected::Ignored(Ignored::BarrierInFlight)] == 1);
 }
 
 /// Hazard C3.
@@ -185,7 +185,7 @@ fn a_change_is_applied_only_when_no_barrier_is_pending() {
     node.step(id(3), append(3, (6, 2), 6, vec![])).unwrap();
     let batch = node.drain().unwrap();
     assert!(batch.write.unwrap().barrier && batch.committed.len() == 1);
-    let applied = node.applied_change(&batch.committed[0]).unwrap();
+    let applied = node.apply_membership_entry(&batch.committed[0]).unwrap();
     assert_eq!(applied.change, Some(MembershipChange::AddLearner(id(4))));
     node.applied(6);
     assert_eq!((node.learners(), node.progress(id(4))), (vec![id(4)], None));
@@ -542,7 +542,7 @@ fn a_change_inside_a_snapshot_that_raft_took_already_is_not_made_twice() {
     assert_eq!(batch.write.unwrap().install.unwrap().index, 9);
     for entry in &batch.committed {
         if entry.kind == EntryKind::Membership {
-            node.applied_change(entry).unwrap();
+            node.apply_membership_entry(entry).unwrap();
         }
         node.applied(entry.index);
     }

@@ -208,12 +208,12 @@ fn a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
     let before = (node.voters(), node.learners());
     for kind in [EntryKind::Membership, EntryKind::Normal] {
         let entry = LogEntry::new(5, 2, kind, Bytes::new());
-        let applied = node.applied_change(&entry).unwrap();
+        let applied = node.apply_membership_entry(&entry).unwrap();
         assert_eq!(applied.change, None);
     }
     // A command is no change, even if its bytes could be decoded as one.
     let command = LogEntry::new(5, 2, EntryKind::Normal, change.encode(Bytes::new()));
-    assert_eq!(node.applied_change(&command).unwrap().change, None);
+    assert_eq!(node.apply_membership_entry(&command).unwrap().change, None);
     assert_eq!(before, (node.voters(), node.learners()));
 }
 

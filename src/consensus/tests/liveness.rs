@@ -208,7 +208,7 @@ fn impossible_changes_are_refused_and_applied_as_nothing() {
         let data = change.encode(Bytes::from_static(b"c"));
         let entry = LogEntry::new(index, 3, EntryKind::Membership, data);
         let mut node = follower();
-        let applied = node.applied_change(&entry).unwrap();
+        let applied = node.apply_membership_entry(&entry).unwrap();
         assert_eq!((applied.change, applied.removed_self), (None, false));
         assert_eq!(applied.context, Bytes::from_static(b"c"));
         assert_eq!(node.voters(), [id(1), id(2), id(3)]);

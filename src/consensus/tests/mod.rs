@@ -145,7 +145,7 @@ pub(super) fn flush(node: &mut Consensus) -> (Vec<(NodeId, RaftMessage)>, Vec<Lo
         sent.extend(batch.messages);
         for entry in &batch.committed {
             if entry.kind == EntryKind::Membership {
-                node.applied_change(entry).expect("in order");
+                node.apply_membership_entry(entry).expect("in order");
             }
             node.applied(entry.index);
         }
@@ -284,7 +284,7 @@ impl Cluster {
         for entry in committed {
             let index = entry.index;
             if entry.kind == EntryKind::Membership {
-                let change = member.consensus.applied_change(&entry).expect("in order");
+                let change = member.consensus.apply_membership_entry(&entry).expect("in order");
                 self.changes.push((node, index, change));
             }
             let again = member.state.insert(index, entry.data);

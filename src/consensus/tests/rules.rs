@@ -109,7 +109,7 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
     // diverge.
     let mut node = follower();
     let entry = LogEntry::new(6, 2, EntryKind::Membership, Bytes::from_static(b"\xff"));
-    node.applied_change(&entry).unwrap_err();
+    node.apply_membership_entry(&entry).unwrap_err();
     assert!(matches!(node.ended(), Some(Ended::Corrupt { .. })));
 }
 
@@ -166,10 +166,10 @@ fn v_each_refusal_is_counted_under_its_reason() {
         let _ = node.step(id(2), message(APPEND, 0));
     }
     let _ = node.step(id(2), message(77, 2));
-    let counted: Vec<_> = node.counters().iter().map(|(_, &count)| count).collect();
+    let counted: Vec<_> = node.rejected_counts().iter().map(|(_, &count)| count).collect();
     assert_eq!(counted.iter().sum::<u64>(), 4);
     let terms = Rejected::Misbehaving(Misbehaving::Term);
-    assert_eq!(node.counters()[&terms], 3);
+    assert_eq!(node.rejected_counts()[&terms], 3);
     assert_eq!(terms.to_string(), "misbehaving peer: term out of range");
 }
 
@@ -179,9 +179,9 @@ fn applied_entries_come_once_and_in_order() {
     let data = MembershipChange::AddLearner(id(4)).encode(Bytes::new());
     let entry = |index| LogEntry::new(index, 2, EntryKind::Membership, data.clone());
     let expected = Err(ApplyError::OutOfOrder { index: 4, applied: 4 });
-    assert_eq!(node.applied_change(&entry(4)), expected);
-    node.applied_change(&entry(5)).unwrap();
-    assert!(node.applied_change(&entry(5)).is_err());
+    assert_eq!(node.apply_membership_entry(&entry(4)), expected);
+    node.apply_membership_entry(&entry(5)).unwrap();
+    assert!(node.apply_membership_entry(&entry(5)).is_err());
     // The applied index never decreases, and never exceeds the durable commit index.
     node.applied(2);
     node.applied(99);

@@ -10,7 +10,7 @@
 use super::{ArmedWatch, Runner, Runners, refusals::Refusal};
 use crate::{
     client::ownership::Standing,
-    dispatch::routes::{Routes, Watching},
+    dispatch::routes::{Routes, WatchOwner},
     id::Zxid,
     op::Filter,
     request::{Claim, ClaimStatus, Endpoint, WatchId},
@@ -56,7 +56,7 @@ impl Runner {
             Err(error) => return self.watch_refused(filter, from, error),
         };
         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
-        routes.watch(id, Watching::Runner(self.id));
+        routes.watch(id, WatchOwner::Runner(self.id));
         // A node knows the status at once. A remote client receives it later.
         if let Some(status) = status {
             self.claim_updated(id, status);

@@ -49,7 +49,7 @@ use crate::{
     collections,
     dispatch::{
         ids::RequestKind,
-        routes::{Routes, Waiter, Watching},
+        routes::{Routes, Waiter, WatchOwner},
         sessions::session_over_error,
     },
     id::{SessionId, Zxid},
@@ -589,7 +589,7 @@ impl Runner {
                 match endpoint.watch(self.machine.watch(filter.clone(), from)) {
                     Ok(id) => {
                         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
-                        routes.watch(id, Watching::Runner(self.id));
+                        routes.watch(id, WatchOwner::Runner(self.id));
                         None
                     }
                     Err(error) => self.watch_refused(filter, from, error),

@@ -9,7 +9,7 @@ use crate::{
     client::{Error, completion::Failure, state::gate::UnreadRefusal},
     dispatch::{
         Dispatcher,
-        routes::{Routed, Waiter, Watching},
+        routes::{Routed, Waiter, WatchOwner},
         sessions::SessionWrite,
     },
     id::{Lineage, Zxid},
@@ -38,8 +38,8 @@ impl Dispatcher {
     /// Completes the call that waits for a watch to be armed.
     pub(crate) fn armed(&mut self, watch: WatchId, zxid: Zxid, lineage: Lineage) {
         // Look before removing the entry, because a watch with any other owner must keep it.
-        if let Some(Watching::Arming(..)) = self.routes.watch_owner(watch) {
-            if let Some(Watching::Arming(promise, buffer)) = self.routes.take_watch_owner(watch) {
+        if let Some(WatchOwner::Arming(..)) = self.routes.watch_owner(watch) {
+            if let Some(WatchOwner::Arming(promise, buffer)) = self.routes.take_watch_owner(watch) {
                 // A remote client has no tree, so its view has only a position.
                 self.complete_watch_call(watch, View::absent(lineage, zxid), promise, buffer);
             }
@@ -48,7 +48,7 @@ impl Dispatcher {
 
     /// Loads the initial content of a followed path.
     pub(crate) fn content(&mut self, watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry>) {
-        if let Some(&Watching::Follower(group)) = self.routes.watch_owner(watch) {
+        if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
             self.follows.load_znodes(group, zxid, nodes, self.now);
         }
     }
@@ -82,9 +82,9 @@ impl Dispatcher {
     /// Removes a watch that could not be armed, and reports the error to its owner.
     pub(crate) fn unarmed(&mut self, watch: WatchId, error: SubmitError) {
         match self.routes.take_watch_owner(watch) {
-            Some(Watching::Arming(promise, _)) => promise.fill(Err(error.into())),
-            Some(Watching::Runner(id)) => self.runners.watch_refused(id, watch, error),
-            Some(Watching::Follower(group)) => self.follows.load_failed(group, error.into()),
+            Some(WatchOwner::Arming(promise, _)) => promise.fill(Err(error.into())),
+            Some(WatchOwner::Runner(id)) => self.runners.watch_refused(id, watch, error),
+            Some(WatchOwner::Follower(group)) => self.follows.load_failed(group, error.into()),
             // The owner has cancelled the watch in the meantime.
             _ => {}
         }
@@ -93,7 +93,7 @@ impl Dispatcher {
     /// Reports that the member has no room for a watch for now, if the watch is that of a follower.
     /// The owners of other watches learn of the cause from their calls, which fail meanwhile.
     pub(crate) fn lacks_room(&mut self, watch: WatchId, error: SubmitError) {
-        if let Some(&Watching::Follower(group)) = self.routes.watch_owner(watch) {
+        if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
             self.follows.report_lack_of_room(group, error.into(), self.now);
         }
     }

@@ -34,7 +34,7 @@ use crate::{
     dispatch::{
         contenders::Runners,
         follows::Follows,
-        routes::{Routed, Routes, Waiter, Watching},
+        routes::{Routed, Routes, Waiter, WatchOwner},
         sessions::session_over_error,
     },
     op::Txn,
@@ -208,8 +208,8 @@ impl Dispatcher {
     pub(crate) fn deliver_claim_updates(&mut self, endpoint: &mut dyn Endpoint) {
         while let Some((watch, status)) = endpoint.next_claim_update() {
             match self.routes.watch_owner(watch) {
-                Some(&Watching::Runner(id)) => self.runners.claim_updated(id, watch, status),
-                Some(&Watching::Connection(client, number)) => {
+                Some(&WatchOwner::Runner(id)) => self.runners.claim_updated(id, watch, status),
+                Some(&WatchOwner::Connection(client, number)) => {
                     self.routes.route(client, Routed::Claim(number, status));
                 }
                 // The holder has released the claim in the meantime.
@@ -305,7 +305,7 @@ impl Dispatcher {
     ) -> Option<Ticket> {
         match submitted {
             Ok(ticket) => {
-                promise.submitted();
+                promise.mark_submitted();
                 self.routes.expect(ticket, None, waiter(promise));
                 Some(ticket)
             }
@@ -334,7 +334,7 @@ impl Dispatcher {
         }
         match self.routes.sessions.submit_for_handle(endpoint, session, txn) {
             Ok((ticket, write)) => {
-                promise.submitted();
+                promise.mark_submitted();
                 self.routes.expect(ticket, Some(write), waiter(promise));
             }
             // No later write of this handle can succeed, so none needs to be withheld.

@@ -102,7 +102,7 @@ impl Dispatcher {
     ) {
         match self.routes.sessions.close(endpoint, session) {
             Ok((ticket, write)) => {
-                promise.submitted();
+                promise.mark_submitted();
                 self.routes.expect(ticket, Some(write), Waiter::Closed(promise));
             }
             Err(error) => promise.fill(Err(error)),

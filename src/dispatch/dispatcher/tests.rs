@@ -25,7 +25,7 @@ use crate::{
     },
     dispatch::{
         ids::ConnectionId,
-        routes::{Routed, Watching},
+        routes::{Routed, WatchOwner},
     },
     id::{LeaseId, Lineage, SessionId, Zxid},
     op::{Child, CreateMode, Identities, LeaseStat, Op, OpError, Outcome, Page, Rights, Stat, Txn},
@@ -306,7 +306,7 @@ fn the_claim_of_a_connection_is_routed_until_it_is_removed() {
     let claim = Claim { session: SESSION, path: path("/a"), as_of: Zxid::ZERO };
     let (watch, _) = host.link.track_claim(claim).unwrap();
     let client = ConnectionId::remote(1, 1);
-    host.dispatcher.routes.watch(watch, Watching::Connection(client, 5));
+    host.dispatcher.routes.watch(watch, WatchOwner::Connection(client, 5));
     for (status, is_tracked) in [(ClaimStatus::Present, true), (ClaimStatus::Removed, false)] {
         host.tell(watch.0, ServerPayload::ClaimChecked(status));
         let routed = host.dispatcher.routes.next_routed();

@@ -15,7 +15,7 @@ use crate::{
     },
     dispatch::{
         ids::Protocol,
-        routes::{Routed, Waiter, Watching},
+        routes::{Routed, Waiter, WatchOwner},
     },
     id::Zxid,
     namespace::View,
@@ -46,7 +46,7 @@ impl Dispatcher {
             }
             Err(error) => promise.fill(Err(error.into())),
             // A remote client learns later that its member has armed the watch.
-            Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),
+            Ok((id, None)) => self.routes.watch(id, WatchOwner::Arming(promise, buffer)),
             Ok((id, Some(view))) => self.complete_watch_call(id, view, promise, buffer),
         }
     }
@@ -60,7 +60,7 @@ impl Dispatcher {
         buffer: u32,
     ) {
         let stream = Arc::new(Stream::new());
-        self.routes.watch(id, Watching::Handle(Arc::clone(&stream), Cell::new(0)));
+        self.routes.watch(id, WatchOwner::Handle(Arc::clone(&stream), Cell::new(0)));
         let mailbox = Arc::clone(&self.shared.mailbox);
         promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
     }
@@ -73,7 +73,7 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         // The events of a connection do not count as load of this process.
-        if !matches!(self.routes.watch_owner(watch), None | Some(Watching::Connection(..))) {
+        if !matches!(self.routes.watch_owner(watch), None | Some(WatchOwner::Connection(..))) {
             self.routes.local_load.events += changes.events.len() as u64;
         }
         let Some(owner) = self.routes.watch_owner(watch) else {
@@ -86,32 +86,32 @@ impl Dispatcher {
         let is_shared = matches!(changes.events, EventList::Shared(_));
         match *owner {
             // The reader of the stream returns the credit.
-            Watching::Handle(ref stream, ref owed) => {
+            WatchOwner::Handle(ref stream, ref owed) => {
                 // A progress notification has no events, but costs one credit.
                 owed.set(owed.get() + u64::from(event_count.max(1)));
                 stream.push(changes);
             }
-            Watching::Runner(id) => {
+            WatchOwner::Runner(id) => {
                 endpoint.credit(watch, event_count);
                 self.runners.events(id, changes.events.into_vec());
             }
             // Copying more events would make this turn too long, so the group is loaded again
             // instead. That takes only a view of the tree, which each reader walks on its own
             // thread.
-            Watching::Follower(group)
+            WatchOwner::Follower(group)
                 if is_shared && self.copied_shared_events >= COPIED_SHARED_EVENTS_MAX =>
             {
                 self.routes.unwatch(watch, endpoint);
                 self.follows.watch_ended(group, endpoint, &mut self.routes);
             }
-            Watching::Follower(group) => {
+            WatchOwner::Follower(group) => {
                 if is_shared {
                     self.copied_shared_events += changes.events.len();
                 }
                 endpoint.credit(watch, event_count);
                 self.follows.record(group, changes, endpoint, &mut self.routes);
             }
-            Watching::Connection(client, number) => {
+            WatchOwner::Connection(client, number) => {
                 // A remote client returns the credit itself. The clients of a gateway have no
                 // credit in their protocol.
                 if client.protocol == Protocol::Gateway {
@@ -120,7 +120,7 @@ impl Dispatcher {
                 self.routes.route(client, Routed::Changes(number, changes));
             }
             // No events are delivered before the watch is armed.
-            Watching::Arming(..) => {}
+            WatchOwner::Arming(..) => {}
         }
     }
 
@@ -133,26 +133,26 @@ impl Dispatcher {
     ) {
         match self.routes.watch_owner(watch) {
             // A `Watcher` reports progress as a delivery without events.
-            Some(Watching::Handle(..)) => {
+            Some(WatchOwner::Handle(..)) => {
                 self.route_events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
             }
-            Some(&Watching::Follower(group)) => {
+            Some(&WatchOwner::Follower(group)) => {
                 // The first notification after a snapshot shows that the watch has caught up.
                 self.follows.set_in_sync(group, endpoint, &mut self.routes);
             }
             // The notification has cost one credit. If that were not returned, the watch of a
             // contender would run out, and never report that its predecessor has left.
-            Some(Watching::Runner(_)) => endpoint.credit(watch, 1),
-            Some(&Watching::Connection(client, number)) => {
+            Some(WatchOwner::Runner(_)) => endpoint.credit(watch, 1),
+            Some(&WatchOwner::Connection(client, number)) => {
                 self.routes.route(client, Routed::Progress(number, zxid));
             }
-            Some(Watching::Arming(..)) | None => {}
+            Some(WatchOwner::Arming(..)) | None => {}
         }
     }
 
     /// Passes on the credit that a handle has returned.
     pub(super) fn credit(&mut self, watch: WatchId, events: u32, endpoint: &mut dyn Endpoint) {
-        if let Some(Watching::Handle(_, owed)) = self.routes.watch_owner(watch) {
+        if let Some(WatchOwner::Handle(_, owed)) = self.routes.watch_owner(watch) {
             debug_assert!(u64::from(events) <= owed.get(), "{watch:?} returns credit twice");
             owed.set(owed.get().saturating_sub(events.into()));
         }
@@ -168,9 +168,9 @@ impl Dispatcher {
     ) {
         match self.routes.take_watch_owner(watch) {
             // A one-time watch that has delivered its event ends without an error.
-            Some(Watching::Handle(stream, _)) if cause == WatchEnd::Fired => stream.finish(),
-            Some(Watching::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
-            Some(Watching::Runner(id)) => {
+            Some(WatchOwner::Handle(stream, _)) if cause == WatchEnd::Fired => stream.finish(),
+            Some(WatchOwner::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
+            Some(WatchOwner::Runner(id)) => {
                 self.runners.watch_ended(id, watch, cause);
                 // The cluster has lost changes that an observer may have reported, so its
                 // application must learn of that. A contender ends with its session instead.
@@ -179,13 +179,13 @@ impl Dispatcher {
                     self.runners.end_observer(id, error, endpoint, &mut self.routes);
                 }
             }
-            Some(Watching::Follower(group)) => {
+            Some(WatchOwner::Follower(group)) => {
                 self.follows.watch_ended(group, endpoint, &mut self.routes);
             }
-            Some(Watching::Connection(client, number)) => {
+            Some(WatchOwner::Connection(client, number)) => {
                 self.routes.route(client, Routed::WatchEnded(number, cause));
             }
-            Some(Watching::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
+            Some(WatchOwner::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
             None => {}
         }
     }

@@ -409,7 +409,7 @@ impl Host {
     fn publish_view(&mut self, now: Duration) {
         let published = &self.shared.published;
         // A handle has read the view, or has asked for one, since the last turn.
-        if published.take_wanted() {
+        if published.take_was_requested() {
             self.publish_until = Some(now.saturating_add(self.tick_interval * PUBLISH_TICKS));
         }
 
@@ -425,7 +425,7 @@ impl Host {
     /// Returns whether handles may read the tree. They must not see one that has diverged from the
     /// cluster's, or that is older than the tree of the node that this one replaces.
     fn may_publish(&self) -> bool {
-        !self.node.is_quarantined() && self.node.check_floor().is_ok()
+        !self.node.is_quarantined() && self.node.check_read_floor().is_ok()
     }
 
     /// Updates the published view, if there is one. Call this before handles are notified, so that

@@ -266,8 +266,8 @@ impl Meter {
             let labels = [("port", certificate.port)];
             let ends_at = certificate.ends_at.as_secs();
             series.gauge("quorate_certificate_expiry_timestamp_seconds", &labels, ends_at);
-            let is_due_at = certificate.is_due_at.as_secs();
-            series.gauge("quorate_certificate_renewal_timestamp_seconds", &labels, is_due_at);
+            let renew_by = certificate.renew_by.as_secs();
+            series.gauge("quorate_certificate_renewal_timestamp_seconds", &labels, renew_by);
         }
         series.counter("quorate_refused_frames_total", &[], status.refused_frames);
     }

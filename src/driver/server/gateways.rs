@@ -29,7 +29,7 @@ use crate::{
     collections::{SmallMap, SmallMapExt},
     dispatch::{
         ids::ConnectionId,
-        routes::{Routed, Routes, Waiter, Watching},
+        routes::{Routed, Routes, Waiter, WatchOwner},
         sessions::{SessionWrite, Sessions},
     },
     flow::{Flow, Source},
@@ -372,7 +372,7 @@ impl Gateways {
                 let id = cell.id;
                 // The watch belongs to the whole gateway, so the numbers of the client and the
                 // request are not used.
-                routes.watch(watch, Watching::Connection(ConnectionId::gateway(id, 0), 0));
+                routes.watch(watch, WatchOwner::Connection(ConnectionId::gateway(id, 0), 0));
                 let clients = HashMap::default();
                 let events = Vec::new();
                 self.open.insert(id, OpenGateway { cell, watch, clients, events });

@@ -474,7 +474,7 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     #[cfg(feature = "tcp")]
     {
         let conflict = crate::node::Conflict { address: "peer:7001".into(), lineage: None };
-        new.client().set_conflict(Some(conflict));
+        drop(new.client().on_node(|node| node.set_conflict(Some(conflict))));
         let refused = new.client().set(&path("/7"), "split", None).wait();
         assert!(matches!(refused, Err(Error::Submit(crate::node::SubmitError::Conflict { .. }))));
     }

@@ -44,7 +44,6 @@ use super::{
     copy_check::CopyCheck,
     directory::{Directory, Location},
     discovery::{self, Cluster},
-    instance::OwnerReport,
     lifecycle::{Event, Lifecycle},
     own_address::OwnAddress,
     peers::Peers,
@@ -59,7 +58,7 @@ use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
     node::{
-        PermitNeeds, PermitRequest, Status, Waiting,
+        OwnerReport, PermitNeeds, PermitRequest, Status, Waiting,
         bootstrap_check::{BootstrapCheck, Permit},
     },
 };

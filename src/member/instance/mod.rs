@@ -15,7 +15,6 @@
 mod anchored;
 #[cfg(feature = "metrics")]
 mod meter;
-mod owner_report;
 mod start;
 mod stores;
 mod surveys;
@@ -27,7 +26,6 @@ use std::{fmt, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 
-pub(super) use self::owner_report::OwnerReport;
 use self::{stores::Stores, surveys::Surveys};
 use super::{
     MemberError,

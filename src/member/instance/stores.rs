@@ -9,7 +9,7 @@ use std::{path::PathBuf, time::Duration};
 
 use slog::{error, warn};
 
-use super::{Instance, OwnerReport};
+use super::Instance;
 use crate::{
     config::{Config, ConfigBuilder},
     driver::{Host, HostError},
@@ -21,7 +21,7 @@ use crate::{
         discovery,
         succession::RescuedState,
     },
-    node::{DiskFault, Ended, LocalRecordError, OpenError, bootstrap_check::Permit},
+    node::{DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, bootstrap_check::Permit},
     wal::WalError,
 };
 
@@ -141,7 +141,7 @@ impl Instance {
             .stores
             .blank
             .take()
-            .filter(|store| store.id == id && store.is_founders() != Some(false));
+            .filter(|store| store.id == id && store.is_of_founder() != Some(false));
         let store = match blank {
             Some(store) => store,
             None => self.dir.create_store(id)?,
@@ -160,14 +160,14 @@ impl Instance {
         // A founder's blank store is reused only if the cluster lists it: the other founders may
         // have completed a bootstrap with that store without its knowledge.
         let blank = self.stores.blank.take().filter(|store| {
-            cluster.members.contains(&store.id) || store.is_founders() != Some(true)
+            cluster.members.contains(&store.id) || store.is_of_founder() != Some(true)
         });
         let store = match blank {
             Some(store) => store,
             None => self.create_store_with_random_id()?,
         };
 
-        let start = match store.is_founders() {
+        let start = match store.is_of_founder() {
             Some(true) => NodeStart::Bootstrap,
             _ => NodeStart::Join(cluster.lineage),
         };
@@ -348,7 +348,7 @@ impl Instance {
 
     /// Returns the kind of configuration that the store was created with.
     pub(super) fn config_for(&self, store: &Store) -> ConfigBuilder {
-        if store.is_founders() != Some(true) {
+        if store.is_of_founder() != Some(true) {
             return Config::joining(self.dir.cluster, store.id);
         }
         let mut founders = self.controller.lock().settings().founder_ids();

@@ -95,7 +95,7 @@ fn the_health_of_a_member_warns_of_an_expired_certificate() {
     let expiry = crate::node::CertificateExpiry {
         port: "member",
         ends_at: Duration::ZERO,
-        is_due_at: Duration::ZERO,
+        renew_by: Duration::ZERO,
     };
     member.client().shared().mailbox.set_certificate(expiry);
     until("it warns", || {

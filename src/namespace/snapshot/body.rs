@@ -9,7 +9,7 @@ use imbl::OrdSet;
 
 use crate::{
     command::access::{acl_to_bytes, identities_from_bytes, quota_from_record},
-    config::{Parameters, RecoverySetting, RecoveryWait},
+    config::{ClusterWait, Parameters, RecoveryWait},
     id::{LeaseId, Lineage, NodeId, SecretHash, SessionId, Zxid},
     mutant::Mutant,
     namespace::{
@@ -501,13 +501,13 @@ impl Body {
     }
 }
 
-fn decode_recovery(head: &proto::SnapshotHead) -> Result<Option<RecoverySetting>, &'static str> {
+fn decode_recovery(head: &proto::SnapshotHead) -> Result<Option<ClusterWait>, &'static str> {
     if head.recovery_seconds == 0 && head.recovery_zxid == 0 {
         return Ok(None);
     }
     let wait = RecoveryWait::decode(head.recovery_seconds)
         .ok_or("the wait before a recovery is not valid")?;
-    Ok(Some(RecoverySetting { wait, zxid: Zxid::new(head.recovery_zxid) }))
+    Ok(Some(ClusterWait { wait, zxid: Zxid::new(head.recovery_zxid) }))
 }
 
 /// A znode for which more descendants may follow.

@@ -702,13 +702,13 @@ impl Identity {
 
     /// Returns `true` if this member may campaign, vote and acknowledge entries. That holds for
     /// every member except a founder that has yet to complete the bootstrap.
-    pub(crate) fn takes_part(&self) -> bool {
+    pub(crate) fn takes_part_in_raft(&self) -> bool {
         self.is_past_bootstrap() || Mutant::FounderHurries.active()
     }
 
     /// Returns `true` if this member is a founder that has yet to complete the bootstrap.
     pub(crate) fn awaits_bootstrap(&self) -> bool {
-        !self.takes_part()
+        !self.takes_part_in_raft()
     }
 
     /// Returns `true` if the local record needs to be written.

@@ -196,13 +196,13 @@ impl Admission {
 
     /// Returns `true` if this member may campaign, vote and acknowledge entries. A founder may not
     /// do so until it has completed the bootstrap.
-    pub(super) fn takes_part(&self) -> bool {
-        self.identity.takes_part()
+    pub(super) fn takes_part_in_raft(&self) -> bool {
+        self.identity.takes_part_in_raft()
     }
 
     /// Returns `true` if this member has the state of a cluster.
     pub(super) fn has_state(&self, cx: &Context<'_>) -> bool {
-        self.identity.takes_part() && !cx.is_joining()
+        self.identity.takes_part_in_raft() && !cx.is_joining()
     }
 
     /// Returns `true` if the log may lack entries that this member has acknowledged.

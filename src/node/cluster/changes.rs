@@ -30,11 +30,11 @@ pub(in crate::node) struct PendingChange {
     /// Whether to proceed even if the responsive voters are not a quorum afterwards.
     pub(in crate::node) force: bool,
     /// The tick at which the change was requested.
-    pub(in crate::node) tick: u64,
+    pub(in crate::node) requested_tick: u64,
     /// `None` while no leader has the change.
     pub(in crate::node) sent: Option<Sent>,
     /// The earliest tick at which to send the change.
-    pub(in crate::node) due: u64,
+    pub(in crate::node) due_tick: u64,
 }
 
 /// An attempt to send a change to a leader.
@@ -87,9 +87,9 @@ impl Node {
             ticket,
             change,
             force,
-            tick: self.clock.tick,
+            requested_tick: self.clock.tick,
             sent: None,
-            due: self.clock.tick,
+            due_tick: self.clock.tick,
         });
     }
 
@@ -101,7 +101,7 @@ impl Node {
         let Some(pending) = &mut self.pending.change else {
             return;
         };
-        if pending.sent.is_some() || pending.due > self.clock.tick {
+        if pending.sent.is_some() || pending.due_tick > self.clock.tick {
             return;
         }
 
@@ -133,7 +133,7 @@ impl Node {
         ask: ChangeAsk,
     ) -> Result<(), StepError> {
         let ChangeAsk { change, term, number, force } = ask;
-        if !self.takes_forward(from, term, number) {
+        if !self.accept_forwarded_frame(from, term, number) {
             return Ok(());
         }
         let decoded = MembershipChange::decode(change)
@@ -195,7 +195,7 @@ impl Node {
         let Some(pending) = &self.pending.change else {
             return;
         };
-        let waited_ticks = self.clock.tick - pending.tick;
+        let waited_ticks = self.clock.tick - pending.requested_tick;
         let was_sent = pending.sent.is_some();
         if waited_ticks > 0 && waited_ticks % repeat_ticks == 0 {
             // The frame or the rejection may have been lost.
@@ -246,7 +246,7 @@ impl Node {
             Some(why) => self.end_change(Err(why)),
             None => {
                 pending.sent = None;
-                pending.due = self.clock.tick + 1;
+                pending.due_tick = self.clock.tick + 1;
             }
         }
     }
@@ -288,7 +288,7 @@ impl Node {
             // A demotion needs the rules of a later release than the first. The requesting member
             // has checked that they are in force, but this leader may not have applied that entry
             // yet.
-            MembershipChange::Demote(_) if self.check_release(DEMOTION).is_err() => Err(None),
+            MembershipChange::Demote(_) if self.check_release(DEMOTION_SINCE).is_err() => Err(None),
             // This leader has stopped serving until it has a successor, and must not let other
             // voters form a quorum (see `replication::suspension`).
             MembershipChange::Promote(_) if self.defers_promotion() => Err(None),
@@ -376,7 +376,7 @@ fn decode_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
 }
 
 /// The first release that can demote a voter.
-pub(in crate::node) const DEMOTION: Release = Release::V0_3;
+pub(in crate::node) const DEMOTION_SINCE: Release = Release::V0_3;
 /// The reason code of `MembershipError::LastVoter`.
 const LAST_VOTER: u32 = 8;
 /// The reason code of `RequestError::NoMajorityLeft`.

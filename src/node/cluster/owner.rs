@@ -4,6 +4,8 @@
 //! The owner knows things that the node cannot: the results of its discovery probes and, if it has
 //! an *anchor*, the contents of that external record (docs/design/anchor.md).
 
+#[cfg(feature = "tcp")]
+use crate::node::{Conflict, Recorded};
 use crate::{
     id::NodeId,
     node::{Node, SubmitError, replication::suspension::Suspension},
@@ -26,20 +28,61 @@ pub(in crate::node) struct OwnerInput {
     announced_role_change: Option<NodeId>,
 }
 
+/// The conclusions of a `Member` that its node needs.
+///
+/// A new node starts in the state that the default value describes.
+#[cfg(feature = "tcp")]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct OwnerReport {
+    /// Problems that need an operator, but do not stop the member.
+    pub(crate) warnings: Vec<String>,
+    /// With an anchor, the reason why the member cannot serve. Remote clients get it in place of
+    /// the node's own reason, which knows nothing of the anchor.
+    pub(crate) explanation: Option<String>,
+    /// A configured peer whose history is unrelated to this cluster's. While there is one and the
+    /// node is the only voter, the node refuses clients.
+    pub(crate) conflict: Option<Conflict>,
+    /// Whether the node must not complete the bootstrap that it has begun.
+    pub(crate) suspends_bootstrap: bool,
+    /// Whether the leader seems to have stopped renewing the anchor's record.
+    pub(crate) is_record_stale: bool,
+    /// The offer for a tie-break and the latest commit in the anchor's record.
+    pub(crate) recorded: Recorded,
+}
+
 impl Node {
+    /// Applies the fields in which `report` differs from the `previous` one.
+    ///
+    /// Setting a field again is not free of effects: it can withdraw the permit to bootstrap until
+    /// the next tick, or cause a drain.
     #[cfg(feature = "tcp")]
-    pub(crate) fn set_warnings(&mut self, warnings: Vec<String>) {
-        self.owner.warnings = warnings;
-    }
-
-    #[cfg(feature = "tcp")]
-    pub(crate) fn set_explanation(&mut self, explanation: Option<String>) {
-        self.owner.explanation = explanation;
-    }
-
-    #[cfg(feature = "tcp")]
-    pub(crate) fn set_record_stale(&mut self, is_stale: bool) {
-        self.owner.is_record_stale = is_stale;
+    pub(crate) fn apply_owner_report(&mut self, report: OwnerReport, previous: &OwnerReport) {
+        let OwnerReport {
+            warnings,
+            explanation,
+            conflict,
+            suspends_bootstrap,
+            is_record_stale,
+            recorded,
+        } = report;
+        if warnings != previous.warnings {
+            self.owner.warnings = warnings;
+        }
+        if explanation != previous.explanation {
+            self.owner.explanation = explanation;
+        }
+        if conflict != previous.conflict {
+            self.set_conflict(conflict);
+        }
+        if suspends_bootstrap != previous.suspends_bootstrap {
+            self.suspend_bootstrap(suspends_bootstrap);
+        }
+        if is_record_stale != previous.is_record_stale {
+            self.owner.is_record_stale = is_record_stale;
+        }
+        if recorded != previous.recorded {
+            self.set_recorded(recorded);
+        }
     }
 
     /// Permits the next request to promote or demote `member`.

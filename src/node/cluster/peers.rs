@@ -151,7 +151,7 @@ impl Node {
                 admission.handle_hello(cx, from, incarnation, &hello, out)
             }),
             // Raft traffic is ignored until the bootstrap has completed.
-            _ if !self.admission.takes_part() => Ok(()),
+            _ if !self.admission.takes_part_in_raft() => Ok(()),
             body if self.is_quarantined() => self.handle_in_quarantine(from, body),
             // Raft must not depend on a boot that a crash of this member could forget.
             Body::Raft(_) if self.admission.is_unrecorded(from) => Ok(()),
@@ -258,7 +258,7 @@ impl Node {
                 return self.handle_change_refusal(from, context, why);
             }
             Body::TransferAsk { to, term, number } => {
-                if self.takes_forward(from, term, number) {
+                if self.accept_forwarded_frame(from, term, number) {
                     // There is no response. The requester sees the new leader if the transfer
                     // succeeds.
                     let _ = self.transfer_leader(to);
@@ -315,14 +315,19 @@ impl Node {
             self.send(from, Body::Raft(message));
         } else if let Some(outgoing) = self.transfers.outgoing.get_mut(&from) {
             // This member cannot complete the transfer, so it stops retaining the log for it.
-            outgoing.awaited = false;
+            outgoing.is_awaited_by_raft = false;
         }
         self.consensus.report_snapshot(from, is_delivered);
     }
 
     /// Returns `true` if this member is the leader of `term` and the frame is not a duplicate.
     /// Records the frame's `number`, so that later copies are duplicates.
-    pub(in crate::node) fn takes_forward(&mut self, from: NodeId, term: u64, number: u64) -> bool {
+    pub(in crate::node) fn accept_forwarded_frame(
+        &mut self,
+        from: NodeId,
+        term: u64,
+        number: u64,
+    ) -> bool {
         // Each boot of the sender numbers its frames anew.
         let nonce = self.admission.pin(from).map_or(0, |pin| pin.boot.nonce);
         let leads = self.leadership.is_some() && term == self.consensus.term();
@@ -355,7 +360,7 @@ impl Node {
         let bytes = parts.iter().map(Bytes::len).sum();
         let Some(leadership) = &self.leadership else { return Ok(()) };
         let has_room = bytes == 0 || leadership.has_room(bytes, limits.pending_bytes_max);
-        if !has_room || !self.takes_forward(from, term, number) {
+        if !has_room || !self.accept_forwarded_frame(from, term, number) {
             return Ok(());
         }
 

@@ -362,7 +362,7 @@ impl Node {
     /// Applies an entry with a membership change, and responds if this member has requested the
     /// change.
     pub(in crate::node) fn apply_change(&mut self, entry: &LogEntry) {
-        let applied = match self.consensus.applied_change(entry) {
+        let applied = match self.consensus.apply_membership_entry(entry) {
             Ok(applied) => applied,
             Err(error) => {
                 let why = error.to_string();
@@ -379,7 +379,7 @@ impl Node {
             self.integrity.digests.forget(id);
             self.heard.forget(id);
             self.drain.garbage.add(self.transfers.outgoing.remove(&id));
-            self.drain.garbage.add(self.transfers.states.remove(&id));
+            self.drain.garbage.add(self.transfers.to_quarantined.remove(&id));
         }
 
         // The entry's context identifies the request from which it was proposed.

@@ -134,7 +134,7 @@ impl Node {
 
     /// Returns an image that has whole entries. A paused entry is completed on a copy of the state.
     pub(in crate::node) fn whole_image(&self) -> Image {
-        let mut source = self.source();
+        let mut source = self.freeze_state();
         if let Some(remainder) = &self.unapplied.paused {
             let mut namespace = Namespace::thaw(source.frozen);
             let mut batch = Batch(remainder.batch.0.clone());

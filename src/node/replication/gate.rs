@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::promises::Extension;
 use crate::{
     command::{Command, Entry},
-    config::RecoverySetting,
+    config::ClusterWait,
     mutant::Mutant,
     node::{Node, Waiting},
 };
@@ -44,7 +44,7 @@ pub(super) struct Gate {
 #[derive(Debug)]
 pub(super) struct Permit {
     /// The cluster wait under which the record was renewed.
-    pub(super) cluster_wait: RecoverySetting,
+    pub(super) cluster_wait: ClusterWait,
     /// The end of the permit.
     pub(super) until: Duration,
     /// `None` unless the promises of the voters can move `until`.

@@ -147,7 +147,7 @@ impl Node {
         if self.log.tail.bytes > bytes_max.saturating_mul(2) {
             for (&to, outgoing) in &mut self.transfers.outgoing {
                 // Only a transfer for whose result Raft still waits is reported.
-                if std::mem::take(&mut outgoing.awaited) {
+                if std::mem::take(&mut outgoing.is_awaited_by_raft) {
                     self.consensus.report_snapshot(to, false);
                 }
             }

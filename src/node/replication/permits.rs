@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{gate::Permit, promises::Extension};
 use crate::{
     command::{Command, Entry},
-    config::{RecoverySetting, RecoveryWait, recovery::round_up_to_seconds},
+    config::{ClusterWait, RecoveryWait, recovery::round_up_to_seconds},
     consensus::Commit,
     id::{Lineage, NodeId, Zxid},
     mutant::Mutant,
@@ -55,7 +55,7 @@ pub(crate) struct PermitRequest {
     /// since then, so it had not been deposed before.
     pub(crate) confirmed_at: Option<Duration>,
     /// The cluster wait, or `None` without automatic recovery.
-    pub(crate) setting: Option<RecoverySetting>,
+    pub(crate) cluster_wait: Option<ClusterWait>,
     /// The last applied transaction.
     pub(crate) zxid: Zxid,
     /// Whether the cluster was founded with automatic recovery, and with an empty tree.
@@ -125,7 +125,7 @@ impl Node {
         let is_current = self.leads_now()
             && request.lineage == self.namespace.lineage()
             && request.term() == self.consensus.term()
-            && request.setting == self.namespace.recovery();
+            && request.cluster_wait == self.namespace.recovery();
         let Some(leadership) = &mut self.leadership else { return };
         let gate = &mut leadership.gate;
         // A later request may replace this renewal with one that does not cover this permit, and so
@@ -138,7 +138,7 @@ impl Node {
         }
 
         self.drain.is_due = true;
-        if let Some(cluster_wait) = request.setting {
+        if let Some(cluster_wait) = request.cluster_wait {
             let mut until = request.until;
             if Mutant::PermitCountsFromReply.active() {
                 until += self.clock.counted_until - request.issued_at;
@@ -156,7 +156,7 @@ impl Node {
             gate.permit = Some(Permit { cluster_wait, until, extension });
         }
 
-        let cluster_wait = request.setting.map(|current| current.wait);
+        let cluster_wait = request.cluster_wait.map(|current| current.wait);
         let next = next_wait(cluster_wait, own_wait);
         if next != cluster_wait {
             self.propose_cluster_wait(next);
@@ -207,7 +207,7 @@ impl Node {
             number: gate.requests + 1,
             needs: asked,
             confirmed_at: gate.confirmed_at,
-            setting: cluster_wait,
+            cluster_wait,
             zxid: self.namespace.zxid(),
             started_empty: self.inherited_lineages() == Some(0),
             record_wait,

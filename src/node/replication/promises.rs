@@ -52,7 +52,7 @@ pub(in crate::node) struct Promises {
 struct LeadersPermit {
     term: u64,
     /// Identifies the cluster wait under which the permit was granted.
-    setting_zxid: Zxid,
+    cluster_wait_zxid: Zxid,
     until: Duration,
 }
 
@@ -88,7 +88,7 @@ impl Node {
         // Each leader's renewals cover its own permit. A leader in between may not have known of
         // this one, and may have written a shorter wait.
         let is_successor = known.term.checked_add(1) == Some(self.consensus.term());
-        if !is_successor || known.setting_zxid != cluster_wait.zxid {
+        if !is_successor || known.cluster_wait_zxid != cluster_wait.zxid {
             return;
         }
         if let Some(leadership) = &mut self.leadership {
@@ -105,7 +105,7 @@ impl Node {
         let Some(Permit { cluster_wait, until, .. }) = leadership.gate.permit else { return };
         let term = self.following.term;
         self.promises.leaders_permit =
-            Some(LeadersPermit { term, setting_zxid: cluster_wait.zxid, until });
+            Some(LeadersPermit { term, cluster_wait_zxid: cluster_wait.zxid, until });
     }
 
     /// Notes that a quorum has confirmed a read round that `began` at this time.
@@ -127,7 +127,7 @@ impl Node {
         // recovery.
         let asks = (is_listed || Mutant::PresentVotersExtend.active()) && !self.is_stalled();
         let notice = PermitNotice {
-            setting_zxid: permit.cluster_wait.zxid,
+            cluster_wait_zxid: permit.cluster_wait.zxid,
             remaining: permit.until.saturating_sub(self.latest_input_time()),
             asked_at: if asks { Some(self.clock.counted_until) } else { None },
         };
@@ -199,12 +199,12 @@ impl Node {
     ) {
         // A promise is sent only while the leader keeps asking for one.
         self.promises.latest = None;
-        let Some(PermitNotice { setting_zxid, remaining, asked_at }) = notice else { return };
+        let Some(PermitNotice { cluster_wait_zxid, remaining, asked_at }) = notice else { return };
         let term = self.consensus.term();
         // The leader has measured the remaining time after the round began, so the result is never
         // later than the real end.
         let until = began.saturating_add(remaining);
-        self.promises.leaders_permit = Some(LeadersPermit { term, setting_zxid, until });
+        self.promises.leaders_permit = Some(LeadersPermit { term, cluster_wait_zxid, until });
 
         if let Some(asked_at) = asked_at {
             self.promises.latest = Some((PermitPromise { term, asked_at }, self.clock.now.mono));

@@ -11,13 +11,13 @@ pub(crate) struct CertificateExpiry {
     pub(crate) ends_at: Duration,
     /// The time by which the certificate should have been renewed, and from which there is a
     /// warning.
-    pub(crate) is_due_at: Duration,
+    pub(crate) renew_by: Duration,
 }
 
 impl CertificateExpiry {
     /// Returns the warning that applies at `now`. Its text changes at most once a day.
     pub(crate) fn warning(&self, now: Duration) -> Option<String> {
-        if now < self.is_due_at {
+        if now < self.renew_by {
             return None;
         }
         let days_left = self.ends_at.checked_sub(now).map(|left| left.as_secs() / DAY_SECONDS);
@@ -44,7 +44,7 @@ mod tests {
     fn the_warning_begins_when_the_renewal_is_due_and_changes_at_the_expiry() {
         let day = Duration::from_secs(DAY_SECONDS);
         let second = Duration::from_secs(1);
-        let expiry = CertificateExpiry { port: "member", ends_at: 90 * day, is_due_at: 70 * day };
+        let expiry = CertificateExpiry { port: "member", ends_at: 90 * day, renew_by: 70 * day };
         assert_eq!(expiry.warning(70 * day - second), None);
         assert!(expiry.warning(70 * day + second).unwrap().contains("within 20 days"));
         assert!(expiry.warning(90 * day).unwrap().contains("within a day"));

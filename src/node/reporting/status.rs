@@ -15,7 +15,7 @@ use thiserror::Error;
 use crate::{
     collections::CollectOrdered,
     command::CommandError,
-    config::{Limits, RecoverySetting},
+    config::{ClusterWait, Limits},
     consensus::OfferId,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
@@ -118,7 +118,7 @@ pub struct Status {
     pub recover_after: Option<Duration>,
     /// The replicated state behind `recover_after`. It also exists, with an endless wait, while
     /// automatic recovery is being turned off.
-    pub(crate) recovery: Option<RecoverySetting>,
+    pub(crate) recovery: Option<ClusterWait>,
     /// The leader's permit to serve and this member's promises, or `None` without automatic
     /// recovery.
     pub(crate) permit: Option<PermitStatus>,
@@ -503,7 +503,7 @@ impl Node {
     pub fn status(&self) -> Status {
         let member_ids = self.membership.members.keys().copied();
         let (znodes, ephemerals) = self.namespace.znodes();
-        let counters = self.consensus.counters().iter();
+        let counters = self.consensus.rejected_counts().iter();
         let now = Duration::from_millis(self.clock.now.wall_ms);
         let certificate_warnings: Vec<String> =
             self.certificates.iter().filter_map(|certificate| certificate.warning(now)).collect();
@@ -571,7 +571,7 @@ impl Node {
 
     /// Returns `true` if this node is a member of a bootstrapped cluster.
     pub(crate) fn belongs(&self) -> bool {
-        self.admission.takes_part() && self.membership.members.contains_key(&self.config.id)
+        self.admission.takes_part_in_raft() && self.membership.members.contains_key(&self.config.id)
     }
 
     /// Returns the condition that keeps this member from participating. If several apply, this is

@@ -77,7 +77,7 @@ impl Endpoint for Node {
         // asks for `content`, checks that for itself.
         #[cfg(feature = "driver")]
         if !content && watch.from.is_none() {
-            self.check_floor()?;
+            self.check_read_floor()?;
         }
         let armed = Self::watch(self, watch).map(|armed| (armed.id, Some(armed.view)));
         self.count_refusal(armed)

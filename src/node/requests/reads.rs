@@ -162,7 +162,7 @@ impl Node {
 
     /// Fails while the tree is older than one that the handles have seen.
     #[cfg(feature = "driver")]
-    pub(crate) fn check_floor(&self) -> Result<(), SubmitError> {
+    pub(crate) fn check_read_floor(&self) -> Result<(), SubmitError> {
         match self.unreached_read_floor() {
             Some(from) => Err(SubmitError::Behind { from, applied: self.namespace.zxid() }),
             None => Ok(()),

@@ -19,7 +19,7 @@ use crate::{
     flow::Flow,
     id::{Origin as OriginId, SessionId},
     mutant::Mutant,
-    node::{Misuse, Node, Request, Seq, SubmitError, Ticket, cluster::changes::DEMOTION},
+    node::{Misuse, Node, Request, Seq, SubmitError, Ticket, cluster::changes::DEMOTION_SINCE},
     op::{LimitName, Op, OpError, Txn},
     release::Release,
     request::{Output, RequestError},
@@ -151,7 +151,7 @@ impl Node {
                 self.submit_change(ticket, MembershipChange::Promote(id), false);
             }
             Request::Demote(id) => {
-                self.check_release(DEMOTION)?;
+                self.check_release(DEMOTION_SINCE)?;
                 self.check_role_change(id)?;
                 self.submit_change(ticket, MembershipChange::Demote(id), false);
             }
@@ -347,7 +347,7 @@ pub(super) fn sessionless_release(request: &Request) -> Option<Release> {
     match request {
         Request::Txn { txn, .. } => Some(txn.min_release()),
         Request::SetLimits(_) => Some(LIMITS_CHANGE),
-        Request::Demote(_) => Some(DEMOTION),
+        Request::Demote(_) => Some(DEMOTION_SINCE),
         Request::SessionTxn { .. }
         | Request::CloseSession { .. }
         | Request::OpenSession { .. }

@@ -355,7 +355,7 @@ impl Node {
     /// the state to persist.
     fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
         // A founder must not vote or acknowledge entries before its bootstrap is complete.
-        if self.is_stopped_or_quarantined() || !self.admission.takes_part() {
+        if self.is_stopped_or_quarantined() || !self.admission.takes_part_in_raft() {
             return None;
         }
         let Some(mut batch) = self.consensus.drain() else {

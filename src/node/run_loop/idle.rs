@@ -18,7 +18,7 @@ impl Node {
             || self.pending.len() + self.reads.len() + self.disk.writes_in_flight() > 0
             || !self.transfers.is_empty();
         // A bootstrap and a quarantine have timers of their own, which Raft does not know.
-        let is_running = self.admission.takes_part() && !self.is_stopped_or_quarantined();
+        let is_running = self.admission.takes_part_in_raft() && !self.is_stopped_or_quarantined();
         let is_idle = is_running && !has_new_entry && !has_work;
         if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }
     }

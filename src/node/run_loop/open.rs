@@ -367,7 +367,7 @@ fn initial_state(
         return Err(OpenError::OtherParameters(other));
     }
 
-    let is_bootstrapping = restored.entries.is_empty() && !identity.takes_part();
+    let is_bootstrapping = restored.entries.is_empty() && !identity.takes_part_in_raft();
     let changed_founding = founding.filter(|founding| {
         is_bootstrapping && !founding.is_stored(identity, &namespace, &membership)
     });

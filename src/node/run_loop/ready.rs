@@ -306,7 +306,7 @@ impl Restored {
 impl Restored {
     /// Returns whether this is a founder's store, or `None` if no node has used it yet.
     #[cfg(feature = "tcp")]
-    pub(crate) fn is_founders(&self) -> Option<bool> {
+    pub(crate) fn is_of_founder(&self) -> Option<bool> {
         self.record().map(|record| record.founder)
     }
 

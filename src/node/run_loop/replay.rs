@@ -70,7 +70,7 @@ impl Node {
         backlog.read(&mut |entries| {
             // These entries count towards the next snapshot.
             self.log.schedule.growth.add(&entries);
-            if self.is_stopped_or_quarantined() || !self.admission.takes_part() {
+            if self.is_stopped_or_quarantined() || !self.admission.takes_part_in_raft() {
                 unapplied.extend(entries);
             } else if result.is_ok() {
                 result = self.replay_piece(entries, &mut log);

@@ -39,7 +39,7 @@ pub(crate) struct Outgoing {
     /// Whether Raft is waiting for this snapshot. The log after the snapshot is retained while it
     /// is, up to a deadline. Afterwards the transfer can be resumed only if the log still starts
     /// early enough.
-    pub(crate) awaited: bool,
+    pub(crate) is_awaited_by_raft: bool,
 }
 
 /// The number of chunks that may be in flight. It is adapted once per round trip.
@@ -65,7 +65,7 @@ impl Outgoing {
             window: Window::new(),
             progress_tick: tick,
             offered_tick: tick,
-            awaited: true,
+            is_awaited_by_raft: true,
         }
     }
 
@@ -116,8 +116,8 @@ impl Outgoing {
 
     /// Resumes this transfer when Raft requests a snapshot again.
     pub(crate) fn resume(&mut self, tick: u64) {
-        if !self.awaited {
-            self.awaited = true;
+        if !self.is_awaited_by_raft {
+            self.is_awaited_by_raft = true;
             self.progress_tick = tick;
         }
         self.offered_tick = tick;
@@ -131,7 +131,7 @@ impl Outgoing {
     /// Returns whether Raft waits for this transfer, and nothing has happened for `ticks_max`
     /// ticks. The offer, or a later message, has then probably been lost.
     pub(crate) fn is_unanswered(&self, tick: u64, ticks_max: u64) -> bool {
-        self.awaited && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
+        self.is_awaited_by_raft && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
     }
 
     /// Makes the chunk at `offset` the first one, and returns whether that has succeeded. Each call
@@ -250,7 +250,7 @@ mod tests {
         let mut cluster = Cluster::new(1);
         let mut config = cluster.config(id(1));
         config.limits.snapshot_chunk_bytes = 16;
-        let source = cluster.node(id(1)).source();
+        let source = cluster.node(id(1)).freeze_state();
         let valid = || {
             let snapshot = SnapshotId { index: 1, term: 1 };
             let mut outgoing = Outgoing::new(snapshot, source.clone(), &config, 0);

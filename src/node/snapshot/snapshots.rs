@@ -87,9 +87,9 @@ impl Node {
                 if self.leadership.is_some() { self.consensus.progress(to) } else { None };
             if progress.is_some_and(|progress| progress.matched >= outgoing.id.index) {
                 done.push(to);
-            } else if outgoing.awaited && outgoing.has_stalled(tick, stall_ticks) {
+            } else if outgoing.is_awaited_by_raft && outgoing.has_stalled(tick, stall_ticks) {
                 // The transfer itself is kept, so that it can be resumed if the peer returns.
-                outgoing.awaited = false;
+                outgoing.is_awaited_by_raft = false;
                 self.consensus.report_snapshot(to, false);
             } else if outgoing.is_unanswered(tick, election_ticks)
                 && progress.is_some_and(|progress| progress.replication == Replication::Snapshot)
@@ -121,7 +121,8 @@ impl Node {
             let is_waiting = consensus
                 .progress(to)
                 .is_some_and(|progress| progress.replication == Replication::Snapshot);
-            if is_waiting && !outgoing.get(&to).is_some_and(|transfer| transfer.awaited) {
+            if is_waiting && !outgoing.get(&to).is_some_and(|transfer| transfer.is_awaited_by_raft)
+            {
                 consensus.report_snapshot(to, false);
             }
         }
@@ -156,7 +157,7 @@ impl Node {
         schedule.started(tick);
 
         let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
-        let mut local = Local::new(SnapshotId { index, term }, &self.source(), chunk_bytes);
+        let mut local = Local::new(SnapshotId { index, term }, &self.freeze_state(), chunk_bytes);
         // At the normal rate, a member that restarts often would never finish a snapshot.
         let is_starting = tick < STARTUP_ELECTIONS * u64::from(self.config.election_ticks);
         let chunks_per_tick = CHUNKS_PER_TICK * if is_starting { STARTUP_SPEEDUP } else { 1 };
@@ -216,7 +217,7 @@ impl Node {
             }
             None if meta.index == self.log.applied && !is_within_entry => {
                 let id = SnapshotId { index: meta.index, term: meta.term };
-                let outgoing = Outgoing::new(id, self.source(), &self.config, tick);
+                let outgoing = Outgoing::new(id, self.freeze_state(), &self.config, tick);
                 self.drain.garbage.add(self.transfers.outgoing.insert(to, outgoing));
                 id
             }
@@ -231,7 +232,7 @@ impl Node {
     }
 
     /// Freezes the state at the applied index.
-    pub(in crate::node) fn source(&self) -> Source {
+    pub(in crate::node) fn freeze_state(&self) -> Source {
         Source {
             frozen: self.namespace.freeze(),
             cluster: self.config.cluster,

@@ -342,7 +342,7 @@ pub(crate) struct Transfers {
     /// Transfers to members that lack entries which the log no longer has.
     pub(crate) outgoing: SmallMap<NodeId, Outgoing>,
     /// Transfers to quarantined members, which replace their diverged state with the copy.
-    pub(crate) states: SmallMap<NodeId, Outgoing>,
+    pub(crate) to_quarantined: SmallMap<NodeId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) local: Option<Local>,
 }
@@ -351,13 +351,13 @@ impl Transfers {
     /// Returns `true` if no snapshot is in progress.
     #[cfg(feature = "driver")]
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { outgoing, states, incoming, local } = self;
-        outgoing.is_empty() && states.is_empty() && incoming.is_none() && local.is_none()
+        let Self { outgoing, to_quarantined, incoming, local } = self;
+        outgoing.is_empty() && to_quarantined.is_empty() && incoming.is_none() && local.is_none()
     }
 
     /// Returns the index after which the log must be retained for transfers in progress.
     pub(crate) fn retained_after(&self) -> Option<u64> {
-        let awaited = self.outgoing.values().filter(|outgoing| outgoing.awaited);
+        let awaited = self.outgoing.values().filter(|outgoing| outgoing.is_awaited_by_raft);
         awaited.map(|outgoing| outgoing.id.index).min()
     }
 
@@ -369,7 +369,7 @@ impl Transfers {
         offset: u64,
         tick: u64,
     ) -> Vec<Chunk> {
-        for transfers in [&mut self.outgoing, &mut self.states] {
+        for transfers in [&mut self.outgoing, &mut self.to_quarantined] {
             if let Some(outgoing) = transfers.get_mut(&to).filter(|outgoing| outgoing.id == id) {
                 return outgoing.pull(offset, tick);
             }

@@ -167,15 +167,18 @@ fn a_leader_whose_state_was_replaced_still_recognizes_a_repeated_frame() {
     let (mut cluster, bad) = cluster(3);
     let sender = followers(&cluster, bad)[0];
     let term = cluster.node(bad).consensus.term();
-    assert!(cluster.node(bad).takes_forward(sender, term, 1_000));
+    assert!(cluster.node(bad).accept_forwarded_frame(sender, term, 1_000));
     cluster.node(bad).namespace.corrupt_clock();
     for _ in 0..4 * FEW {
         cluster.node(bad).submit(plain(set("/b"))).expect("taken");
         cluster.settle();
     }
     assert!(matches!(divergence(&cluster, bad), Some(Divergence::Replaced { .. })));
-    assert!(!cluster.node(bad).takes_forward(sender, term, 1_000));
-    assert!(cluster.node(bad).takes_forward(sender, term, 1_001), "it leads in the same term");
+    assert!(!cluster.node(bad).accept_forwarded_frame(sender, term, 1_000));
+    assert!(
+        cluster.node(bad).accept_forwarded_frame(sender, term, 1_001),
+        "it leads in the same term"
+    );
 }
 
 /// The entry becomes durable only after the corruption was detected.
@@ -571,7 +574,7 @@ fn with_open_comparison(limits: Limits) -> (Cluster, NodeId, [NodeId; 2]) {
 
 /// Reports to `node` that `voters` had another digest in its last comparison.
 fn outvote(node: &mut Node, voters: [NodeId; 2], version: u32) {
-    let report = DigestReport { index: node.integrity.digests.compared, version, digest: 7 };
+    let report = DigestReport { index: node.integrity.digests.compared_index, version, digest: 7 };
     for voter in voters {
         node.handle_verification_message(voter, Body::DigestReport(report));
     }
@@ -646,9 +649,9 @@ fn a_quarantine_stops_all_that_would_spread_or_store_the_state() {
 
     let node = cluster.node(member);
     node.handle_verification_message(others[1], Body::StateAsk { index: 0 });
-    assert_eq!(node.transfers.states.len(), 1);
+    assert_eq!(node.transfers.to_quarantined.len(), 1);
     outvote(node, others, Digest::VERSION);
-    assert!(node.transfers.states.is_empty());
+    assert!(node.transfers.to_quarantined.is_empty());
     let frames = take_frames(&mut cluster, member);
     assert!(!frames.iter().any(|(_, body)| matches!(body, Body::StateOffer { .. })), "{frames:?}");
     assert_eq!(cluster.disks[&member].staged, None);
@@ -718,7 +721,7 @@ fn the_voters_of_a_copied_state_are_asked_again_and_other_intervals_end_the_memb
     outvote(node, others, Digest::VERSION);
     let copy = Namespace::new(Parameters { tick_us: 1, ..*node.namespace.parameters() });
     let report = DigestReport { index: 99, version: Digest::VERSION, digest: copy.digest().value };
-    quarantine(node).stage(report.index, copy, &larger);
+    quarantine(node).begin_verification(report.index, copy, &larger);
 
     let mut asked = BTreeSet::new();
     for _ in 0..15 {

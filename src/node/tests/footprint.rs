@@ -216,12 +216,12 @@ fn nothing_is_kept_for_a_removed_member() {
     let meta = node.membership.meta(node.log.applied, node.consensus.term());
     node.offer_snapshot(removed, &meta);
     let copy = node.transfers.outgoing.remove(&removed).expect("offered");
-    node.transfers.states.insert(removed, copy);
+    node.transfers.to_quarantined.insert(removed, copy);
     node.offer_snapshot(removed, &meta);
 
     cluster.change(leader, Request::Remove(removed)).expect("removed");
     let node = cluster.node(leader);
-    assert!(node.transfers.outgoing.is_empty() && node.transfers.states.is_empty());
+    assert!(node.transfers.outgoing.is_empty() && node.transfers.to_quarantined.is_empty());
     assert!(node.admission.pin(removed).is_none());
     assert!(!node.is_responsive(removed));
 }

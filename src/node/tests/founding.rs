@@ -254,7 +254,11 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
     }
     let founded = |member: u64| {
         let admission = &first.nodes[&id(member)].admission;
-        if admission.takes_part() { admission.pin(id(3)).map(|pin| pin.store) } else { None }
+        if admission.takes_part_in_raft() {
+            admission.pin(id(3)).map(|pin| pin.store)
+        } else {
+            None
+        }
     };
     let stores = [founded(1), founded(2)];
     assert!(stores.contains(&None) || stores[0] == stores[1], "two clusters: {stores:?}");

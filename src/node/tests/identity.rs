@@ -56,7 +56,8 @@ fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
         let mut cluster = Cluster::new(3);
         cluster.run(after);
         let wiped = id(2);
-        let is_founded = [1, 3].iter().any(|&it| cluster.nodes[&id(it)].admission.takes_part());
+        let is_founded =
+            [1, 3].iter().any(|&it| cluster.nodes[&id(it)].admission.takes_part_in_raft());
         let voted = cluster.disks[&wiped].hard_state.map(|it| (it.term, it.vote));
         cluster.kill(wiped);
         cluster.disks.insert(wiped, Disk::new(99));

@@ -298,7 +298,7 @@ fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick
 fn the_status_warns_of_a_certificate_that_is_due() {
     let mut cluster = single(Limits::default());
     let ends_at = Duration::from_secs(3_600);
-    let expiry = CertificateExpiry { port: "member", ends_at, is_due_at: Duration::ZERO };
+    let expiry = CertificateExpiry { port: "member", ends_at, renew_by: Duration::ZERO };
     cluster.node(id(1)).set_certificates(vec![expiry]);
     assert_eq!(cluster.node(id(1)).status().certificate_warnings.len(), 1);
 }

@@ -252,7 +252,7 @@ fn a_change_that_is_not_possible_when_its_turn_comes_is_answered() {
     let change = MembershipChange::Remove(id(9));
     let sent = Some(Sent { term: 1, context });
     node.pending.change =
-        Some(PendingChange { ticket, change, force: false, tick: 0, sent, due: 0 });
+        Some(PendingChange { ticket, change, force: false, requested_tick: 0, sent, due_tick: 0 });
     let data = change.encode(Bytes::copy_from_slice(&context));
     let (index, term) = (node.log.applied + 1, node.consensus.term());
     node.apply_change(&LogEntry::new(index, term, crate::EntryKind::Membership, data));

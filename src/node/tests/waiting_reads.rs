@@ -105,7 +105,7 @@ fn local_reads_wait_for_the_state_that_a_replaced_node_had_reached() {
 
     cluster.write(AT, create("/a")).unwrap();
     assert_eq!(result(&cluster, local), Some(Ok(ReadOutcome::Barrier)));
-    assert_eq!(cluster.node(AT).check_floor(), Ok(()));
+    assert_eq!(cluster.node(AT).check_read_floor(), Ok(()));
     cluster.write(AT, create("/b")).unwrap();
     assert_eq!(cluster.node(AT).read_position(), (lineage, floor.1.next()));
 }

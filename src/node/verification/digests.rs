@@ -41,8 +41,8 @@ pub(crate) struct Digests {
     /// The index at which no majority agrees, and each voter's digest there.
     pub(crate) unresolved: Option<(u64, BTreeMap<NodeId, u64>)>,
     /// The highest index for which the log has requested a comparison.
-    pub(crate) compared: u64,
-    /// The tick at which the first state-changing entry after `compared` was applied, if any.
+    pub(crate) compared_index: u64,
+    /// The tick at which the first state-changing entry after `compared_index` was applied.
     changed_tick: Option<u64>,
     /// The index of the last state-changing entry.
     changed_index: u64,
@@ -100,7 +100,7 @@ impl Digests {
             entries: VecDeque::from([at]),
             reports: std::mem::take(&mut self.reports),
             deferred_requests: std::mem::take(&mut self.deferred_requests),
-            compared: at.index,
+            compared_index: at.index,
             ..Self::default()
         };
     }
@@ -133,7 +133,7 @@ impl Digests {
     /// One is due after `entries_max` entries, after many transactions, or `ticks_max` ticks after
     /// a change.
     pub(crate) fn is_due(&self, entries_max: usize, tick: u64, ticks_max: u64) -> bool {
-        let entries = self.changed_index.saturating_sub(self.compared);
+        let entries = self.changed_index.saturating_sub(self.compared_index);
         let waited = self.changed_tick.map_or(0, |since| tick - since);
         entries > 0
             && (entries >= entries_max as u64
@@ -164,10 +164,11 @@ impl Digests {
         voters: BTreeSet<NodeId>,
         tick: u64,
     ) -> Option<u64> {
-        self.compared = self.compared.max(index);
+        self.compared_index = self.compared_index.max(index);
         self.transactions = 0;
         // Changes between `index` and the request still need a comparison of their own.
-        self.changed_tick = if self.changed_index > self.compared { Some(tick) } else { None };
+        self.changed_tick =
+            if self.changed_index > self.compared_index { Some(tick) } else { None };
 
         let at = self.entry_at(index)?;
         let is_pending = self.comparisons.iter().any(|comparison| comparison.at.index == index);

@@ -57,7 +57,7 @@ impl Node {
         if let Some(leadership) = &mut self.leadership {
             if let Some(EntryDigest { index, digest, .. }) = digests.last() {
                 let report = DigestReport { index, version: Digest::VERSION, digest };
-                leadership.propose_comparison(digests.compared, report);
+                leadership.propose_comparison(digests.compared_index, report);
             }
         }
     }
@@ -142,7 +142,7 @@ impl Node {
         self.compare_digests();
 
         let stall_ticks = u64::from(self.config.limits.transfer_ticks_max);
-        let stalled = remove_matching(&mut self.transfers.states, |transfer| {
+        let stalled = remove_matching(&mut self.transfers.to_quarantined, |transfer| {
             transfer.has_stalled(tick, stall_ticks)
         });
         self.drain.garbage.add(stalled);
@@ -315,9 +315,9 @@ impl Node {
             return;
         }
         let id = SnapshotId { index, term };
-        if self.transfers.states.get(&to).is_none_or(|transfer| transfer.id != id) {
-            let outgoing = Outgoing::new(id, self.source(), &self.config, self.clock.tick);
-            self.drain.garbage.add(self.transfers.states.insert(to, outgoing));
+        if self.transfers.to_quarantined.get(&to).is_none_or(|transfer| transfer.id != id) {
+            let outgoing = Outgoing::new(id, self.freeze_state(), &self.config, self.clock.tick);
+            self.drain.garbage.add(self.transfers.to_quarantined.insert(to, outgoing));
         }
         self.send(to, Body::StateOffer { index, term });
     }
@@ -338,7 +338,7 @@ impl Node {
                 let index = incoming.id.index;
                 if let Some(decoded) = incoming.decoded.take() {
                     let (namespace, membership) = *decoded;
-                    quarantine.stage(index, namespace, &membership);
+                    quarantine.begin_verification(index, namespace, &membership);
                     // The received membership may include voters that have not been queried yet.
                     self.send_repair_request();
                     self.verify();

@@ -229,7 +229,7 @@ impl Quarantine {
     }
 
     /// Keeps the complete state of the peer until a majority has reported its digest.
-    pub(in crate::node) fn stage(
+    pub(in crate::node) fn begin_verification(
         &mut self,
         index: u64,
         namespace: Namespace,

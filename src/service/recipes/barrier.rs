@@ -131,7 +131,7 @@ impl Participant {
         let _waiter = meter.count(&WAITERS);
         let started_at = inner.client.now();
         loop {
-            match self.attend().until(inner.closing.wait()).await? {
+            match self.attend().until(inner.terms_ended.wait()).await? {
                 Ok(Some(round)) => {
                     meter.record(&WAIT, inner.client.now().saturating_sub(started_at));
                     return Ok(round);

@@ -67,7 +67,7 @@ impl Definition {
         let definition = self.clone();
         // The outer task is cancelled with its result. The inner one, which writes, runs to its
         // end.
-        writer.client().clone().await_write(async move {
+        writer.client().clone().run_cancellable_write(async move {
             let mut found = definition.read(&writer).await?;
             let creating = writer.client().clone().run(async move {
                 loop {
@@ -85,7 +85,7 @@ impl Definition {
     pub(super) fn exists(&self, service: &Arc<Inner>) -> Completion<bool> {
         let definition = self.clone();
         let writer = Writer::Service(Arc::clone(service));
-        service.client.clone().await_write(async move {
+        service.client.clone().run_cancellable_write(async move {
             let Found { own, missing, .. } = definition.read(&writer).await?;
             Ok(missing.is_empty() && own.is_some_and(|(data, _)| definition.accepts(&data)))
         })

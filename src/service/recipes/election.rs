@@ -11,7 +11,7 @@ use crate::{
     recipes::layout::{Role, sequence},
     service::{
         Candidate, Followed, Service, Term, WhileHeld,
-        job::{Call, Kind},
+        job::{JobCall, Kind},
         reporter,
         snapshots::Znodes,
         with_path,
@@ -154,7 +154,7 @@ impl Service {
         value: impl Into<Bytes>,
         mut job: impl FnMut(Term) -> T,
     ) -> Result<T, Error> {
-        let mut call = Call::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership);
+        let mut call = JobCall::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership);
         loop {
             // A term that was lost before the job returned has no output, so campaign again.
             if let Some(output) = call.run_blocking(&mut job)? {

@@ -21,7 +21,7 @@ use crate::{
     request::Consistency,
     service::{
         HeldLock, Operation, Service, Term, WhileHeld,
-        job::{Call, Kind},
+        job::{JobCall, Kind},
         parse_path,
         releases::Tracked,
     },
@@ -238,7 +238,7 @@ impl Lock {
     /// Fails as [`run`](Self::run) does.
     pub fn run_blocking<T>(&self, work: impl FnOnce(Term) -> T) -> Result<T, Error> {
         // There is no output if the lock was lost before the work returned.
-        Call::new(self.0.clone(), Kind::Lock).run_blocking(work)?.ok_or(Error::LockLost)
+        JobCall::new(self.0.clone(), Kind::Lock).run_blocking(work)?.ok_or(Error::LockLost)
     }
 }
 

@@ -164,7 +164,7 @@ impl ClaimRequest {
         let _waiter = self.count_as_waiter();
         // While this record exists, the service warns if the wait takes too long.
         let _wait = Retrier::new(&self.service, self.reported_role(&*recipe), recipe.path()).wait();
-        service.fitness.regained(&self.job_path()?).until(service.closing.wait()).await
+        service.fitness.regained(&self.job_path()?).until(service.terms_ended.wait()).await
     }
 
     /// Waits for a claim, in as many sessions as that takes.
@@ -183,7 +183,7 @@ impl ClaimRequest {
         let acquire = async {
             loop {
                 let attempt = self.acquire_in_session(&*recipe, timeout.as_ref(), &wait);
-                let acquired = attempt.until(service.closing.wait()).await?;
+                let acquired = attempt.until(service.terms_ended.wait()).await?;
                 wait.set_blocked(false);
                 match acquired {
                     Ok(mut claim) => {

@@ -139,7 +139,7 @@ impl RunningJob {
     fn check_claim(&mut self, service: &Inner) -> Option<Change> {
         // The leader of a schedule reports the claim that its runs share. In a shutdown, claims end
         // on purpose.
-        if self.role == Role::Run || service.closing.get().is_some() {
+        if self.role == Role::Run || service.terms_ended.get().is_some() {
             return None;
         }
         let loss = self.term.loss()?;

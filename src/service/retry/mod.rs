@@ -125,7 +125,7 @@ impl Retrier {
         // Back off exponentially. Each refused attempt costs an entry in the Raft log, and a
         // refusal can last for hours.
         let delay = client.sleep(failure::default_delay(streak.refusals));
-        delay.until(self.service.closing.wait()).await?;
+        delay.until(self.service.terms_ended.wait()).await?;
         // The sleep of a stopped host ends at once, so the caller's loop would spin.
         if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }

@@ -92,7 +92,7 @@ struct TermState {
     /// Set when the service's shutdown begins, which gives the job notice.
     shutdown_begun: Latch<Error>,
     /// Set when that shutdown ends all terms.
-    closing: Latch<Error>,
+    terms_ended: Latch<Error>,
     /// The job's notice and inner locks, and the time that a shutdown gives it.
     shutdown: Mutex<ShutdownState>,
     /// Set when the job may take no further lock.
@@ -137,7 +137,7 @@ impl Term {
             service: Arc::downgrade(service),
             layout,
             shutdown_begun: service.shutdown.begun.clone(),
-            closing: service.closing.clone(),
+            terms_ended: service.terms_ended.clone(),
             shutdown: Mutex::default(),
             locks_refused: Latch::new(),
             verdict: Mutex::new(Verdict::Open),
@@ -374,7 +374,7 @@ impl Observable for Arc<TermState> {
         // The last condition is that of a leader that never checks for notice, which a shutdown
         // ends at once.
         let is_over = self.ended.get().is_some()
-            || self.closing.get().is_some()
+            || self.terms_ended.get().is_some()
             || (self.shutdown_begun.get().is_some() && self.shutdown.lock().check_cut_off());
         let state = if is_over { LeaseState::Lost } else { lease };
         if !matches!(state, LeaseState::Held { .. }) {
@@ -385,7 +385,7 @@ impl Observable for Arc<TermState> {
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
         subscription.add(&self.ended.on_set);
-        subscription.add(&self.closing.on_set);
+        subscription.add(&self.terms_ended.on_set);
         // The start of a shutdown changes the state only of a term that gets no notice.
         if self.shutdown.lock().skips_notice {
             subscription.add(&self.shutdown_begun.on_set);

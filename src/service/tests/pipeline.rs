@@ -272,7 +272,7 @@ fn the_write_of_a_term_fails_when_its_lease_runs_out() {
 #[test]
 fn after_a_shutdown_has_ended_all_terms_only_a_job_that_still_runs_may_write() {
     let Queue { mut testbed, service, lock } = Queue::new();
-    service.inner.closing.set(Error::ServiceClosed);
+    service.inner.terms_ended.set(Error::ServiceClosed);
     assert_eq!(testbed.wait(service.put("/value", "")), Err(Error::ServiceClosed));
     assert_eq!(testbed.wait(lock.term().put("/progress", "")), Ok(()));
 

@@ -295,7 +295,7 @@ fn every_failure_ends_the_term_and_a_timeout_outranks_a_later_panic() {
 fn the_end_of_all_terms_wakes_a_job_and_makes_its_release_fail() {
     let Holder { mut testbed, service, lock } = Holder::new();
     let (wakes, _states) = observe(lock.term());
-    service.inner.closing.set(Error::ServiceClosed);
+    service.inner.terms_ended.set(Error::ServiceClosed);
     assert!(wakes.count() > 0);
     assert_eq!(testbed.wait(lock.release()), Err(Error::LockLost));
 }

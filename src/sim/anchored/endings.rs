@@ -1,5 +1,4 @@
-//! Every way in which a process can end, in every phase of its instance (docs/anchor-events.md,
-//! "What happens").
+//! Every way in which a process can end, in every phase of its instance (docs/failures.md).
 
 use std::time::Duration;
 

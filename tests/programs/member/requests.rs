@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use quorate::{
-    CreateMode::{Ephemeral, Persistent, PersistentSequential},
+    Consistency::Linearizable,
     Path,
     client::{Client, Completion, Session, Written},
-    node::Consistency::Linearizable,
-    tree::{Filter, List, Op, Txn},
+    tree::{
+        CreateMode::{Ephemeral, Persistent, PersistentSequential},
+        Filter, List, Op, Txn,
+    },
 };
 
 use crate::{Console, Failure};

@@ -11,7 +11,7 @@ use super::{RemoteClient, RemoteServer};
 use crate::{
     dispatch::{
         ids::ConnectionId,
-        routes::{Routes, Watching},
+        routes::{Routes, WatchOwner},
     },
     id::Zxid,
     node::Node,
@@ -149,7 +149,7 @@ impl RemoteClient {
         let (id, status) = node.check_and_track_claim(claim);
         if status == ClaimStatus::Present {
             self.claims.insert(number, RemoteClaim { id, watched: None });
-            routes.watch(id, Watching::Connection(connection, number));
+            routes.watch(id, WatchOwner::Connection(connection, number));
         }
         status
     }

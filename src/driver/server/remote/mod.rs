@@ -32,7 +32,7 @@ use crate::{
     collections::{SmallMap, SmallMapExt},
     dispatch::{
         ids::ConnectionId,
-        routes::{Routed, Routes, Waiter, Watching},
+        routes::{Routed, Routes, Waiter, WatchOwner},
     },
     flow::Source,
     id::{LeaseId, Secret, SessionId, Zxid},
@@ -463,7 +463,7 @@ impl RemoteServer {
         if let Some(previous) = client.watches.insert(number, watch) {
             routes.unwatch(previous, node);
         }
-        routes.watch(watch, Watching::Connection(id, number));
+        routes.watch(watch, WatchOwner::Connection(id, number));
         let zxid = view.zxid();
         let lineage = view.lineage();
         if content {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::Protocol;
 use crate::{
-    config::RecoverySetting,
+    config::ClusterWait,
     consensus::Commit,
     driver::probes::stopping::voters,
     id::Lineage,
@@ -45,7 +45,7 @@ pub(super) struct Renewals {
 #[derive(Clone, Copy, Debug)]
 struct Tenure {
     /// The cluster, the Raft term and the cluster wait.
-    id: (Lineage, u64, Option<RecoverySetting>),
+    id: (Lineage, u64, Option<ClusterWait>),
     began_at: Duration,
     first_renewed_at: Option<Duration>,
     /// The end of the permit for the last renewal.
@@ -76,7 +76,7 @@ impl Renewals {
         // A late reply is safe too, because the permit counts from before the write.
         self.granted = Some(request.clone());
         if let Some(tenure) = &mut self.tenure {
-            if tenure.id == (request.lineage, request.term(), request.setting) {
+            if tenure.id == (request.lineage, request.term(), request.cluster_wait) {
                 tenure.first_renewed_at.get_or_insert(now);
                 tenure.renewed_until = tenure.renewed_until.max(Some(request.until));
             }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    config::{RecoverySetting, RecoveryWait},
+    config::{ClusterWait, RecoveryWait},
     consensus::Commit,
     node::{PermitNeeds, PermitRequest},
 };
@@ -12,7 +12,7 @@ impl Instance {
     pub(super) fn under_setting(leader: u64) -> Self {
         let mut voter = Self::voter_with_leader(Some(leader));
         let wait = RecoveryWait::new(RecoveryWait::MIN).unwrap();
-        voter.member().status.recovery = Some(RecoverySetting { wait, zxid: Zxid::new(1) });
+        voter.member().status.recovery = Some(ClusterWait { wait, zxid: Zxid::new(1) });
         voter.record().wait = Some(RecoveryWait::MIN);
         voter
     }
@@ -27,7 +27,7 @@ impl Instance {
             number: 1,
             confirmed_at: Some(self.now),
             needs: PermitNeeds { permit_time: RecoveryWait::MIN / 2, ..PermitNeeds::default() },
-            setting: recovery,
+            cluster_wait: recovery,
             zxid,
             started_empty: false,
             record_wait: Some(RecoveryWait::MIN),

@@ -41,20 +41,20 @@ fn a_founder_probes_and_greets_the_others() {
 fn founders_listen_before_they_bootstrap() {
     let mut fixture = Fixture::founder();
     fixture.run_with_agreement(Duration::from_secs(2));
-    assert!(!fixture.admission.takes_part());
+    assert!(!fixture.admission.takes_part_in_raft());
     assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::Calls));
 
     fixture.run_with_agreement(LONG);
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
     let reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
-    assert!(reopened.admission.takes_part());
+    assert!(reopened.admission.takes_part_in_raft());
 }
 
 #[test]
 fn a_founder_that_restarts_before_the_bootstrap_still_records_when_it_became_a_member() {
     let mut first_boot = Fixture::founder();
     first_boot.run_with_agreement(Duration::from_secs(2));
-    assert!(!first_boot.admission.takes_part() && first_boot.record.is_some());
+    assert!(!first_boot.admission.takes_part_in_raft() && first_boot.record.is_some());
 
     let mut second_boot = Fixture::open(founding(&[1, 2, 3]), first_boot.record);
     second_boot.admission.identity.set_member_since_ms(9_000);
@@ -74,14 +74,14 @@ fn a_bootstrap_needs_durable_pins_and_every_confirmation() {
         } else {
             fixture.greeted_by(3, confirmation());
         }
-        assert!(!fixture.admission.takes_part());
+        assert!(!fixture.admission.takes_part_in_raft());
 
         if persists_first {
             fixture.greeted_by(3, confirmation());
         } else {
             fixture.persist();
         }
-        assert!(fixture.admission.takes_part());
+        assert!(fixture.admission.takes_part_in_raft());
     }
 }
 
@@ -89,11 +89,11 @@ fn a_bootstrap_needs_durable_pins_and_every_confirmation() {
 fn a_founder_without_a_permit_still_adopts_a_completed_bootstrap() {
     let mut fixture = Fixture::open(founding(&[1, 2, 3]).never_found(true), None);
     fixture.run_with_agreement(LONG);
-    assert!(!fixture.admission.takes_part());
+    assert!(!fixture.admission.takes_part_in_raft());
     assert!(fixture.only_joins());
 
     fixture.greeted_by(2, Hello { founded: true, ..hello_with_all_pins() });
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
 }
 
 #[test]
@@ -102,12 +102,12 @@ fn the_data_of_a_cluster_forbids_a_bootstrap_even_after_a_restart() {
     let (verdict, _) = fixture.receive(&frame(8, boot(8, 1), Body::PeerProbe(probe(OWN_LINEAGE))));
     assert_eq!(verdict, Ok(Verdict::Consumed));
     fixture.run_with_agreement(LONG);
-    assert!(!fixture.admission.takes_part());
+    assert!(!fixture.admission.takes_part_in_raft());
     assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::LivingCluster(id(8))));
 
     let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
     reopened.run_with_agreement(LONG);
-    assert!(!reopened.admission.takes_part());
+    assert!(!reopened.admission.takes_part_in_raft());
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn an_unverified_contact_only_delays_the_bootstrap() {
     assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::LivingCluster(id(8))));
 
     fixture.run_with_agreement(LONG);
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
 }
 
 #[test]
@@ -127,11 +127,11 @@ fn the_owner_can_suspend_the_bootstrap() {
     let mut fixture = Fixture::founder();
     fixture.admission.suspend_bootstrap(true);
     fixture.run_with_agreement(LONG);
-    assert!(!fixture.admission.takes_part());
+    assert!(!fixture.admission.takes_part_in_raft());
 
     fixture.admission.suspend_bootstrap(false);
     fixture.tick();
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
 }
 
 #[test]
@@ -149,10 +149,10 @@ fn a_silent_founder_can_replace_its_store_but_not_return_to_the_old_one() {
 
 #[test]
 fn a_sole_founder_listens_unless_it_founds_at_once() {
-    assert!(Fixture::open(founding(&[1]).found_at_once(true), None).admission.takes_part());
+    assert!(Fixture::open(founding(&[1]).found_at_once(true), None).admission.takes_part_in_raft());
 
     let mut fixture = Fixture::open(founding(&[1]), None);
-    while !fixture.admission.takes_part() {
+    while !fixture.admission.takes_part_in_raft() {
         assert!(fixture.node.tick < 10_000, "the founder never bootstraps");
         fixture.tick();
     }
@@ -170,7 +170,7 @@ fn a_founder_probes_everyone_that_it_knows_once_per_heartbeat_until_the_bootstra
     }
 
     fixture.pass(LONG);
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
     assert_eq!(describe(&fixture.tick()), "");
 }
 
@@ -215,10 +215,10 @@ fn the_confirmation_of_a_silent_founder_lapses_while_the_others_listen() {
     let mut fixture = Fixture::founder();
     fixture.run_with_agreement(Duration::from_secs(1));
     fixture.pass(Duration::from_secs(3));
-    assert!(!fixture.admission.takes_part());
+    assert!(!fixture.admission.takes_part_in_raft());
 
     fixture.run_with_agreement(fixture.node.config.tick_interval);
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_frame_for_another_id_of_the_server_delays_a_bootstrap_but_not_a_restore() {
         fixture.receive_all(&[Frame { to: id(201), ..plain(2, 2, 1) }]);
         assert_eq!(fixture.admission.waits_for_permit(), Some(wait));
         fixture.pass(LONG);
-        assert!(fixture.admission.takes_part());
+        assert!(fixture.admission.takes_part_in_raft());
     }
 }
 
@@ -319,7 +319,7 @@ fn a_founder_that_is_rejected_as_wiped_never_bootstraps() {
 
     let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
     reopened.run_with_agreement(LONG);
-    assert!(!reopened.admission.takes_part());
+    assert!(!reopened.admission.takes_part_in_raft());
 }
 
 #[test]
@@ -425,6 +425,6 @@ fn a_bootstrap_that_the_owner_has_permitted_is_left_for_the_owner_to_log() {
     let config = founding(&[1]).checked_by_owner(true).logger(log.logger());
     let mut fixture = Fixture::open(config, None);
     fixture.tick();
-    assert!(fixture.admission.takes_part());
+    assert!(fixture.admission.takes_part_in_raft());
     assert_eq!(log.levels_of(BOOTSTRAP_MESSAGE), []);
 }

@@ -53,7 +53,7 @@ fn a_finding_can_forbid_or_delay_a_bootstrap() {
         fixture.find(findings);
         let is_delayed = fixture.admission.waits_for_permit() != Some(Waiting::Calls);
         fixture.pass(LONG);
-        assert_eq!([is_delayed, !fixture.admission.takes_part()], expected, "{name}");
+        assert_eq!([is_delayed, !fixture.admission.takes_part_in_raft()], expected, "{name}");
     }
 }
 

@@ -82,7 +82,8 @@ impl Owner {
             attempt.set_blocked(true);
             // An ACL can hide the deletion from the follower, so look periodically too. A denial
             // needs no report, because the deletion is found even then.
-            let rechecks = recheck(client, WAITER_INTERVAL, || vec![followed.subject()], |_| {});
+            let rechecks =
+                recheck(client, WAITER_INTERVAL, || vec![followed.checked_znode()], |_| {});
             or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;
             attempt.set_blocked(false);
         }

@@ -121,7 +121,7 @@ fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
     world.anchor().is_down = true;
     world.run_for(seconds(12)).unwrap();
     let client = world.cluster.client(world.cluster.machines[0].id).unwrap();
-    let mut asked = client.request_permit(PermitNeeds::default());
+    let mut asked = client.on_node(|node| node.request_permit(PermitNeeds::default()));
     let own = world.wait("the node answers", |_| asked.try_take()).unwrap().unwrap().unwrap();
     let commit = Commit { term: own.term() - 1, ..own.commit };
     for (request, waiting) in [
@@ -130,7 +130,7 @@ fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
         (PermitRequest { number: own.number - 1, ..own.clone() }, Some(Waiting::Anchor)),
         (own, None),
     ] {
-        client.grant_permit(request, short_wait());
+        drop(client.on_node(move |node| node.grant_permit(&request, short_wait())));
         world.run_for(seconds(1)).unwrap();
         assert_eq!(world.status(0).unwrap().waiting, waiting);
     }

@@ -352,7 +352,7 @@ impl Model {
         ensure(*first == content, "a committed entry was replaced")?;
         let consensus = &mut self.members[at].consensus;
         if entry.kind == EntryKind::Membership {
-            consensus.applied_change(&entry).map_err(|error| error.to_string())?;
+            consensus.apply_membership_entry(&entry).map_err(|error| error.to_string())?;
         }
         consensus.applied(entry.index);
         // The other members then have the change, but do not know that it is committed.

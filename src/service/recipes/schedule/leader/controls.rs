@@ -79,7 +79,7 @@ impl Controls {
     ) -> T {
         let Scheduler { service, retrier, .. } = scheduler;
         let subjects = || match self.paused.latest() {
-            Some(_) => vec![self.paused.subject()],
+            Some(_) => vec![self.paused.checked_znode()],
             None => Vec::new(),
         };
         recheck(service.client(), REST_INTERVAL, subjects, |error| retrier.report(error)).await
