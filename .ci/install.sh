@@ -90,7 +90,8 @@ for job in "$@"; do
         ;;
     before-release)
         packages protobuf-compiler musl-tools qemu-user gcc-{aarch64,s390x}-linux-gnu \
-            libc6-dev-{arm64,s390x}-cross
+            libc6-dev-{arm64,s390x}-cross \
+            etcd-server postgresql zookeeper default-jdk-headless libcurator-recipes-java
         rust_targets before-release
         ;;
     systems)

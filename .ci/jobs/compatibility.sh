@@ -44,6 +44,10 @@ job before-release --on-request
 # The bounds on real time that tests must not assert.
 step benchmarks --reads code cargo test "${everything[@]}" --profile checked --bench remote -- \
     --quick --only stalled_reader,restarts
+# These compare with etcd and ZooKeeper, so they need the optimizations of a release.
+for benchmark in scan recipes locks; do
+    step "benchmark-$benchmark" --reads code cargo bench --bench "$benchmark"
+done
 for release in "${releases[@]}"; do
     step "programs-$release-real-time" --reads code .ci/programs.sh "$release" --real-time
 done

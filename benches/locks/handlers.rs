@@ -15,8 +15,6 @@ pub(crate) struct Load {
     pub(crate) handlers: usize,
     /// The time of the measurement, without any warm-up.
     pub(crate) window: Duration,
-    /// The time for which quorate keeps the container of an unused lock.
-    pub(crate) container_grace: Duration,
 }
 
 /// A measurement in progress.
@@ -35,6 +33,13 @@ pub(crate) struct Throughput {
     pub(crate) elapsed: Elapsed,
     /// The time of each acquisition and release.
     pub(crate) samples_ns: Vec<u64>,
+}
+
+/// One row of the table.
+pub(crate) struct Row {
+    pub(crate) throughput: Throughput,
+    /// The peak memory of one server.
+    pub(crate) memory_bytes: u64,
 }
 
 impl Stopwatch {
@@ -80,17 +85,24 @@ impl Throughput {
     pub(crate) fn per_second(&self) -> f64 {
         self.samples_ns.len() as f64 / self.elapsed.wall.as_secs_f64()
     }
+}
 
+impl Row {
     pub(crate) fn print_head() {
-        println!("| system | handlers | locks per second | median, ms | p99 | CPU per lock, us |");
-        println!("|---|---|---|---|---|---|");
+        print!("| system | handlers | locks per second | median, ms | p99 ");
+        println!("| CPU per lock, us | peak MiB per server |");
+        println!("|---|---|---|---|---|---|---|");
     }
 
-    pub(crate) fn print(mut self, system: &str, handlers: usize) {
-        let rate = self.per_second();
-        let [median, p99] = [0.5, 0.99].map(|share| percentile(&mut self.samples_ns, share) / 1e3);
-        let cpu = self.elapsed.cpu.as_secs_f64() * 1e6 / self.samples_ns.len() as f64;
-        println!("| {system} | {handlers} | {rate:.0} | {median:.1} | {p99:.1} | {cpu:.0} |");
+    pub(crate) fn print(self, system: &str, handlers: usize) {
+        let rate = self.throughput.per_second();
+        let Throughput { elapsed, mut samples_ns } = self.throughput;
+        let [median, p99] = [0.5, 0.99].map(|share| percentile(&mut samples_ns, share) / 1e3);
+        let cpu = elapsed.cpu.as_secs_f64() * 1e6 / samples_ns.len() as f64;
+        let memory = self.memory_bytes >> 20;
+        println!(
+            "| {system} | {handlers} | {rate:.0} | {median:.1} | {p99:.1} | {cpu:.0} | {memory} |"
+        );
     }
 }
 

@@ -17,6 +17,7 @@ mod etcd;
 mod handlers;
 mod idle;
 mod load;
+mod memory;
 mod postgresql;
 mod systems;
 mod tasks;
@@ -32,7 +33,7 @@ use std::{
 };
 
 use crate::{
-    handlers::{Load, Throughput},
+    handlers::{Load, Row},
     load::Figures,
 };
 
@@ -43,12 +44,11 @@ struct System {
     name: &'static str,
     /// Measures each figure of a single caller for the given time.
     single: fn(&Path, Duration) -> Outcome<Figures>,
-    concurrent: fn(&Path, Load) -> Outcome<Throughput>,
+    concurrent: fn(&Path, Load) -> Outcome<Row>,
 }
 
 struct Arguments {
     window: Duration,
-    container_grace: Duration,
     only: Vec<String>,
     handlers: Vec<usize>,
     dir: PathBuf,
@@ -96,16 +96,15 @@ fn measure_single(arguments: &Arguments) -> Outcome {
 }
 
 fn measure_concurrent(arguments: &Arguments, handlers: usize) -> Outcome {
-    let container_grace = arguments.container_grace;
-    let load = Load { handlers, window: 5 * arguments.window, container_grace };
+    let load = Load { handlers, window: 5 * arguments.window };
     let mut rates = BTreeMap::new();
-    Throughput::print_head();
+    Row::print_head();
     for System { name, concurrent, .. } in SYSTEMS {
         if arguments.includes(name) {
             let dir = tempfile::tempdir_in(&arguments.dir)?;
             let figures =
                 concurrent(dir.path(), load).map_err(|error| format!("{name}: {error}"))?;
-            rates.insert(name, figures.per_second());
+            rates.insert(name, figures.throughput.per_second());
             figures.print(name, handlers);
         }
     }
@@ -114,6 +113,9 @@ fn measure_concurrent(arguments: &Arguments, handlers: usize) -> Outcome {
     {
         let ratio = ours / etcd.max(*curator);
         println!("\nquorate has {ratio:.1} times the rate of the faster of etcd and Curator");
+        if ratio < RATIO_MIN {
+            return Err(format!("the ratio with {handlers} handlers is below {RATIO_MIN}").into());
+        }
     }
     Ok(())
 }
@@ -122,7 +124,6 @@ impl Arguments {
     fn parse() -> Outcome<Self> {
         let mut arguments = Self {
             window: Duration::from_secs(3),
-            container_grace: Duration::from_secs(60),
             only: Vec::new(),
             handlers: vec![1, 16, 256],
             dir: env!("CARGO_TARGET_TMPDIR").into(),
@@ -131,10 +132,7 @@ impl Arguments {
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--bench" => {}
-                "--quick" => {
-                    arguments.window = Duration::from_secs(1);
-                    arguments.container_grace = Duration::from_secs(3);
-                }
+                "--quick" => arguments.window = Duration::from_secs(1),
                 "--handlers" => {
                     let counts = words.next().ok_or(USAGE)?;
                     let counts =
@@ -167,5 +165,8 @@ const SYSTEMS: [System; 4] = [
     System { name: "zookeeper", single: systems::zookeeper, concurrent: systems::curator_handlers },
     System { name: "postgresql", single: postgresql::measure, concurrent: postgresql::handlers },
 ];
+/// A guard against regressions, with room for the noise of a run. It is not the aim, which
+/// benches/README.md has.
+const RATIO_MIN: f64 = 2.5;
 const USAGE: &str = "usage: [--quick] [--only idle,quorate,etcd,zookeeper,postgresql] \
     [--handlers 1,16,256] [--dir DIR]";

@@ -4,6 +4,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    thread,
     time::Duration,
 };
 
@@ -11,8 +12,9 @@ use tempfile::TempDir;
 
 use crate::{
     Outcome,
-    handlers::{Load, Stopwatch, Throughput},
+    handlers::{Load, Row, Stopwatch, Throughput},
     load::Figures,
+    memory,
 };
 
 /// A server, which is stopped when this is dropped.
@@ -33,8 +35,18 @@ pub(crate) fn measure(dir: &Path, window: Duration) -> Outcome<Figures> {
     })
 }
 
-pub(crate) fn handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
-    Server::start(load.handlers)?.lock(dir, NEW_KEY, load.handlers, load.window)
+pub(crate) fn handlers(dir: &Path, load: Load) -> Outcome<Row> {
+    let server = Server::start(load.handlers)?;
+    thread::scope(|scope| {
+        // The process of each connection ends with it, so the memory must be read during the run.
+        let reading = scope.spawn(|| {
+            thread::sleep(load.window * 4 / 5);
+            memory::total_of_processes_in(server.data.path())
+        });
+        let throughput = server.lock(dir, NEW_KEY, load.handlers, load.window)?;
+        let memory_bytes = reading.join().map_err(|_| "reading the memory has panicked")??;
+        Ok(Row { throughput, memory_bytes })
+    })
 }
 
 impl Server {

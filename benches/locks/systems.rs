@@ -14,8 +14,9 @@ use crate::{
     Outcome,
     ensemble::Ensemble,
     etcd::{Etcd, Message},
-    handlers::{Load, Stopwatch, Throughput},
+    handlers::{Load, Row, Stopwatch, Throughput},
     load::Figures,
+    memory,
 };
 
 pub(crate) fn quorate(dir: &Path, window: Duration) -> Outcome<Figures> {
@@ -43,11 +44,12 @@ pub(crate) fn etcd(dir: &Path, window: Duration) -> Outcome<Figures> {
     Figures::measure(&mut etcd_clients(&members, 3)?, window)
 }
 
-pub(crate) fn etcd_handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
+pub(crate) fn etcd_handlers(dir: &Path, load: Load) -> Outcome<Row> {
     let members = Etcd::cluster(3, dir)?;
     let mut clients = etcd_clients(&members, load.handlers)?;
     Throughput::of_threads(&mut clients, "/warm-up/", load.window / 5)?;
-    Throughput::of_threads(&mut clients, "/locks/", load.window)
+    let throughput = Throughput::of_threads(&mut clients, "/locks/", load.window)?;
+    Ok(Row { throughput, memory_bytes: memory::mean_peak_of_servers(dir)? })
 }
 
 /// Returns clients of etcd's lock service, which needs one request to acquire and one to release.
@@ -80,7 +82,7 @@ pub(crate) fn zookeeper(dir: &Path, window: Duration) -> Outcome<Figures> {
     Ok(Figures { used_ns: samples(used)?, new_ns: samples(new)?, handovers: handovers.parse()? })
 }
 
-pub(crate) fn curator_handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
+pub(crate) fn curator_handlers(dir: &Path, load: Load) -> Outcome<Row> {
     let (_ensemble, mut program) = curator(dir, load.window)?;
     let mut program = program.arg(load.handlers.to_string()).stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(program.stdout.take().ok_or("no pipe")?).lines();
@@ -92,7 +94,8 @@ pub(crate) fn curator_handlers(dir: &Path, load: Load) -> Outcome<Throughput> {
     let elapsed = stopwatch.stop()?;
     let samples_ns = samples(&next_line()?)?;
     program.wait()?;
-    Ok(Throughput { elapsed, samples_ns })
+    let memory_bytes = memory::mean_peak_of_servers(dir)?;
+    Ok(Row { throughput: Throughput { elapsed, samples_ns }, memory_bytes })
 }
 
 /// Starts ZooKeeper, and returns the command that runs `Locks.java` against it.

@@ -1,70 +1,50 @@
 //! The concurrent handlers of quorate, which are tokio tasks on three members.
-//!
-//! Each new name leaves a container behind, which the cluster deletes a minute later. The
-//! measurement starts after that time, so it includes those deletions and the full size of the
-//! tree.
 
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{ops::Range, path::Path, time::Instant};
 
 use fixtures::cluster::Founders;
-use quorate::{Limits, Member, Service, node::Consistency};
+use quorate::{Consistency, Member, Service};
 use tokio::{runtime::Runtime, task::JoinSet};
 
 use crate::{
     Outcome,
-    handlers::{Load, Stopwatch, Throughput},
+    handlers::{Load, Row, Stopwatch, Throughput},
+    memory,
 };
 
-/// One acquisition and release.
-struct Sample {
-    ended: Instant,
-    took_ns: u64,
-}
-
-pub(crate) fn measure(dir: &Path, load: Load) -> Outcome<Throughput> {
-    let members = start_members(dir, load.container_grace)?;
-    let start = Instant::now() + load.container_grace + DELETION_DELAY_MAX;
+pub(crate) fn measure(dir: &Path, load: Load) -> Outcome<Row> {
+    memory::reset_own_peak()?;
+    let members = start_members(dir)?;
+    let start = Instant::now() + load.window / 5;
     let end = start + load.window;
     Runtime::new()?.block_on(async {
         let mut handlers = JoinSet::new();
         for (number, member) in members.iter().cycle().take(load.handlers).enumerate() {
-            handlers.spawn(handle_requests(Service::clone(member), number, end));
+            handlers.spawn(handle_requests(Service::clone(member), number, start..end));
         }
         tokio::time::sleep_until(start.into()).await;
         let stopwatch = Stopwatch::start()?;
         tokio::time::sleep_until(end.into()).await;
         let elapsed = stopwatch.stop()?;
-        let parent = members[0].client().exists(&PARENT.parse()?, Consistency::Local).await?;
+        let memory_bytes = memory::own_peak()? / members.len() as u64;
 
-        let mut samples = Vec::new();
+        let mut samples_ns = Vec::new();
         while let Some(handler) = handlers.join_next().await {
-            samples.extend(handler??);
+            samples_ns.extend(handler??);
         }
-        let containers = parent.ok_or("no lock was acquired")?.children;
-        let kept_since = end - load.container_grace - DELETION_DELAY_MAX;
-        let recent = samples.iter().filter(|sample| sample.ended >= kept_since).count() as u64;
-        if containers > recent {
-            let excess = containers - recent;
-            return Err(format!("the deletion of {excess} unused containers is overdue").into());
+        let client = members[0].client();
+        if let Some(left) = client.exists(&PARENT.parse()?, Consistency::Linearizable).await? {
+            return Err(format!("released locks have left {} znodes", 1 + left.children).into());
         }
-        let measured = samples.iter().filter(|sample| (start..end).contains(&sample.ended));
-        Ok(Throughput { elapsed, samples_ns: measured.map(|sample| sample.took_ns).collect() })
+        Ok(Row { throughput: Throughput { elapsed, samples_ns }, memory_bytes })
     })
 }
 
-fn start_members(dir: &Path, container_grace: Duration) -> Outcome<Vec<Member>> {
+fn start_members(dir: &Path) -> Outcome<Vec<Member>> {
     let founders = Founders::new("bench", 3, dir).with_default_timeouts();
     let mut members = Vec::new();
     for index in 0..3 {
-        let builder = founders.founder(index).configure(move |config| {
-            let mut limits = Limits::default();
-            limits.container_grace = container_grace;
-            config.limits(limits)
-        });
-        members.push(builder.start()?);
+        members.push(founders.founder(index).start()?);
     }
     for member in &members {
         member.ready().wait()?;
@@ -72,19 +52,26 @@ fn start_members(dir: &Path, container_grace: Duration) -> Outcome<Vec<Member>> 
     Ok(members)
 }
 
-async fn handle_requests(service: Service, number: usize, end: Instant) -> Outcome<Vec<Sample>> {
-    let mut samples = Vec::new();
+/// Locks new names until the end of `window`. Returns the time of each acquisition and release
+/// that has ended within `window`.
+async fn handle_requests(
+    service: Service,
+    number: usize,
+    window: Range<Instant>,
+) -> Outcome<Vec<u64>> {
+    let mut samples_ns = Vec::new();
+    let mut order = 0_u64;
     let mut began = Instant::now();
-    while began < end {
-        let lock = service.lock(format!("{PARENT}/{number}-{}", samples.len()));
-        lock.acquire().await?.release().await?;
+    while began < window.end {
+        service.lock(format!("{PARENT}/{number}-{order}")).acquire().await?.release().await?;
         let ended = Instant::now();
-        samples.push(Sample { ended, took_ns: u64::try_from((ended - began).as_nanos())? });
+        if window.contains(&ended) {
+            samples_ns.push(u64::try_from((ended - began).as_nanos())?);
+        }
+        order += 1;
         began = ended;
     }
-    Ok(samples)
+    Ok(samples_ns)
 }
 
 const PARENT: &str = "/locks";
-/// The time after its grace period within which an unused container must be gone.
-const DELETION_DELAY_MAX: Duration = Duration::from_secs(3);
