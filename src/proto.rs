@@ -616,6 +616,9 @@ pub struct StatRecord {
     pub ttl_ms: u64,
     #[prost(bool, tag = "14")]
     pub null: bool,
+    /// Since release 0.8: a container that is removed together with its last child.
+    #[prost(bool, tag = "15")]
+    pub transient: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplyRecord {

@@ -1,8 +1,9 @@
 //! A fast codec for session transactions, which make up nearly all of a log.
 //!
-//! It handles only transactions without guards, and decodes only the canonical form: each field
-//! once, in a fixed order. For anything else it returns `None`, and the caller falls back to the
-//! generated codec. Tests compare the two.
+//! It handles only transactions with one operation, whose only guard, if any, is a *fence*: a check
+//! of a znode's czxid, as in the release of a lock or the write of a job. It decodes only the
+//! canonical form: each field once, in a fixed order. For anything else it returns `None`, and the
+//! caller falls back to the generated codec. Tests compare the two.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -12,18 +13,21 @@ use super::{
     txn::{mode_code, mode_from_code},
 };
 use crate::{
-    op::{Acl, Body, Lifetime, Op, Step, Txn},
+    id::Zxid,
+    op::{Acl, Body, Check, Guard, Lifetime, Op, Step, Txn},
     path::{Path, PathPrefix},
 };
 
-/// Appends a session's transaction without guards as a length-delimited `CommandRecord`.
+/// Appends a session's transaction as a length-delimited `CommandRecord`.
 pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Command::SessionTxn { session, epoch, seq, acked, txn } = command else {
         return None;
     };
-    if !txn.guards().is_empty() {
-        return None;
-    }
+    let fence = match txn.guards() {
+        [] => None,
+        [Guard { path, check: Check::Czxid(czxid) }] => Some((path.as_str(), czxid.as_u64())),
+        _ => return None,
+    };
     let Body::One(step) = txn.body() else {
         return None;
     };
@@ -57,7 +61,11 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let zookeeper = u64::from(txn.is_for_zookeeper());
     let creates_parents = u64::from(txn.creates_parents());
     let flags = usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents());
-    let txn = 1 + encoded_len_varint(op as u64) + op + 2 * flags;
+    let guard = fence.map_or(0, |(path, czxid)| bytes_len(path.as_bytes()) + number_len(czxid));
+    // The field has a list of length-delimited records.
+    let guards = encoded_len_varint(guard as u64) + guard;
+    let guards_field = fence.map_or(0, |_| 1 + encoded_len_varint(guards as u64) + guards);
+    let txn = guards_field + 1 + encoded_len_varint(op as u64) + op + 2 * flags;
     let numbers = [session.as_u64(), *epoch, *seq, *acked];
     let present = numbers.into_iter().filter(|&value| value != 0);
     let session = present.map(number_len).sum::<usize>() + 1 + encoded_len_varint(txn as u64) + txn;
@@ -69,6 +77,13 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         put_number(n, value, out);
     }
     put_head(5, txn, out);
+    if let Some((path, czxid)) = fence {
+        put_head(1, guards, out);
+        encode_varint(guard as u64, out);
+        put_bytes(1, path.as_bytes(), out);
+        // A field of a `oneof` is written even if it is 0.
+        put_field(4 << 3, czxid, out);
+    }
     put_head(number, op, out);
     put_bytes(1, path.as_bytes(), out);
     if let Some(data) = data {
@@ -127,7 +142,7 @@ fn number_len(value: u64) -> usize {
 }
 
 /// Decodes the `CommandRecord` in the first `length` bytes, if it is a session's transaction
-/// without guards in canonical form.
+/// of the kind that [`encode`] writes.
 pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let mut command = Fields::new(record.get(..length)?);
     let mut fields = Fields::new(command.bytes(1)?);
@@ -138,13 +153,39 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let acked = fields.number(4);
     let mut txn = Fields::new(fields.bytes(5)?);
     fields.end()?;
-    let body = Body::One(step(record, &mut txn)?);
+    let guards = txn.bytes(1);
+    let step = step(record, &mut txn)?;
     let zookeeper = txn.flag(7)?;
     let creates_parents = txn.flag(10)?;
     txn.end()?;
-    let txn = Txn::with_body(body).with_parents(creates_parents);
+    let fence = match guards {
+        Some(guards) => Some(fence(guards, &step.op)?),
+        None => None,
+    };
+    let mut txn = Txn::with_body(Body::One(step)).with_parents(creates_parents);
+    if let Some(fence) = fence {
+        txn = txn.guard(fence);
+    }
     let txn = if zookeeper { txn.for_zookeeper() } else { txn };
     Some(Command::SessionTxn { session, epoch, seq, acked, txn })
+}
+
+/// Decodes the guards of a transaction with the operation `op`, if they are a single fence.
+fn fence(guards: &[u8], op: &Op) -> Option<Guard> {
+    let (length, guard) = varint(guards)?;
+    if length != guard.len() as u64 {
+        return None;
+    }
+    let mut fields = Fields::new(guard);
+    let path = fields.bytes(1)?;
+    let czxid = Zxid::new(fields.maybe_number(4)?);
+    fields.end()?;
+    let path = match op {
+        // The release of a lock deletes the znode of its fence, whose path is already validated.
+        Op::Delete { path: deleted, .. } if deleted.as_str().as_bytes() == path => deleted.clone(),
+        _ => Path::from_bytes(path).ok()?,
+    };
+    Some(Guard { path, check: Check::Czxid(czxid) })
 }
 
 fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
@@ -320,7 +361,16 @@ mod tests {
                 matches!(&op, Op::Set { data, .. } | Op::Create { data, .. } if data.is_empty());
             let null = null.then(|| Body::One(Step { op: op.clone(), null: true }));
             let plain = [Txn::new(op)].into_iter().chain(null.map(Txn::with_body));
-            plain.flat_map(|txn| [txn.clone(), txn.clone().with_parents(true), txn.for_zookeeper()])
+            let fenced = |txn: &Txn, path: &str, czxid| {
+                let check = Check::Czxid(Zxid::new(czxid));
+                txn.clone().guard(Guard { path: Path::new(path).expect("valid"), check })
+            };
+            let long_path = "/lock".repeat(30);
+            plain.flat_map(move |txn| {
+                let fences = [fenced(&txn, "/app/config", 0), fenced(&txn, &long_path, 1 << 40)];
+                let flags = [txn.clone(), txn.clone().with_parents(true), txn.for_zookeeper()];
+                fences.into_iter().chain(flags)
+            })
         });
         txns.flat_map(|txn| numbers.map(|numbers| record_of(txn.clone(), numbers))).collect()
     }
@@ -334,7 +384,11 @@ mod tests {
         }
         let guard = Guard { path: Path::root(), check: Check::Exists(true) };
         let op = Op::Delete { path: Path::new("/a").expect("valid"), version: None };
-        assert_eq!(session_txn(&record(op, &[guard], [1; 4])), None, "guards take the long way");
+        assert_eq!(
+            session_txn(&record(op, &[guard], [1; 4])),
+            None,
+            "other guards take the long way"
+        );
     }
 
     /// The fast encoder either writes the same bytes as prost, or falls back to it.

@@ -10,7 +10,7 @@ use crate::{
     namespace::{
         digest,
         history::{Change, Parent},
-        tree::Tree,
+        tree::{New, Tree},
         znode::{Attributes, Special, Stamp, Value, Znode},
     },
     op::{Acl, Detail, EventKind, Identities, OpError, Outcome, Rights, Stat},
@@ -349,12 +349,11 @@ impl Tree {
 /// Returns the optional attributes of a new znode. It inherits its parent's ACL if `acl` is `None`.
 pub(super) fn special_of(
     parent: &Znode,
-    acl: Option<&Acl>,
-    lifetime: crate::op::Lifetime,
+    new: &New<'_>,
     (path, who): (&Path, &Identities),
     at: Stamp,
 ) -> Result<Option<Arc<Special>>, OpError> {
-    let acl = match acl {
+    let acl = match new.acl {
         None => parent.kept_acl().cloned(),
         // The common case for ZooKeeper clients.
         Some(acl) if acl.is_open() => None,
@@ -364,8 +363,9 @@ pub(super) fn special_of(
             KeptAcl::shared_with_parent(acl, parent)
         }
     };
-    let special = Special::new(acl, 0, lifetime, at.clock_us);
-    Ok(special.map(|special| shared(special, parent)))
+    let since_us = if new.is_transient { 0 } else { at.clock_us };
+    let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };
+    Ok(Some(shared(Special { is_transient: new.is_transient, ..special }, parent)))
 }
 
 /// Shares the attributes or the ACL with the parent if they are equal, as they usually are.

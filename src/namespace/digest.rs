@@ -26,7 +26,7 @@ use crate::{
         session::Session,
         znode::Znode,
     },
-    op::{Acl, Body, EventKind, Identities, Lifetime, Op, Outcome, Reply, Stat, Txn},
+    op::{Acl, Body, Check, EventKind, Guard, Identities, Lifetime, Op, Outcome, Reply, Stat, Txn},
     proto::TxnRecord,
     release::Release,
 };
@@ -187,6 +187,7 @@ pub(super) fn of_znode(path: u64, znode: &Znode) -> u64 {
         hash.lifetime(special.lifetime);
         hash.word(special.since_us);
         hash.word(special.acl.as_ref().map_or(0, KeptAcl::hash));
+        hash.transience(special.is_transient);
     }
     hash.end()
 }
@@ -254,9 +255,11 @@ pub(super) fn of_lease(id: LeaseId, lease: &Lease) -> u64 {
 /// `None` for any other transaction.
 fn of_simple_write(txn: &Txn) -> Option<u64> {
     let Body::One(step) = txn.body() else { return None };
-    if !txn.guards().is_empty() {
-        return None;
-    }
+    let fence = match txn.guards() {
+        [] => None,
+        [Guard { path, check: Check::Czxid(czxid) }] => Some((path, czxid)),
+        _ => return None,
+    };
     let (kind, path, data, number) = match &step.op {
         Op::Create { path, data, mode, acl: None }
             if mode.lifetime() == Lifetime::Unlimited && mode.lease().is_none() =>
@@ -277,6 +280,12 @@ fn of_simple_write(txn: &Txn) -> Option<u64> {
     hash.word(number.unwrap_or(0));
     if let Some(data) = data {
         hash.bytes(data);
+    }
+    if let Some((path, czxid)) = fence {
+        // No length of data has this value, so a fence cannot be taken for data.
+        hash.word(u64::MAX);
+        hash.bytes(path.as_str().as_bytes());
+        hash.word(czxid.as_u64());
     }
     Some(hash.end())
 }
@@ -407,6 +416,14 @@ impl Hash {
         // `u64::MAX` is never a real data length.
         self.word(if stat.null { u64::MAX } else { stat.data_length });
         self.word(stat.children);
+        self.transience(stat.is_transient);
+    }
+
+    /// Releases before 0.8 do not hash this flag, and never see a znode that has it.
+    fn transience(&mut self, is_transient: bool) {
+        if is_transient {
+            self.word(1);
+        }
     }
 
     fn metered(&mut self, metered: &Metered) {

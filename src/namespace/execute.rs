@@ -105,6 +105,9 @@ impl Namespace {
 enum Creation {
     /// The path was free.
     Addition,
+    /// The path was free, and a recipe needs the znode only as a parent. If the znode is a
+    /// container, it is transient under the rules of 0.8.
+    ForRecipe,
     /// The znode replaces one that was just deleted, in order to change its owner. Only its growth
     /// is checked against the quotas.
     Move { version: u64 },
@@ -197,7 +200,10 @@ impl<'a> Run<'a> {
                     self.create_containers_above(path)?;
                 }
                 let data = step.given(data).map(|data| &data[..]);
-                self.create(path, data, *mode, acl.as_ref(), Creation::Addition)
+                // A container that a ZooKeeper client asks for always has the grace period.
+                let is_for_recipe = self.creates_parents && !self.zookeeper;
+                let creation = if is_for_recipe { Creation::ForRecipe } else { Creation::Addition };
+                self.create(path, data, *mode, acl.as_ref(), creation)
             }
             Op::Set { path, data, .. } => {
                 let data = step.given(data).map(|data| &data[..]);
@@ -345,9 +351,12 @@ impl<'a> Run<'a> {
             && self.state.release >= Release::V0_3
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
-        let ignores_quotas = is_reserved || creation != Creation::Addition;
+        let ignores_quotas = is_reserved || matches!(creation, Creation::Move { .. });
+        let is_transient = creation == Creation::ForRecipe
+            && lifetime == Lifetime::Container
+            && self.state.release >= Release::V0_8;
         let version = match creation {
-            Creation::Addition => 0,
+            Creation::Addition | Creation::ForRecipe => 0,
             Creation::Move { version } => version,
         };
         // In ZooKeeper, this znode exists from the start, and the root's first number is 0.
@@ -362,6 +371,7 @@ impl<'a> Run<'a> {
             version,
             owner,
             lifetime,
+            is_transient,
             acl,
             ignores_quotas,
         };
@@ -385,7 +395,7 @@ impl<'a> Run<'a> {
                 Some(&[]),
                 CreateMode::Container,
                 None,
-                Creation::Addition,
+                Creation::ForRecipe,
             )?;
         }
         Ok(())

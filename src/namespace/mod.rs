@@ -39,6 +39,7 @@ mod session;
 mod sessions;
 mod snapshot;
 mod table;
+mod transient;
 mod tree;
 mod view;
 mod walk;
@@ -189,6 +190,7 @@ impl Namespace {
     ) -> Applied {
         let applied = self.dispatch(command);
         if !self.changes.is_empty() {
+            self.remove_unused_containers();
             notify(&self.changes, self);
             self.keep_changes();
         }

@@ -33,7 +33,10 @@ impl Tree {
             // The cast wraps, like ZooKeeper's counter.
             Some(Numbering::Signed) => Ok((numbered(prefix, sequence as i32)?, sequence + 1)),
             // As in ZooKeeper, non-sequential children also advance the counter.
-            None => Ok((checked(prefix.as_str())?, sequence + 1)),
+            None => {
+                let path = prefix.to_path().ok_or_else(|| too_long(prefix.as_str()))?;
+                Ok((path, sequence + 1))
+            }
         }
     }
 
@@ -66,5 +69,9 @@ fn numbered(prefix: &PathPrefix, sequence: impl fmt::Display) -> Result<Path, Op
 /// Validates a path. The codec has checked the prefix, so the only possible error is that the
 /// sequence number makes it too long.
 fn checked(text: &str) -> Result<Path, OpError> {
-    Path::new(text).map_err(|_| limit(LimitName::PathBytes, text.len(), Path::BYTES_MAX))
+    Path::new(text).map_err(|_| too_long(text))
+}
+
+fn too_long(text: &str) -> OpError {
+    limit(LimitName::PathBytes, text.len(), Path::BYTES_MAX)
 }

@@ -5,7 +5,7 @@
 
 use crate::{
     config::Parameters,
-    namespace::tree::{Tree, checked},
+    namespace::tree::{Tree, checked, is_below},
     op::{Identities, LimitName, OpError, Rights, Txn, Usage, reserved},
     path::{Path, PathPrefix},
 };
@@ -52,9 +52,9 @@ impl Tree {
         if self.get(prefix.parent_str()).is_some() {
             return Vec::new();
         }
-        let Ok(path) = Path::new(prefix.as_str()) else { return Vec::new() };
+        let Some(path) = prefix.to_path() else { return Vec::new() };
         // Submission checks only the path of the create against the reserved ones.
-        if path.upward().any(|ancestor| ancestor == reserved::ROOT) {
+        if path.as_str() == reserved::ROOT || is_below(path.as_str(), reserved::ROOT) {
             return Vec::new();
         }
         self.missing_parents(&path, budget).unwrap_or_default()

@@ -33,7 +33,7 @@ use crate::{
     op::{
         Acl, EventKind, Identities, Lifetime, LimitName, OpError, Outcome, Rights, Usage, reserved,
     },
-    path::{Path, PathPrefix},
+    path::{self, Path, PathPrefix, last_slash},
 };
 
 /// All znodes. Cloning is O(1).
@@ -146,7 +146,7 @@ impl Tree {
         if self.get(path.as_str()).is_some() {
             return Err(OpError::NodeExists { path });
         }
-        let special = special_of(parent, new.acl, new.lifetime, (&path, who), at)?;
+        let special = special_of(parent, new, (&path, who), at)?;
         let usage = quota::node(new.data.map_or(0, <[u8]>::len));
         if !new.ignores_quotas {
             self.check_quotas(parent_path, usage, who)?;
@@ -521,7 +521,11 @@ impl Tree {
             parent.unlist(name(path));
             parent.children_changed(at);
             if parent.children() == 0 && parent.lifetime() == Lifetime::Container {
-                parent.count_from(at.clock_us);
+                // `remove_unused_containers` decides whether a transient one gets a deadline.
+                let since_us = if parent.is_transient() { 0 } else { at.clock_us };
+                if parent.since_us() != since_us {
+                    parent.count_from(since_us);
+                }
             }
             before
         });
@@ -567,6 +571,8 @@ pub(super) struct New<'a> {
     pub(super) version: u64,
     pub(super) owner: Option<LeaseId>,
     pub(super) lifetime: Lifetime,
+    /// Whether the znode is a container that is removed together with its last child.
+    pub(super) is_transient: bool,
     /// `None` to inherit the parent's ACL.
     pub(super) acl: Option<&'a Acl>,
     /// Whether the znode is created even above a hard quota. It still counts towards the usage.
@@ -579,16 +585,12 @@ fn is_schedule(data: &[u8]) -> bool {
 
 /// Returns the parent path, or `None` for the root.
 pub(super) fn parent(path: &str) -> Option<&str> {
-    match path.rfind('/') {
-        _ if path.len() == 1 => None,
-        Some(0) | None => Some("/"),
-        Some(at) => Some(&path[..at]),
-    }
+    path::above(path)
 }
 
 /// Returns the last component of a path.
 fn name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or_default()
+    &path[last_slash(path).map_or(0, |slash| slash + 1)..]
 }
 
 /// Returns whether `path` is a descendant of `top`, which must not be the root.

@@ -74,8 +74,11 @@ pub(super) struct Special {
     pub(super) aversion: u64,
     pub(super) lifetime: Lifetime,
     /// The start of the lifetime on the replicated clock: for a container, the deletion of its last
-    /// child; otherwise the last change to the data.
+    /// child; otherwise the last change to the data. It is 0 for a transient container that has no
+    /// deadline.
     pub(super) since_us: u64,
+    /// Whether the znode is removed together with its last child. Invariant: only a container is.
+    pub(super) is_transient: bool,
 }
 
 impl Special {
@@ -87,8 +90,14 @@ impl Special {
         since_us: u64,
     ) -> Option<Self> {
         let since_us = if lifetime == Lifetime::Unlimited { 0 } else { since_us };
-        let special = Self { acl, aversion, lifetime, since_us };
+        let special = Self { acl, aversion, lifetime, since_us, is_transient: false };
         (special != Self::default()).then_some(special)
+    }
+
+    /// Like [`new`](Self::new), with the attributes that `stat` has.
+    pub(super) fn of_stat(acl: Option<KeptAcl>, stat: &Stat, since_us: u64) -> Option<Self> {
+        let special = Self::new(acl, stat.aversion, stat.lifetime, since_us)?;
+        Some(Self { is_transient: stat.is_transient, ..special })
     }
 }
 
@@ -197,6 +206,7 @@ impl Znode {
             Lifetime::Unlimited => return None,
             // A container that never had a child is not reaped.
             Lifetime::Container if self.listing().cversion == 0 => return None,
+            Lifetime::Container if special.is_transient && special.since_us == 0 => return None,
             Lifetime::Container => grace_us,
             Lifetime::Ttl(ttl) => as_micros(ttl),
         };
@@ -326,6 +336,7 @@ impl Value {
             data_length: self.data().len() as u64,
             null: self.header().null,
             children,
+            is_transient: self.is_transient(),
         }
     }
 
@@ -370,6 +381,10 @@ impl Attributes {
         self.special.as_ref().map_or(Lifetime::Unlimited, |special| special.lifetime)
     }
 
+    pub(super) fn is_transient(&self) -> bool {
+        self.special.as_ref().is_some_and(|special| special.is_transient)
+    }
+
     /// Returns the number of changes to the ACL.
     pub(super) fn aversion(&self) -> u64 {
         self.special.as_ref().map_or(0, |special| special.aversion)
@@ -387,8 +402,8 @@ impl Attributes {
         }
     }
 
-    /// Replaces the lifetime, keeping the ACL and its version.
-    pub(super) fn set_lifetime(&mut self, lifetime: Lifetime, since_us: u64) {
+    /// Replaces the lifetime, keeping the ACL and its version. The znode is then not transient.
+    fn set_lifetime(&mut self, lifetime: Lifetime, since_us: u64) {
         let special = Special::new(self.kept_acl().cloned(), self.aversion(), lifetime, since_us);
         self.special = special.map(Arc::new);
     }

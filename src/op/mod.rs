@@ -491,6 +491,9 @@ pub struct Stat {
     pub null: bool,
     /// The number of children.
     pub children: u64,
+    /// Whether this is a container that is removed together with its last child
+    /// (docs/design/tree.md, "The parents of a lock").
+    pub(crate) is_transient: bool,
 }
 
 impl Stat {

@@ -105,7 +105,7 @@ impl Path {
 
     /// Returns the last component, or an empty string for the root.
     pub fn name(&self) -> &str {
-        match self.0.rfind('/') {
+        match last_slash(&self.0) {
             Some(at) => &self.0[at + 1..],
             None => "",
         }
@@ -190,9 +190,15 @@ impl PathPrefix {
         &self.0
     }
 
+    /// Returns the same text as a path, without a copy, or `None` if it is no valid path.
+    pub(crate) fn to_path(&self) -> Option<Path> {
+        check(&self.0).ok()?;
+        Some(Path(Arc::clone(&self.0)))
+    }
+
     /// Returns the parent path of the znode to be created.
     pub fn parent_str(&self) -> &str {
-        match self.0.rfind('/') {
+        match last_slash(&self.0) {
             Some(0) | None => "/",
             Some(at) => &self.0[..at],
         }
@@ -294,12 +300,27 @@ fn is_plain(path: &[u8]) -> bool {
     unusual == 0
 }
 
-fn above(text: &str) -> Option<&str> {
-    match text.rfind('/') {
+/// Returns the parent of the path `text`, or `None` for the root.
+pub(crate) fn above(text: &str) -> Option<&str> {
+    match last_slash(text) {
         _ if text.len() == 1 => None,
         Some(0) | None => Some("/"),
         Some(at) => Some(&text[..at]),
     }
+}
+
+/// Returns the offset of the last `/`. Each write looks for it several times, and the name of a
+/// contender has over 50 bytes, for which `str::rfind` takes longer than the lookup of the znode.
+pub(crate) fn last_slash(text: &str) -> Option<usize> {
+    let mut rest = text.as_bytes();
+    while let Some((before, block)) = rest.split_last_chunk::<16>() {
+        // Without an early exit, the compiler compares the whole block in one instruction.
+        if block.iter().fold(false, |found, byte| found | (*byte == b'/')) {
+            break;
+        }
+        rest = before;
+    }
+    rest.iter().rposition(|byte| *byte == b'/')
 }
 
 fn check(text: &str) -> Result<(), PathError> {
@@ -360,6 +381,18 @@ mod tests {
             assert!(!is_plain(text.as_bytes()) && check(text).is_err(), "{text:?}");
         }
         assert!(is_plain(b"/a.b/ c./~"));
+    }
+
+    #[test]
+    fn the_last_slash_is_found_at_every_distance_from_both_ends() {
+        for before in 0..40 {
+            for after in 0..40 {
+                let [before, after] = [before, after].map(|length| "x".repeat(length));
+                for text in [format!("/{before}/{after}"), format!("{before}{after}")] {
+                    assert_eq!(last_slash(&text), text.rfind('/'), "{text}");
+                }
+            }
+        }
     }
 
     /// Uses the test vectors of ZooKeeper's `PathUtilsTest`.

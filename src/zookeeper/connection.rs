@@ -14,6 +14,7 @@ mod answers;
 mod life;
 mod pauses;
 mod requests;
+mod seen_paths;
 mod skipped_acls;
 mod turns;
 
@@ -21,7 +22,7 @@ use std::{fmt, mem, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use self::turns::Permit;
+use self::{seen_paths::SeenPaths, turns::Permit};
 use crate::{
     client::{GatewayAnswer, GatewayRequest},
     id::{Secret, Zxid},
@@ -60,6 +61,7 @@ pub struct Connection {
     /// The requests for the member that the owner has yet to take.
     asks: Vec<GatewayRequest>,
     outbox: Outbox,
+    seen_paths: SeenPaths,
     secret: Secret,
     session: Option<Attachment>,
     identities: Identities,
@@ -144,6 +146,7 @@ impl Connection {
             slots: Slots::default(),
             asks: Vec::new(),
             outbox: Outbox::default(),
+            seen_paths: SeenPaths::default(),
             secret,
             session: None,
             identities,

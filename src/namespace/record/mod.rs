@@ -182,6 +182,7 @@ pub(crate) fn stat_to_record(stat: &Stat) -> proto::StatRecord {
             Lifetime::Unlimited | Lifetime::Container => 0,
         },
         null: stat.null,
+        transient: stat.is_transient,
     }
 }
 
@@ -199,15 +200,16 @@ pub(crate) fn stat_from_record(record: &proto::StatRecord) -> Option<Stat> {
             0 => None,
             owner => Some(LeaseId::new(owner)?),
         },
-        lifetime: match (record.lifetime, record.ttl_ms) {
-            (0, 0) => Lifetime::Unlimited,
-            (1, 0) => Lifetime::Container,
-            (2, ttl_ms @ 1..=TTL_MS_MAX) => Lifetime::Ttl(Duration::from_millis(ttl_ms)),
+        lifetime: match (record.lifetime, record.ttl_ms, record.transient) {
+            (0, 0, false) => Lifetime::Unlimited,
+            (1, 0, _) => Lifetime::Container,
+            (2, ttl_ms @ 1..=TTL_MS_MAX, false) => Lifetime::Ttl(Duration::from_millis(ttl_ms)),
             _ => return None,
         },
         data_length: record.data_length,
         null: record.null,
         children: record.children,
+        is_transient: record.transient,
     })
 }
 

@@ -366,7 +366,7 @@ impl Body {
         let acl = kept_acl(&record.acl).ok_or("the znode's ACL is not valid")?;
         let acl_again = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
         let acl = acl.and_then(KeptAcl::new);
-        let special = Special::new(acl, stat.aversion, stat.lifetime, record.since_us);
+        let special = Special::of_stat(acl, &stat, record.since_us);
         let parent = self.open.last().map(|open| &open.znode);
         let special = special.map(|special| match parent {
             Some(parent) => shared(special, parent),
@@ -419,6 +419,7 @@ impl Body {
         )?;
         check(
             record.since_us <= state.clock_us
+                && (!stat.is_transient || state.release >= Release::V0_8)
                 && (record.since_us == 0 || stat.lifetime != Lifetime::Unlimited)
                 && (stat.lifetime == Lifetime::Unlimited || (stat.owner.is_none() && !is_root)),
             "the znode's lifetime is not valid",

@@ -23,7 +23,7 @@ use crate::{
         tree::Tree,
         znode::{Attributes, Listing, Special, Value, Znode},
     },
-    op::{EventKind, Lifetime, Usage},
+    op::{EventKind, Lifetime, Stat, Usage},
     path::Path,
     proto,
 };
@@ -132,7 +132,7 @@ fn deleted(
     )?;
     let acl = kept_acl(&before.acl).ok_or("the deleted znode's ACL is not valid")?;
     let acl = acl.and_then(KeptAcl::new);
-    let special = Special::new(acl, stat.aversion, stat.lifetime, before.since_us);
+    let special = Special::of_stat(acl, &stat, before.since_us);
     let special = special.map(|special| shared(special, above));
     change.before = Some(value_of(&change.path, &stat, &before.data, special));
     change.listing = listing_of(&stat, before.next_sequence);
@@ -155,7 +155,8 @@ fn replaced(
     if kind == EventKind::AclChanged {
         let acl = kept_acl(&record.acl).ok_or("the changed znode's ACL is not valid")?;
         let acl = acl.and_then(KeptAcl::new);
-        let special = Special::new(acl, stat.aversion, now.lifetime(), now.since_us());
+        let unchanged = Stat { aversion: stat.aversion, ..znode.stat() };
+        let special = Special::of_stat(acl, &unchanged, now.since_us());
         before.special = special.map(Arc::new);
         change.before = Some(now.with(|attributes| *attributes = before));
         check(
@@ -173,7 +174,9 @@ fn replaced(
             (Lifetime::Container, Lifetime::Unlimited) | (_, Lifetime::Ttl(_))
         ) {
             check(now.owner.is_none(), "an ephemeral znode had a lifetime")?;
-            before.set_lifetime(stat.lifetime, record.since_us);
+            let earlier = Stat { aversion: now.aversion(), ..stat };
+            let special = Special::of_stat(now.kept_acl().cloned(), &earlier, record.since_us);
+            before.special = special.map(Arc::new);
         } else if before.since_us() != record.since_us {
             before.count_from(record.since_us);
         }

@@ -202,3 +202,23 @@ impl Fixture {
         }
     }
 }
+
+#[test]
+fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_0_8() {
+    use crate::release::Release;
+    for (release, expected) in [(Release::V0_7, 1 + 6), (Release::V0_8, 1 + 2)] {
+        let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
+        fixture.ns.state.release = release;
+        fixture.advance(7);
+        let holders = ["/a/b/c/x", "/d/e/f/x"];
+        for at in holders {
+            let join = Txn::new(create(at, "", CreateMode::Persistent)).with_parents(true);
+            fixture.plain(join).result.unwrap();
+        }
+        fixture.plain(Txn::all(holders.map(|at| delete(at, None)))).result.unwrap();
+        assert_eq!(fixture.ns.znodes().0, expected, "{release:?}");
+        // The remaining containers are reaped.
+        assert!(fixture.ns.has_deadlines());
+        check_indexes(&restored(&fixture.ns, 50));
+    }
+}

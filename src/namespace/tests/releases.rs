@@ -102,9 +102,14 @@ fn writes_that_differ_in_one_field_have_different_fingerprints() {
     let mut seen = Vec::new();
     for write in writes {
         let guard = Guard { path: path("/a"), check: Check::Exists(true) };
-        for txn in
-            [Txn::new(write.clone()), Txn::new(write.clone()).guard(guard), Txn::all([write])]
-        {
+        let fenced = |at, czxid| {
+            let check = Check::Czxid(Zxid::new(czxid));
+            Txn::new(write.clone()).guard(Guard { path: path(at), check })
+        };
+        let fences = [fenced("/a", 1), fenced("/a", 2), fenced("/b", 1)];
+        let others =
+            [Txn::new(write.clone()), Txn::new(write.clone()).guard(guard), Txn::all([write])];
+        for txn in fences.into_iter().chain(others) {
             let fingerprint = Fingerprint::of(&txn);
             assert!(!seen.contains(&fingerprint), "{txn:?}");
             seen.push(fingerprint);

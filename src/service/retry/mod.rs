@@ -67,7 +67,7 @@ struct ErrorStreak {
 /// The class of an error or a wait, by the way in which its cause can go away. The classes of
 /// errors are ordered from the most fleeting to the most lasting.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Cause {
+pub(super) enum Cause {
     /// It usually passes by itself, such as an election or a lost session.
     Transient,
     /// It passes when others release a resource, such as the room in a quota.
@@ -189,7 +189,7 @@ impl Job {
 }
 
 impl Cause {
-    fn of(error: &Error) -> Self {
+    pub(super) fn of(error: &Error) -> Self {
         if error.is_transient() {
             return Self::Transient;
         }

@@ -134,6 +134,13 @@ impl Connection {
 
     /// Responds to a write other than `multi`. `at` is the xid and the zxid of the response.
     fn respond_to_write(&mut self, at: (i32, i64), op: OpCode, result: Result<Outcome, Error>) {
+        match &result {
+            Ok(Outcome::Created { path, .. }) => self.seen_paths.record_creation(path.as_str()),
+            Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
+                self.seen_paths.record_conflict(path.as_str());
+            }
+            _ => {}
+        }
         let outcome = match result {
             Ok(outcome) => outcome,
             Err(error) => {
@@ -215,6 +222,7 @@ impl Connection {
         };
         match (waits, outcome) {
             (Waits::Exists(path, watch), ReadOutcome::Exists(stat)) => {
+                self.seen_paths.record_stat(path.as_str(), stat.as_ref());
                 let armed = if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
                 match armed.and(stat.ok_or(ErrorCode::NoNode)) {
                     Ok(stat) => {

@@ -10,6 +10,7 @@ use super::Connection;
 use crate::{
     client::GatewayRequest,
     node::Consistency,
+    op::{Body, Op, Step},
     zookeeper::{
         code::{ErrorCode, OpCode},
         jute::JuteError,
@@ -95,7 +96,12 @@ impl Connection {
 
     /// Queues a single write for the member. Returns what its slot waits for.
     fn submit_write(&mut self, request: &Request<'_>, packet: &Bytes) -> Result<Waits, ErrorCode> {
-        let txn = txn_of(request, (packet, &self.identities))?;
+        let mut txn = txn_of(request, (packet, &self.identities))?;
+        if let Body::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
+            // The release of a service's lock may have removed the parent since the client saw it.
+            let restores_parent = self.seen_paths.restores(path.parent_str());
+            txn = txn.with_parents(restores_parent);
+        }
         self.asks.push(GatewayRequest::Txn(txn));
         Ok(Waits::Write(request.op()))
     }

@@ -7,6 +7,7 @@ mod listings;
 mod member_requests;
 mod nodes;
 mod reconfig;
+mod removed_paths;
 mod rights;
 mod scripted;
 #[cfg(feature = "tls")]

@@ -164,6 +164,7 @@ impl Random {
         if self.one_in(3) {
             txn = txn.for_zookeeper();
         }
+        txn = txn.with_parents(self.one_in(3));
         while self.one_in(6) {
             txn = txn.guard(self.guard(model, session));
         }
@@ -231,6 +232,7 @@ impl Random {
                     CreateMode::SequentialLeased(lease),
                 ][kind as usize - 10];
                 let name = NAMES[self.below(NAMES.len() as u64) as usize];
+                let at = if self.one_in(4) { self.descendant(&at) } else { at };
                 let at = format!("{}/{name}", at.trim_end_matches('/'));
                 if at.matches('/').count() > 4 {
                     return set("/", &data, None);

@@ -7,6 +7,7 @@ mod lease;
 mod put;
 mod range;
 mod session;
+mod transient;
 mod txn;
 
 use std::{collections::BTreeMap, rc::Rc};
@@ -70,6 +71,8 @@ pub(in crate::namespace) struct Model {
     pub(in crate::namespace) quiet: bool,
     /// Whether the current transaction uses 32-bit counters.
     zookeeper: bool,
+    /// Whether the creates of the current transaction also create their parents.
+    creates_parents: bool,
     /// The number of znodes that the current transaction may still delete recursively or count.
     pub(in crate::namespace) nodes_left: u64,
     pub(in crate::namespace) next_session: u64,
@@ -144,6 +147,7 @@ impl Model {
             granted: BTreeMap::new(),
             quiet: false,
             zookeeper: false,
+            creates_parents: false,
             nodes_left: 0,
             next_session: 1,
             history: Vec::new(),
@@ -283,7 +287,8 @@ impl Model {
             parent.stat.pzxid = Zxid::new(self.zxid + 1);
         }
         if self.children(before(path)).is_empty() {
-            self.nodes.get_mut(before(path)).unwrap().emptied_us = self.clock_us;
+            let parent = self.nodes.get_mut(before(path)).unwrap();
+            parent.emptied_us = if parent.stat.is_transient { 0 } else { self.clock_us };
         }
         self.change(EventKind::Deleted, path, image)
     }
@@ -295,6 +300,7 @@ impl Model {
             return None;
         }
         match node.stat.lifetime {
+            Lifetime::Container if node.stat.is_transient && node.emptied_us == 0 => None,
             Lifetime::Container if node.stat.cversion > 0 => {
                 Some(node.emptied_us + self.parameters.container_grace_us)
             }
@@ -317,7 +323,8 @@ impl Model {
     }
 
     /// Records the changes of a transaction, and trims the history to its limits.
-    fn commit(&mut self, changes: Vec<Change>) {
+    fn commit(&mut self, mut changes: Vec<Change>) {
+        self.remove_unused_containers(&mut changes);
         self.zxid += 1;
         self.changes.extend(changes.iter().filter_map(Change::event));
         self.history.extend(changes);

@@ -151,6 +151,7 @@ impl Model {
         let stat = &mut self.nodes.get_mut(path.as_str()).unwrap().stat;
         if stat.lifetime == Lifetime::Container {
             stat.lifetime = Lifetime::Unlimited;
+            stat.is_transient = false;
         }
         done.last_mut().unwrap().after = self.image(path.as_str());
         Ok(Outcome::Set { stat: self.stat(path.as_str()).unwrap() })

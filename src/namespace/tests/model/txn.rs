@@ -10,6 +10,7 @@ use crate::{
         OpError, Outcome, Page, Relation, Rights, Stat, Step, Txn,
     },
     path::Path,
+    release::Release,
 };
 
 impl Model {
@@ -21,6 +22,7 @@ impl Model {
     ) -> Result<Outcome, OpError> {
         self.check_limits(txn)?;
         self.zookeeper = txn.is_for_zookeeper();
+        self.creates_parents = txn.creates_parents() && self.release >= Release::V0_6;
         let mut failed = None;
         for (index, guard) in txn.guards().iter().enumerate() {
             if failed.is_none() && !self.asked(guard, who)? {
@@ -37,7 +39,7 @@ impl Model {
             Body::Many { .. }
                 | Body::One(Step { op: Op::PutLeased { .. } | Op::PutWithTtl { .. }, .. })
         );
-        let copy = may_fail_midway.then(|| self.clone());
+        let copy = (may_fail_midway || self.creates_parents).then(|| self.clone());
         let mut done = Vec::new();
         self.quiet = false;
         self.nodes_left = self.parameters.subtree_nodes_max;
@@ -149,6 +151,9 @@ impl Model {
         let op = &step.op;
         match op {
             Op::Create { path, data, mode, acl } => {
+                if self.creates_parents {
+                    self.create_containers_above(path.as_str(), who, done)?;
+                }
                 if path.as_str() == "/" && !mode.is_sequential() {
                     return Err(OpError::Root);
                 }
@@ -157,7 +162,11 @@ impl Model {
                 }
                 let owner = actor.filter(|_| mode.is_ephemeral());
                 let owner = owner.map(|it| self.check_owner(it, mode.lease())).transpose()?;
-                let stat = Stat { owner, null: step.null, ..Stat::default() };
+                let is_transient = self.creates_parents
+                    && !self.zookeeper
+                    && *mode == CreateMode::Container
+                    && self.release >= Release::V0_8;
+                let stat = Stat { owner, null: step.null, is_transient, ..Stat::default() };
                 self.create((path.as_str(), *mode, data), stat, acl.as_ref(), who, done)
             }
             Op::Set { path, data, version } => {
@@ -279,7 +288,7 @@ impl Model {
         (format!("{prefix}{sequence:010}"), sequence + 1)
     }
 
-    fn create(
+    pub(super) fn create(
         &mut self,
         (prefix, mode, data): (&str, CreateMode, &[u8]),
         stat: Stat,

@@ -29,12 +29,15 @@ use super::{
 use crate::{
     client::Error,
     mutant::Mutant,
-    op::{Check, CreateMode, Field, Guard, List, Op, Relation, Txn},
+    op::{Check, CreateMode, Field, Guard, List, Op, OpError, Relation, Txn},
     path::Path,
     recipes::Layout,
     request::Consistency,
     service::operating::{self, SEMAPHORE_MARKER},
-    service::{Operation, RETRY_DELAY, Service, parse_path, releases::Tracked, writer::Writer},
+    service::{
+        Operation, RETRY_DELAY, Service, parse_path, releases::Tracked, retry::Cause,
+        writer::Writer,
+    },
     task::Until,
 };
 
@@ -199,11 +202,7 @@ impl Semaphore {
         attempt.await_releases(self.path()).await;
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
 
-        let claim = match self.create_if_absent(attempt).await? {
-            Some(permits) => permits,
-            None => self.arrive(attempt).await?,
-        };
-        attempt.inner().recent_semaphores.insert(self.path(), attempt.service.now());
+        let claim = self.create_or_arrive(attempt).await?;
         let has_permits =
             claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str());
         if has_permits {
@@ -256,55 +255,83 @@ impl Semaphore {
         Ok(held + requested + u64::from(self.count) > limit.into())
     }
 
-    /// Creates the semaphore together with the permits. Returns `None` if it may exist.
-    async fn create_if_absent(&self, attempt: &Attempt) -> Result<Option<Claim>, Error> {
+    /// Returns the claim on the permits if they are free, and otherwise on a place in the mutex.
+    ///
+    /// An unused semaphore is removed, so a caller can find it absent at any time. It guesses which
+    /// of two transactions to submit. Both have guards, so a wrong guess only costs a write.
+    async fn create_or_arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
         let service = attempt.inner();
-        // A semaphore that was used a moment ago probably exists, so skip the read.
-        if service.recent_semaphores.contains(self.path(), service.client.now()) {
-            return Ok(None);
-        }
-        // A stale or failed read only costs writes, because both transactions have guards.
-        if !matches!(service.client.exists(self.path(), Consistency::Local).await, Ok(None)) {
-            return Ok(None);
-        }
-
-        let mut txn = self.znodes.definition.creation()?;
-        for permit in self.create_permits(attempt)? {
-            txn = txn.then(permit);
-        }
-        match self.submit_claim(attempt, txn).await {
-            Ok(permits) => Ok(Some(permits)),
-            Err(error) if error.is_transient() => Err(error),
-            // Another caller was faster, or the cluster has older rules. The arrival handles both,
-            // and meets any other error again.
-            Err(_) => Ok(None),
-        }
-    }
-
-    /// Creates the permits if they are free and the mutex is empty, and otherwise a place in the
-    /// mutex.
-    async fn arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
         let mut stored = self.last_stored.lock().clone();
+        let mut expects_absent = !self.probably_exists(attempt).await;
+        let mut can_create_at_once = true;
         loop {
-            match self.submit_claim(attempt, self.arrival(attempt, &stored)?).await {
+            if expects_absent {
+                service.recent_semaphores.remove(self.path());
+                match self.submit_claim(attempt, self.creation(attempt)?).await {
+                    Ok(permits) => {
+                        // In kazoo's layout, the semaphore stays after its release.
+                        if !self.layout.uses_containers() {
+                            service.recent_semaphores.insert(self.path(), service.client.now());
+                        }
+                        return Ok(permits);
+                    }
+                    // After a shortage, the steps below would leave half of a semaphore behind.
+                    Err(error) if Cause::of(&error) != Cause::Permanent => return Err(error),
+                    // Another caller was faster.
+                    Err(error) if error.failed_guard().is_some() => {}
+                    // The cluster may have older rules. The steps below handle that, and meet any
+                    // other error again.
+                    Err(_) => can_create_at_once = false,
+                }
+            }
+
+            let error = match self.submit_claim(attempt, self.arrival(attempt, &stored)?).await {
                 Ok(claim) => {
                     *self.last_stored.lock() = stored;
+                    service.recent_semaphores.insert(self.path(), service.client.now());
                     return Ok(claim);
                 }
-                // The stored limit differs from the expected one, or a znode is missing.
-                Err(error) if error.failed_guard().is_some() => {
-                    stored = self.znodes.definition.ensure(attempt.inner()).await?;
-                }
+                Err(error) if error.failed_guard().is_some() => error,
                 Err(error) => return Err(error),
+            };
+            // The first check of an arrival is that the semaphore exists.
+            let is_absent = matches!(error.op(), Some(OpError::InTxn { index: 0, .. }));
+            expects_absent = is_absent && can_create_at_once;
+            if expects_absent {
+                stored = self.znodes.definition.data();
+            } else {
+                // The stored limit differs from the expected one, or a znode is missing. This comes
+                // last, because the containers that it creates stay for the grace period.
+                stored = self.znodes.definition.ensure(service).await?;
             }
         }
     }
 
-    /// Returns the transaction of [`arrive`](Self::arrive). Both of its branches fail unless the
-    /// semaphore's znode has the data `stored`.
+    /// Guesses whether the semaphore exists, without a round trip.
+    async fn probably_exists(&self, attempt: &Attempt) -> bool {
+        let service = attempt.inner();
+        if service.client.is_remote() {
+            return service.recent_semaphores.contains(self.path(), service.client.now());
+        }
+        !matches!(service.client.exists(self.path(), Consistency::Local).await, Ok(None))
+    }
+
+    /// Returns the transaction that creates the semaphore together with the permits.
+    fn creation(&self, attempt: &Attempt) -> Result<Txn, Error> {
+        let mut txn = self.znodes.definition.creation()?;
+        for permit in self.create_permits(attempt)? {
+            txn = txn.then(permit);
+        }
+        Ok(txn)
+    }
+
+    /// Returns the transaction that creates the permits if they are free and the mutex is empty,
+    /// and otherwise a place. Both branches fail unless the semaphore has the data `stored`.
     fn arrival(&self, attempt: &Attempt, stored: &Bytes) -> Result<Txn, Error> {
         let Znodes { mutex, permits, .. } = &self.znodes;
-        let checks = [self.is_unchanged(stored), exists(mutex), exists(permits)].map(Op::Check);
+        let checks =
+            [exists(self.path()), self.is_unchanged(stored), exists(mutex), exists(permits)];
+        let checks = checks.map(Op::Check);
         let place = mutex.join(&place_prefix(self.layout, &attempt.unique_name(), self.count))?;
         let create_place = attempt.create(place, CreateMode::EphemeralSequential);
         let permits_branch = checks.clone().into_iter().chain(self.create_permits(attempt)?);

@@ -1,7 +1,7 @@
-//! The semaphores that a service has used lately (docs/design/recipes.md, "New names").
+//! The semaphores that a service has lately found in use (docs/design/recipes.md, "New names").
 //!
-//! A caller first reads whether its semaphore exists, which costs a remote client a round trip. It
-//! skips that read for a path in this list.
+//! The first transaction of a caller depends on whether its semaphore exists. Reading that would
+//! cost a remote client a round trip, so it guesses that exactly the paths in this list exist.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -23,6 +23,10 @@ impl RecentSemaphores {
         recent.push_back((path.clone(), now));
     }
 
+    pub(super) fn remove(&self, path: &Path) {
+        self.0.lock().retain(|(used, _)| used != path);
+    }
+
     pub(super) fn contains(&self, path: &Path, now: Duration) -> bool {
         self.0.lock().iter().any(|(used, at)| used == path && now.saturating_sub(*at) < AGE_MAX)
     }
@@ -30,8 +34,8 @@ impl RecentSemaphores {
 
 /// The most paths in the list. It is small, because each call searches the whole list.
 const PATHS_MAX: usize = 64;
-/// The time for which a path is assumed to exist after its use. The znodes of a semaphore can be
-/// containers, and this is half of the default time for which the cluster keeps an empty one.
+/// The time after which a semaphore is probably no longer in use. It is half of the default time
+/// for which the cluster keeps an empty container that is not transient.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

@@ -1,17 +1,244 @@
-//! The kinds of znode that a lock creates for its path (docs/sharing.md).
+//! The znodes that a lock creates for its path, and leaves behind (docs/sharing.md).
 
-use super::{fixtures::sole_member, operating::path, *};
-use crate::{op::Lifetime, recipes::Layout};
+use super::{
+    fixtures::{add_remote_client, children, everyone, sole_member, writes},
+    operating::path,
+    *,
+};
+use crate::{
+    op::{CreateMode, Lifetime, Op, Quota, Rights},
+    recipes::Layout,
+};
+
+/// Returns one kind of lock for a path.
+type Kind = fn(&Service, &str) -> Lock;
+
+const KINDS: [(&str, Kind); 5] = [
+    ("lock", |service, at| service.lock(at)),
+    ("read", |service, at| service.read_lock(at)),
+    ("write", |service, at| service.write_lock(at)),
+    ("permit", |service, at| service.semaphore(at, 1)),
+    ("permits", |service, at| service.permits(at, 3, 3)),
+];
+
+const LOCK: &str = "/orders/17/payment";
+
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Released,
+    Dropped,
+    /// A second caller waits, and takes over.
+    HandedOver,
+    /// A second caller waits, and gives up.
+    WaiterTimedOut,
+    /// The holder releases in the same instant in which its waiter is cancelled.
+    WaiterCancelled,
+    /// Another client deletes the holder's znodes.
+    Deleted,
+    Shutdown,
+    /// The holder's session expires.
+    Expired,
+}
 
 #[test]
-fn the_path_of_a_lock_is_persistent_only_in_the_layout_of_kazoo() {
-    let cases = [(Layout::Curator, Lifetime::Container), (Layout::Kazoo, Lifetime::Unlimited)];
-    for (layout, expected) in cases {
-        let mut fleet = sole_member();
-        let service = Service::with_ttl(fleet.client(0), 10 * SECOND).with_layout(layout);
-        fleet.wait(service.with_lock("/orders/1", |_| async {})).unwrap();
-        let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
-        let lifetime = |name: &str| view.stat(&path(name)).unwrap().unwrap().lifetime;
-        assert_eq!([lifetime("/orders"), lifetime("/orders/1")], [Lifetime::Container, expected]);
+fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
+    use Ending::*;
+    let mut fleet = sole_member();
+    let remote = add_remote_client(&mut fleet);
+    for (name, kind) in KINDS {
+        for machine in [0, remote] {
+            for ending in
+                [Released, Dropped, HandedOver, WaiterTimedOut, WaiterCancelled, Deleted, Shutdown]
+            {
+                // Readers do not wait for each other.
+                let rival = if name == "read" { KINDS[2].1 } else { kind };
+                end_lock(&mut fleet, machine, [kind, rival], ending);
+                let left = znodes_of_locks(&fleet);
+                assert_eq!(left, [""; 0], "{name} on machine {machine}, {ending:?}");
+            }
+        }
     }
+    for (name, kind) in KINDS {
+        let machine = add_remote_client(&mut fleet);
+        end_lock(&mut fleet, machine, [kind; 2], Expired);
+        assert_eq!(znodes_of_locks(&fleet), [""; 0], "{name}");
+    }
+}
+
+fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending: Ending) {
+    let service = fleet.service(machine);
+    let held = fleet.wait(kind(&service, LOCK).acquire()).unwrap();
+    assert!(znodes_of_locks(fleet).len() > 3);
+    match ending {
+        Ending::Released => fleet.wait(held.release()).unwrap(),
+        Ending::Dropped => drop(held),
+        Ending::HandedOver => {
+            let waiter = fleet.spawn(rival(&service, LOCK).run(|_| async {}));
+            fleet.run_for(SECOND);
+            drop(held);
+            fleet.until(|| waiter.is_finished());
+            waiter.take().unwrap();
+        }
+        Ending::WaiterTimedOut => {
+            let refused = fleet.wait(rival(&service, LOCK).timeout(SECOND).acquire());
+            assert!(matches!(refused, Err(Error::NotAcquired { .. })), "{refused:?}");
+            drop(held);
+        }
+        Ending::WaiterCancelled => {
+            let mut waiter = Polled::new(rival(&service, LOCK).acquire());
+            for _ in 0..6 {
+                fixtures::step(fleet, &mut waiter);
+            }
+            drop((held, waiter));
+        }
+        Ending::Deleted => {
+            let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
+            for at in znodes_of_locks(fleet) {
+                if view.stat(&path(&at)).unwrap().unwrap().owner.is_some() {
+                    // The holder deletes its other permits when it has lost one.
+                    let delete = Op::DeleteIfPresent { path: path(&at) };
+                    fleet.wait(fleet.client(0).txn(delete.into())).unwrap();
+                }
+            }
+        }
+        Ending::Shutdown => {
+            drop(held);
+            let job = fleet.spawn(kind(&service, LOCK).run(|_| pending::<()>()));
+            fleet.run_for(SECOND);
+            fleet.wait(service.close()).unwrap();
+            fleet.until(|| job.is_finished());
+        }
+        Ending::Expired => {
+            fleet.isolate(machine);
+            fleet.run_for(12 * SECOND);
+        }
+    }
+    fleet.run_for(PROMPT);
+}
+
+#[test]
+fn a_call_that_is_cancelled_at_any_step_leaves_no_znode() {
+    let mut fleet = sole_member();
+    let remote = add_remote_client(&mut fleet);
+    for (name, kind) in KINDS {
+        for machine in [0, remote] {
+            let service = fleet.service(machine);
+            for polls in 1.. {
+                let mut call = Polled::new(kind(&service, LOCK).acquire());
+                let mut is_acquired = false;
+                for _ in 0..polls {
+                    is_acquired = is_acquired || call.poll().is_ready();
+                    fleet.run_for(MS);
+                }
+                drop(call);
+                fleet.run_for(PROMPT);
+                assert_eq!(znodes_of_locks(&fleet), [""; 0], "{name} after {polls} polls");
+                if is_acquired {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn an_election_and_a_refused_attempt_leave_no_znode() {
+    let mut fleet = sole_member();
+    let service = fleet.service(0);
+    let candidate = fleet.wait(service.join_election(LOCK, "")).unwrap();
+    fleet.wait(candidate.resign()).unwrap();
+    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+
+    // The quota has room for the parents, but not for the znode of the holder.
+    let quota = Some(Quota { nodes_hard: Some(3), ..Quota::default() });
+    fleet.wait(service.put("/orders", "")).unwrap();
+    fleet.wait(fleet.client(0).txn(Op::SetQuota { path: path("/orders"), quota }.into())).unwrap();
+    for (name, kind) in KINDS {
+        fleet.wait(kind(&service, LOCK).acquire()).unwrap_err();
+        fleet.run_for(PROMPT);
+        assert_eq!(znodes_of_locks(&fleet), ["/orders"], "{name}");
+    }
+}
+
+#[test]
+fn a_path_stays_if_a_client_has_created_it_or_given_it_a_value_an_acl_or_a_quota() {
+    let parent = || path("/orders/17");
+    let acl = everyone(Rights::ALL);
+    let quota = Some(Quota { nodes_hard: Some(100), ..Quota::default() });
+    let changes = [
+        Op::Set { path: parent(), data: "value".into(), version: None },
+        Op::Put { path: parent(), data: "".into() },
+        Op::SetAcl { path: parent(), acl, version: None },
+        Op::SetQuota { path: parent(), quota },
+    ];
+    for change in changes {
+        let mut fleet = sole_member();
+        let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
+        fleet.wait(fleet.client(0).txn(change.clone().into())).unwrap();
+        fleet.wait(held.release()).unwrap();
+        fleet.run_for(65 * SECOND);
+        assert_eq!(znodes_of_locks(&fleet), ["/orders", "/orders/17"], "{change:?}");
+    }
+
+    let mut fleet = sole_member();
+    let mode = CreateMode::Container;
+    let create = Op::Create { path: path("/orders").into(), data: "".into(), mode, acl: None };
+    fleet.wait(fleet.client(0).txn(create.into())).unwrap();
+    fleet.wait(fleet.service(0).with_lock("/orders", |_| async {})).unwrap();
+    fleet.run_for(59 * SECOND);
+    assert_eq!(znodes_of_locks(&fleet), ["/orders"]);
+    fleet.run_for(5 * SECOND);
+    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+}
+
+#[test]
+fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
+    let mut fleet = sole_member();
+    let remote = add_remote_client(&mut fleet);
+    for machine in [0, remote] {
+        let service = fleet.service(machine);
+        let semaphore = service.semaphore(LOCK, 2);
+        let check_rounds = |fleet: &mut Fleet| {
+            // A remote client may guess wrong once.
+            fleet.wait(semaphore.run(|_| async {})).unwrap();
+            let before = writes(&service);
+            for _ in 0..3 {
+                fleet.wait(semaphore.run(|_| async {})).unwrap();
+            }
+            assert_eq!(writes(&service) - before, 6, "machine {machine}");
+        };
+        check_rounds(&mut fleet);
+        let other = fleet.wait(semaphore.acquire()).unwrap();
+        check_rounds(&mut fleet);
+        assert_eq!(children(&fleet, LOCK), 2);
+        fleet.wait(other.release()).unwrap();
+        check_rounds(&mut fleet);
+        assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+    }
+}
+
+#[test]
+fn the_path_of_a_lock_is_persistent_in_the_layout_of_kazoo() {
+    let mut fleet = sole_member();
+    let service = Service::with_ttl(fleet.client(0), 10 * SECOND).with_layout(Layout::Kazoo);
+    fleet.wait(service.with_lock("/orders/1", |_| async {})).unwrap();
+    let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
+    let lifetime = |name: &str| view.stat(&path(name)).unwrap().unwrap().lifetime;
+    assert_eq!(
+        [lifetime("/orders"), lifetime("/orders/1")],
+        [Lifetime::Container, Lifetime::Unlimited]
+    );
+}
+
+/// Returns the paths of `/orders` and of all znodes below it.
+fn znodes_of_locks(fleet: &Fleet) -> Vec<String> {
+    let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
+    let mut found = Vec::new();
+    let mut unvisited = vec!["/orders".to_owned()];
+    while let Some(at) = unvisited.pop() {
+        let Ok(page) = view.list(&crate::op::List::of(path(&at))) else { continue };
+        unvisited.extend(page.children.iter().map(|child| format!("{at}/{}", child.name)));
+        found.push(at);
+    }
+    found
 }

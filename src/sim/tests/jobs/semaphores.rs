@@ -96,7 +96,7 @@ fn a_limit_can_be_set_before_the_first_use_but_not_on_other_data() {
 }
 
 #[test]
-fn an_unused_semaphore_is_deleted_after_a_whole_grace_period_except_in_the_layout_of_kazoo() {
+fn a_repaired_semaphore_is_deleted_after_a_whole_grace_period_and_that_of_kazoo_never() {
     let limits = Limits { container_grace: 2 * SECOND, ..Limits::default() };
     let builder = Cluster::builder().nodes(1).config(move |config| config.limits(limits.clone()));
     let mut fleet = Fleet::of(builder);
@@ -104,11 +104,12 @@ fn an_unused_semaphore_is_deleted_after_a_whole_grace_period_except_in_the_layou
     fleet.wait(service.semaphore("/used-once", 1).run(async |_| ())).unwrap();
     let kazoo = service.with_layout(Layout::Kazoo);
     fleet.wait(kazoo.semaphore("/of-kazoo", 1).run(async |_| ())).unwrap();
-    fleet.wait(service.semaphore("/slots", 1).run(async |_| ())).unwrap();
+    let holder = fleet.wait(service.semaphore("/slots", 2).acquire()).unwrap();
     fleet.run_for(1_500 * MS);
 
-    fleet.wait(service.delete("/slots/leases")).unwrap();
-    fleet.wait(service.semaphore("/slots", 1).run(async |_| ())).unwrap();
+    fleet.wait(service.delete("/slots/locks")).unwrap();
+    fleet.wait(service.semaphore("/slots", 2).run(async |_| ())).unwrap();
+    fleet.wait(holder.release()).unwrap();
     fleet.run_for(1_800 * MS);
     assert_eq!(children(&fleet, "/slots"), 2);
     fleet.run_for(5 * SECOND);

@@ -18,6 +18,8 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
     scene.abandon(from_5_every(3_600));
     scene.fleet.wait(scene.control.pause()).unwrap();
     let control = scene.control.clone();
+    // The election has gone with its last candidate.
+    scene.fleet.wait(scene.fleet.service(0).put("/job/leader", "")).unwrap();
     for (path, rights, command) in [
         ("/job/quorate-paused", Rights::READ, control.resume()),
         ("/job/leader", Rights::WRITE, control.run(at(1))),

@@ -1,0 +1,168 @@
+//! The paths of locks that a client has seen, so that their removal does not make its create fail
+//! (docs/design/zookeeper.md, "Paths that a release removes").
+//!
+//! Curator and kazoo first make sure that each parent of a lock exists, and then create a child. If
+//! a service's acquisition has created that parent, the service's release can remove it between
+//! the two steps. Curator would then use up one of its retries, and kazoo would fail. A create
+//! below such a path therefore also creates its missing parents.
+
+use std::{collections::VecDeque, hash::BuildHasher as _};
+
+use foldhash::fast::FixedState;
+
+use crate::op::Stat;
+
+/// The latest paths that one connection has asked about, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct SeenPaths {
+    /// A hash stands for each path, so that long paths take no more memory. A collision only lets
+    /// a create make parents that its client is allowed to create anyway.
+    entries: VecDeque<(u64, Sighting)>,
+}
+
+/// What the responses have told the client about a path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Sighting {
+    /// The path did not exist.
+    Absent,
+    /// The path did not exist, but another client was faster to create it. The error `NodeExists`
+    /// has no stat, so the znode may or may not be a transient container.
+    Appeared,
+    /// The path was a transient container.
+    Transient,
+}
+
+impl SeenPaths {
+    /// Records the response to an `exists`.
+    pub(super) fn record_stat(&mut self, path: &str, stat: Option<&Stat>) {
+        let known = self.take(path);
+        match stat {
+            Some(stat) if stat.is_transient => self.insert(path, Sighting::Transient),
+            // No release removes this znode.
+            Some(_) => {}
+            // Another thread of the client may still rely on the earlier response.
+            None => self.insert(path, known.unwrap_or(Sighting::Absent)),
+        }
+    }
+
+    /// Records that a create of `path` has failed with `NodeExists`.
+    pub(super) fn record_conflict(&mut self, path: &str) {
+        match self.take(path) {
+            Some(Sighting::Absent | Sighting::Appeared) => self.insert(path, Sighting::Appeared),
+            Some(Sighting::Transient) => self.insert(path, Sighting::Transient),
+            None => {}
+        }
+    }
+
+    /// Records that the client itself has created `path`. No release removes such a znode.
+    pub(super) fn record_creation(&mut self, path: &str) {
+        self.take(path);
+    }
+
+    /// Returns whether a create below `parent` must also create its missing parents.
+    pub(super) fn restores(&mut self, parent: &str) -> bool {
+        match self.take(parent) {
+            // kazoo checks the path of a lock only once, so the entry stays.
+            Some(Sighting::Transient) => {
+                self.insert(parent, Sighting::Transient);
+                true
+            }
+            // This holds for one create. If the znode is an ordinary one that is deleted later,
+            // further creates must fail as they do in ZooKeeper.
+            Some(Sighting::Appeared) => true,
+            // Another thread of the client may be about to create `parent`.
+            Some(Sighting::Absent) => {
+                self.insert(parent, Sighting::Absent);
+                false
+            }
+            None => false,
+        }
+    }
+
+    fn take(&mut self, path: &str) -> Option<Sighting> {
+        if self.entries.is_empty() {
+            return None;
+        }
+        let hash = hash_of(path);
+        let index = self.entries.iter().position(|(seen, _)| *seen == hash)?;
+        self.entries.remove(index).map(|(_, sighting)| sighting)
+    }
+
+    fn insert(&mut self, path: &str, sighting: Sighting) {
+        if self.entries.len() == ENTRIES_MAX {
+            // A client that polls many absent paths must not displace the paths of its locks.
+            let absent = self.entries.iter().position(|(_, seen)| *seen == Sighting::Absent);
+            self.entries.remove(absent.unwrap_or(0));
+        }
+        self.entries.push_back((hash_of(path), sighting));
+    }
+}
+
+fn hash_of(path: &str) -> u64 {
+    FixedState::default().hash_one(path)
+}
+
+/// The most paths for one connection, which take 1 KiB. Most are needed for one round trip only.
+const ENTRIES_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TRANSIENT: fn() -> Stat = || Stat { is_transient: true, ..Stat::default() };
+
+    /// Tries every sequence of four responses for one path.
+    #[test]
+    fn a_path_is_restored_only_if_it_was_last_seen_as_a_possibly_transient_container() {
+        for mut choices in 0..5_u32.pow(4) {
+            let mut seen = SeenPaths::default();
+            let mut was_absent = false;
+            let mut has_appeared = false;
+            let mut is_transient = false;
+            for _ in 0..4 {
+                match choices % 5 {
+                    0 => {
+                        seen.record_stat("/p", None);
+                        was_absent = true;
+                    }
+                    1 => {
+                        seen.record_stat("/p", Some(&TRANSIENT()));
+                        is_transient = true;
+                    }
+                    2 => {
+                        seen.record_conflict("/p");
+                        has_appeared |= was_absent;
+                    }
+                    choice => {
+                        if choice == 3 {
+                            seen.record_stat("/p", Some(&Stat::default()));
+                        } else {
+                            seen.record_creation("/p");
+                        }
+                        [was_absent, has_appeared, is_transient] = [false; 3];
+                    }
+                }
+                choices /= 5;
+            }
+            assert!(!seen.restores("/other"));
+            assert_eq!(seen.restores("/p"), is_transient || has_appeared);
+            assert_eq!(seen.restores("/p"), is_transient);
+        }
+    }
+
+    #[test]
+    fn absent_paths_are_displaced_before_those_of_locks() {
+        let mut seen = SeenPaths::default();
+        seen.record_stat("/lock", Some(&TRANSIENT()));
+        for number in 0..1_000 {
+            seen.record_stat(&format!("/absent-{number}"), None);
+        }
+        assert!(seen.restores("/lock"));
+        for number in 0..ENTRIES_MAX {
+            seen.record_stat(&format!("/lock-{number}"), Some(&TRANSIENT()));
+        }
+        assert_eq!(seen.entries.len(), ENTRIES_MAX);
+        assert!(!seen.restores("/lock"));
+        assert!(seen.restores("/lock-0"));
+    }
+}

@@ -1,0 +1,87 @@
+//! A client's create below the path of a lock that a release has just removed.
+
+use super::world::{World, create, open};
+use crate::{
+    op::{CreateMode, Op, Txn},
+    path::Path,
+    zookeeper::{code::flag, record::*, *},
+};
+
+const NO_NODE: i32 = -101;
+const NODE_EXISTS: i32 = -110;
+
+impl World {
+    /// Creates `/locks/a/holder` with its parents, as a service's acquisition does.
+    fn acquire(&mut self) {
+        let path = Path::new("/locks/a/holder").unwrap().into();
+        let op = Op::Create { path, data: "".into(), mode: CreateMode::Persistent, acl: None };
+        self.write(Txn::new(op).with_parents(true));
+    }
+
+    fn release(&mut self) {
+        self.write(Op::Delete { path: "/locks/a/holder".parse().unwrap(), version: None }.into());
+    }
+
+    fn write(&mut self, txn: Txn) {
+        let written = self.host.client().txn(txn);
+        self.run(6);
+        written.wait().unwrap();
+    }
+}
+
+fn exists(path: &str) -> Request<'_> {
+    Request::Exists(WatchedRequest { path, watch: false })
+}
+
+fn container(path: &str) -> Request<'_> {
+    let request = CreateRequest { path, data: Some(b""), acl: open(), flags: flag::CONTAINER };
+    Request::Create(OpCode::CreateContainer, request)
+}
+
+/// The steps are those of Curator's `mkdirs` and kazoo's `ensure_path`. The service acquires before
+/// one of them, and releases before a later one.
+#[test]
+fn a_contender_is_created_whenever_a_release_interrupts_the_creation_of_its_parents() {
+    for acquires_at in 0..5 {
+        for releases_at in acquires_at + 1..6 {
+            let mut world = World::new();
+            let (client, _) = world.connect();
+            let mut step = 0;
+            let mut ask = |request: Request<'_>| {
+                if step == acquires_at {
+                    world.acquire();
+                }
+                if step == releases_at {
+                    world.release();
+                }
+                step += 1;
+                world.ask(client, &request)
+            };
+            for parent in ["/locks", "/locks/a"] {
+                if ask(exists(parent)) == NO_NODE {
+                    let code = ask(container(parent));
+                    assert!(matches!(code, 0 | NODE_EXISTS), "{acquires_at} {releases_at}: {code}");
+                }
+            }
+            let code = ask(create("/locks/a/x-lock-", flag::EPHEMERAL_SEQUENTIAL));
+            assert_eq!(code, 0, "acquired at {acquires_at}, released at {releases_at}");
+        }
+    }
+}
+
+#[test]
+fn only_a_client_that_has_seen_the_path_gets_it_back_and_its_containers_stay() {
+    let mut world = World::new();
+    let (informed, _) = world.connect();
+    let (stranger, _) = world.connect();
+    world.acquire();
+    assert_eq!(world.ask(informed, &exists("/locks/a")), 0);
+    world.release();
+    assert_eq!(world.ask(stranger, &exists("/locks")), NO_NODE);
+    assert_eq!(world.ask(stranger, &create("/locks/a/x", flag::EPHEMERAL)), NO_NODE);
+
+    assert_eq!(world.ask(informed, &container("/locks/a/own")), 0);
+    assert_eq!(world.ask(informed, &create("/locks/a/own/x", flag::EPHEMERAL)), 0);
+    assert_eq!(world.ask(informed, &super::world::delete("/locks/a/own/x")), 0);
+    assert_eq!(world.ask(stranger, &exists("/locks/a/own")), 0);
+}
