@@ -108,11 +108,13 @@ enum Problem {
     SeveralWinners(usize),
 }
 
+/// The state of one check. Each step starts with the record that the previous one has left.
 struct Run<A, D> {
     anchors: Vec<A>,
     delete: D,
     /// The record that a correct anchor has.
     record: Option<String>,
+    /// The number of records that were generated, which makes each unique.
     serial: u32,
 }
 
@@ -128,6 +130,7 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
     }
 
     async fn contents(&mut self) -> Result<(), Problem> {
+        // These characters need escaping in SQL, JSON, XML or a URL, or may be trimmed.
         let special = "'single' \"double\" \\n \\' $1 %s {} <&> [::1]:7001 \u{e9}\u{1f512}\n\n\t ";
         self.write(1, special).await?;
         let padding = RECORD_BYTES_MAX - self.unique("").len();
@@ -192,6 +195,7 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
             // Neither call may change the record, however far it gets.
             let _ = anchor.read().now_or_never();
             let write = anchor.replace(Some("never written"), &new);
+            // Each round drops the write a millisecond later, and so at another stage.
             let _ = timeout(Duration::from_millis(round), write).await;
             self.write(1, "").await?;
         }
@@ -280,8 +284,11 @@ fn summary(record: &Option<String>) -> String {
     format!("{start:?} ({} bytes)", record.len())
 }
 
+/// The number of anchors that race for the record.
 const ANCHORS: usize = 8;
+/// The number of times that each race is repeated.
 const ROUNDS: u64 = 10;
+/// The largest record in the contract of [`Anchor`].
 const RECORD_BYTES_MAX: usize = 16 << 10;
 const SUMMARY_CHARS_MAX: usize = 80;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -38,6 +38,7 @@ pub struct KubernetesLease {
     transport: Transport,
     namespace: String,
     name: String,
+    /// The value of [`create_if_missing`](Self::create_if_missing).
     creates: bool,
     /// The Lease of the latest response, with which a write needs no read of its own. It may be
     /// stale, because the API server compares its version.
@@ -61,8 +62,8 @@ impl KubernetesLease {
     pub fn from_config(mut config: Config, name: impl Into<String>) -> Result<Self, kube::Error> {
         config.default_retry = false;
         let namespace = config.default_namespace.clone();
-        // This client only checks the configuration. It has no connection yet, and only a client of
-        // the link goes on connecting after a dropped call.
+        // This client only checks the configuration, and is dropped. Requests use a client that the
+        // link creates, because only the link goes on connecting after a dropped call.
         Client::try_from(config.clone())?;
         let transport = Transport::Owned { config: Box::new(config), link: Link::new() };
         Ok(Self { transport, namespace, name: name.into(), creates: false, known: None })
@@ -185,6 +186,7 @@ impl Anchor for KubernetesLease {
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        // If the known Lease has another record than `old`, it may be stale, so it is read again.
         let mut lease = match &self.known {
             Some(known) if record(known) == old => known.clone(),
             _ => self.get().await?,
@@ -199,12 +201,10 @@ impl Anchor for KubernetesLease {
 
 /// The source of the client for each request.
 enum Transport {
+    /// The application's client, which is never replaced.
     Provided(Client),
     /// Each client makes one request at a time, so its pool has no spare connections.
-    Owned {
-        config: Box<Config>,
-        link: Link<Client>,
-    },
+    Owned { config: Box<Config>, link: Link<Client> },
 }
 
 impl Transport {
@@ -226,6 +226,7 @@ impl Transport {
             let created = spawn_blocking(move || Client::try_from(config).map_err(ClientFailure));
             created.await.map_err(io::Error::from)?
         };
+        // An `Err` makes the link discard the client. Any other error is wrapped as a success.
         let request = move |client: Client| async move {
             match request(Api::default_namespaced(client.clone())).await {
                 Err(error) if !is_from_working_server(&error) => Err(ClientFailure(error)),
@@ -271,6 +272,7 @@ fn is_from_working_server(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if (402..500).contains(&status.code))
 }
 
+/// Returns the anchor's record, which is the text that the members compare and replace.
 fn record(lease: &Lease) -> Option<&str> {
     lease.annotations().get(ANNOTATION).map(String::as_str)
 }
@@ -279,5 +281,6 @@ const TOO_MANY_REQUESTS: u16 = 429;
 
 const ANNOTATION: &str = "quorate/record";
 
-/// The revision of an empty etcd, which no object has. The API server takes 0 for no version.
+/// A `resourceVersion` that no Lease has, so a write with it cannot replace an existing one. It is
+/// the revision of an empty etcd. The API server would take 0 for no condition.
 const UNUSED_VERSION: &str = "1";

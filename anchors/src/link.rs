@@ -19,7 +19,8 @@ use tokio::{task::AbortHandle, time::timeout};
 pub(crate) struct Link<C> {
     /// The connection, if its last request has succeeded.
     idle: Slot<C>,
-    /// The calls on new connections since the last success: the oldest that runs, and the latest.
+    /// The tasks of the calls on new connections since the last success. There are at most two: the
+    /// oldest that still runs, and the latest.
     attempts: Vec<Task>,
 }
 
@@ -53,6 +54,7 @@ impl<C: Send + 'static> Link<C> {
             Some(connection) => use_and_keep(connection).await?,
             None => self.attempt(connect.and_then(use_and_keep)).await??,
         };
+        // A connection works, so the other attempts are aborted.
         self.attempts.clear();
         Ok(response)
     }
@@ -73,6 +75,7 @@ impl<C: Send + 'static> Link<C> {
                 let message = format!("no response within {ATTEMPT_TIMEOUT:?}");
                 Err(io::Error::new(ErrorKind::TimedOut, message))
             }
+            // A panic must reach the caller, as it would without the task.
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
             Err(error) => Err(error.into()),
         }
@@ -115,7 +118,8 @@ impl<T> Clone for Slot<T> {
     }
 }
 
-/// Enough for ten round trips of 3 s. With TLS and a password, PostgreSQL needs up to nine.
+/// The time limit of a call on a new connection. It is enough for ten round trips of 3 s. With TLS
+/// and a password, PostgreSQL needs up to nine.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

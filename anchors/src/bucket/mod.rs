@@ -52,15 +52,17 @@ use crate::link::Link;
 pub struct BucketObject {
     record: Object,
     probe: Arc<Probe>,
-    /// The store owns the connections. This only lets the probe, or the handshakes after a failure,
-    /// go on when a call is dropped.
+    /// The store's client owns the connections, so the link holds none. It only lets the probe, or
+    /// the handshakes after a failure, go on in a task when a call is dropped.
     link: Link<()>,
     /// The record of the latest response, with which a write needs no read of its own. It may be
     /// stale, because the store compares its version.
     known: Known,
 }
 
+/// The state of the record's object, according to the latest response.
 enum Known {
+    /// There has been no response, or the last write has left the version unknown.
     Nothing,
     Missing,
     Present(Contents),
@@ -104,7 +106,8 @@ impl BucketObject {
         F: Future<Output = io::Result<T>> + Send + 'static,
         T: Send + 'static,
     {
-        // A probe that outlived its call may have refused the store after another had passed it.
+        // To the link, the probe is the step that connects. A probe that outlived its call may have
+        // refused the store after another had passed it, so the result is checked for each call.
         let is_trusted = self.probe.has_passed();
         let probe = Arc::clone(&self.probe);
         let connect = async move { probe.verify().await };
@@ -133,6 +136,7 @@ impl Anchor for BucketObject {
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        // The known record may be stale, so only a fresh read justifies a refusal.
         if self.condition(old).is_none() {
             self.read().await?;
         }

@@ -27,7 +27,7 @@ pub(super) struct Contents {
 
 /// The result of a conditional write.
 pub(super) enum Outcome {
-    /// Has the new version, if the store has returned one.
+    /// The write has succeeded. This has the new version, if the store has returned one.
     Written(Option<UpdateVersion>),
     /// The condition did not hold, or the write has collided with another.
     Refused(Error),
@@ -91,7 +91,8 @@ impl Object {
             Err(error @ (Error::Precondition { .. } | Error::AlreadyExists { .. })) => {
                 Ok(Outcome::Refused(error))
             }
-            // The object has been deleted. For a creation, this error means that the bucket has.
+            // For an update, the object has been deleted, which is a refusal. For a creation, the
+            // bucket is missing, which is an error.
             Err(error @ Error::NotFound { .. }) if is_update => Ok(Outcome::Refused(error)),
             Err(error) => Err(self.explain("write", &error)),
         }
@@ -141,7 +142,8 @@ fn version_of(e_tag: Option<String>, version: Option<String>) -> Option<UpdateVe
     Some(UpdateVersion { e_tag, version })
 }
 
+/// The remedy for a store that cannot be an anchor.
 pub(super) const USE_ANOTHER: &str = "use a store that enforces conditional writes";
 
-/// The limit in the contract of `Anchor`.
+/// The largest record in the contract of `Anchor`.
 const BYTES_MAX: usize = 16 << 10;

@@ -27,6 +27,7 @@ use crate::report::with_causes;
 /// The test of one store, and its result.
 pub(super) struct Probe {
     object: Object,
+    /// Whether a run has reached its end. One that fails with an ordinary error is repeated.
     is_complete: AtomicBool,
     /// The first write that the store should have refused. It is final, because a store that
     /// ignores only some conditions would pass if it were tested often enough.
@@ -55,14 +56,16 @@ impl Probe {
         }
     }
 
-    /// Takes five round trips, and two more if no instance has done it before.
+    /// Runs the test. It takes five round trips, and two more if no instance has run it before.
     async fn run(&self) -> io::Result<()> {
         let first = self.read_or_create().await?;
         let update = || PutMode::Update(first.version.clone());
-        // A fixed name would exist after one failed test, and then pass the next.
+        // This object must not exist. With a fixed name, a store that has wrongly created it in one
+        // test would pass the next.
         let absent = self.object.with_suffix(&format!("-{}", random_text()))?;
 
-        // These also open the two connections that the race needs to be close.
+        // Both writes must be refused. Running them together also opens two connections, so that
+        // the racing writes below arrive at nearly the same time.
         let (created, updated) = join(
             self.expect_refusal(&self.object, PutMode::Create, CREATED_AGAIN),
             self.expect_refusal(&absent, update(), UPDATED_MISSING),
@@ -70,6 +73,8 @@ impl Probe {
         .await;
         created.and(updated)?;
 
+        // Of two updates of the same version, at most one may succeed. Both are refused if another
+        // instance has written first.
         let (left, right) =
             join(write(&self.object, update()), write(&self.object, update())).await;
         match (left?, right?) {
@@ -87,9 +92,11 @@ impl Probe {
         sleep(Duration::from_millis(spread)).await;
         self.expect_refusal(&self.object, PutMode::Create, CREATED_AGAIN).await?;
 
+        // After the race, the version of `first` is outdated in any case.
         let outdated = self.expect_refusal(&self.object, update(), UPDATED_OUTDATED);
         let (outdated, found) = join(outdated, absent.get()).await;
-        // If the response to that write was lost, only its repetition has been refused.
+        // The update of `absent` may have been accepted after all: if its response was lost, the
+        // refusal was only that of the client's repetition.
         if found?.is_some() {
             return Err(self.reject(UPDATED_MISSING));
         }
@@ -168,6 +175,7 @@ fn random_text() -> String {
     format!("{:016x}", RandomState::new().hash_one(SystemTime::now()))
 }
 
+// The violations, as they appear in the error.
 const CREATED_AGAIN: &str = "the creation of an object that exists";
 const UPDATED_MISSING: &str = "an update of an object that does not exist";
 const UPDATED_TWICE: &str = "two concurrent updates of the same version";

@@ -26,7 +26,8 @@ where
     race(hosts(config), try_host).await
 }
 
-/// Starts the next attempt when one fails, or after its share of [`SPREAD`].
+/// Returns the first success of `attempt` among `configs`, or the last error. The next attempt
+/// starts when one fails, or after its share of [`SPREAD`], while the earlier ones go on.
 async fn race<T, E, F>(mut configs: Vec<Config>, attempt: impl Fn(Config) -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
@@ -35,6 +36,7 @@ where
     let share = SPREAD.div_f64((configs.len() - 1).max(1) as f64);
     let delay = first.get_connect_timeout().map_or(share, |limit| share.min(*limit));
     if first.get_load_balance_hosts() == LoadBalanceHosts::Random {
+        // Sorting by a random key shuffles the hosts, as tokio-postgres would.
         configs.sort_by_cached_key(|_| RandomState::new().hash_one(()));
     }
 
@@ -61,6 +63,8 @@ fn hosts(config: &Config) -> Vec<Config> {
     let addresses = config.get_hostaddrs().len();
     let ports = config.get_ports().len();
     let count = names.max(addresses);
+    // These are tokio-postgres's rules: names and addresses come in pairs if both are given, and
+    // there is no port, one for all hosts, or one for each.
     let is_valid =
         count > 0 && [0, count].contains(&names.min(addresses)) && [0, 1, count].contains(&ports);
     // A later tokio-postgres may have a setting that the copies would lack, such as one for TLS.
@@ -74,6 +78,7 @@ fn hosts(config: &Config) -> Vec<Config> {
 async fn addresses(config: Config) -> Vec<Config> {
     let mut resolved = Vec::new();
     if let ([Host::Tcp(name)], []) = (config.get_hosts(), config.get_hostaddrs()) {
+        // The lookup needs a port, which is not used.
         for address in lookup_host((name.as_str(), 0)).await.into_iter().flatten() {
             let mut single = config.clone();
             single.hostaddr(address.ip());
@@ -104,6 +109,7 @@ fn with_hosts(config: &Config, range: Range<usize>) -> Config {
     copy
 }
 
+/// Copies all settings of `config` but its hosts, addresses and ports.
 fn without_hosts(config: &Config) -> Config {
     let mut copy = Config::new();
     copy.ssl_mode(config.get_ssl_mode())

@@ -69,9 +69,11 @@ use crate::{
 /// ```
 pub struct PostgresRow {
     name: String,
+    /// Returns a future that opens a connection. It does nothing until it is polled.
     connect: Box<dyn Fn() -> Connecting + Send + Sync>,
     link: Link<Connection>,
-    /// The latest error of connecting that no call has returned.
+    /// The latest error of connecting that no call has returned. An attempt to connect can outlive
+    /// its call, and then leaves its error here.
     unreported: Slot<Failure>,
 }
 
@@ -151,6 +153,7 @@ impl PostgresRow {
         };
         let is_open = |connection: &Connection| !connection.client.is_closed();
         let call = self.link.call(is_open, (self.connect)(), request);
+        // If the call is about to be dropped, return any known error of connecting instead.
         let report = async {
             sleep(REPORT_DELAY).await;
             let Some(failure) = self.unreported.take() else { return pending().await };
@@ -207,6 +210,7 @@ impl Anchor for PostgresRow {
                  ON CONFLICT (name) DO NOTHING RETURNING name"
             ),
         };
+        // `RETURNING` yields a row only if the statement has changed one.
         let row = self.query(&statement).await.map_err(|error| self.explain("write", &error))?;
         Ok(row.is_some())
     }
@@ -222,7 +226,8 @@ type Connecting = BoxFuture<'static, Result<Connection, Failure>>;
 
 struct Connection {
     client: Client,
-    /// It owns the socket, and would keep it open until it has received all responses.
+    /// The task that owns the socket. It is aborted on drop, because it would otherwise keep the
+    /// socket open until it has received all responses.
     _task: Task,
 }
 
@@ -275,13 +280,14 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// A member drops a call after 5 s, and would then report only that, without any host's error.
+/// The time after which a call that is still connecting returns the error of a host. A member drops
+/// a call after 5 s, and would then report only a timeout.
 const REPORT_DELAY: Duration = Duration::from_millis(4500);
 
 /// A member drops a call after 5 s, so an unreachable host must fail sooner to be reported.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The start of every transaction.
+/// The start of every transaction. Its three settings prevent these failures, in order:
 ///
 /// - At a stricter isolation level, the loser of a race would get an error.
 /// - A crash of the server could roll back an asynchronous commit.

@@ -9,7 +9,8 @@ use std::{
 
 use super::error::SetupError;
 
-/// A copy of the environment. Tests cannot change that of their process.
+/// A copy of the environment. Tests supply their own, because they cannot safely change that of
+/// their process.
 pub(super) struct Environment(BTreeMap<OsString, OsString>);
 
 impl Environment {
@@ -56,11 +57,13 @@ impl Environment {
         let variable = format!("PORT_{name}");
         let Some(text) = self.optional(&variable)? else { return Ok(default) };
         match text.parse() {
+            // With 0, the system would choose a port that no peer or probe knows.
             Ok(0) | Err(_) => Err(self.invalid(&variable, "must be a port from 1 to 65535")),
             Ok(port) => Ok(port),
         }
     }
 
+    /// Returns the error for the variable `name`, which quotes its value.
     pub(super) fn invalid(&self, name: &str, why: impl ToString) -> SetupError {
         let value = self.0.get(OsStr::new(name)).map(|value| value.to_string_lossy());
         SetupError::Invalid {

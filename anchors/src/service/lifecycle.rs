@@ -54,6 +54,7 @@ use crate::report::with_causes;
 pub struct Lifecycle {
     signal: Pin<Box<dyn Future<Output = ()> + Send>>,
     has_signal_arrived: bool,
+    /// The tasks of [`spawn`](Self::spawn), which keep running during the shutdown.
     jobs: JoinSet<TaskEnd>,
     servers: JoinSet<TaskEnd>,
     /// Dropping this tells the servers to stop.
@@ -165,8 +166,10 @@ impl Lifecycle {
         self.drain(&mut failures).await;
 
         if !self.has_signal_arrived {
-            // Unlike an exit, this gives the other jobs their notice, and releases their claims.
-            // Without a quorum it takes long, during which the instance is ready but has no server.
+            // A task has ended, so the process will restart and must remain a member. Unlike a
+            // plain exit, `close` gives the other jobs their notice, and releases their claims. It
+            // has a timeout, because without a quorum it takes long, while the instance is ready
+            // but has no server.
             let expiry = "the jobs move only when their session expires";
             match timeout(CLOSE_TIMEOUT, member.close()).await {
                 Ok(Ok(())) => {}
@@ -256,6 +259,7 @@ pub enum RunError {
 /// The place that has spawned a task if it has returned, or else the description of its failure.
 type TaskEnd = Result<&'static Location<'static>, String>;
 
+/// Runs `task`, which was spawned at `place` in the application's source, and describes its end.
 async fn track<T, E: Into<Box<dyn Error + Send + Sync>>>(
     task: impl Future<Output = Result<T, E>>,
     place: &'static Location<'static>,
@@ -274,15 +278,17 @@ async fn track<T, E: Into<Box<dyn Error + Send + Sync>>>(
     }
 }
 
+/// Flattens the result of joining a task.
 fn outcome(joined: Result<TaskEnd, JoinError>) -> TaskEnd {
     // The runtime is shutting down, or a destructor has panicked.
     joined.map_err(|error| error.to_string())?
 }
 
-/// Ten round trips of 300 ms, and a slower request goes on during the shutdown. With the 80 s of
-/// the longest ordinary shutdown and the chart's delay of 5 s, it fits a grace period of 90 s.
+/// The default time for servers to finish: ten round trips of 300 ms. A slower request goes on
+/// during the shutdown. With the 80 s of the longest ordinary shutdown and the Helm chart's delay
+/// of 5 s, it fits a pod's grace period of 90 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The 5 s of a job's notice, and ten round trips of 300 ms to close the session. Exiting earlier
-/// is as safe as a crash.
+/// The time to close the service after a task has ended: the 5 s of a job's notice, and ten round
+/// trips of 300 ms for the session. Exiting earlier is as safe as a crash.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);

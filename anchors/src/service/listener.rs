@@ -39,7 +39,8 @@ async fn listen_in(
     name: &str,
     default_port: u16,
 ) -> Result<TcpListener, SetupError> {
-    // The chart spells its variables in this way. With any other, its port would be ignored.
+    // The Helm chart spells its variables in this way. With any other spelling, the port that it
+    // sets would be ignored.
     let variable = name.to_ascii_uppercase().replace('-', "_");
     let address = address(environment, &variable, default_port)?;
     let bound = TcpListener::bind(&address).await;

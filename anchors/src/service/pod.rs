@@ -78,6 +78,7 @@ struct Pod<'a> {
     data: &'a str,
     address: SocketAddr,
     recover_after: Option<Duration>,
+    /// The value for [`Builder::outlast_anchor_outage`].
     outage: Duration,
 }
 
@@ -119,6 +120,7 @@ impl<'a> Pod<'a> {
     }
 }
 
+/// Returns whether `STANDALONE` asks for a member without a cluster.
 fn is_standalone(environment: &Environment) -> Result<bool, SetupError> {
     match environment.optional(STANDALONE)? {
         None | Some("no") => return Ok(false),
@@ -135,7 +137,8 @@ fn is_standalone(environment: &Environment) -> Result<bool, SetupError> {
     Ok(true)
 }
 
-/// `Builder::start` checks the same ranges, but its errors cannot name the variable.
+/// Parses whole seconds within `range`. `Builder::start` checks the same ranges, but its errors
+/// cannot name the variable.
 fn seconds(text: &str, range: RangeInclusive<u64>) -> Result<Duration, String> {
     match text.parse() {
         Ok(seconds) if range.contains(&seconds) => Ok(Duration::from_secs(seconds)),
@@ -149,8 +152,9 @@ fn no_client(error: &dyn std::error::Error) -> SetupError {
 
 const STANDALONE: &str = "STANDALONE";
 
-/// The shortest wait that quorate allows. docs/recovery.md explains this time and the next.
+/// The default of `RECOVER_AFTER_SECONDS`, which is the shortest wait that quorate allows.
 const RECOVER_AFTER: Duration = Duration::from_secs(20);
+/// The default of `OUTLAST_OUTAGE_SECONDS`. docs/recovery.md explains both times.
 const OUTAGE: Duration = Duration::from_secs(300);
 
 #[cfg(test)]

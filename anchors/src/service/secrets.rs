@@ -70,7 +70,8 @@ pub(super) fn with_secrets(
     Ok(builder)
 }
 
-/// Fails without showing `value` if it may be the secret itself, as after a `secretKeyRef`.
+/// Fails if `value` does not look like a path. The error does not show it, because it may be the
+/// secret itself, as when a manifest fills the variable with a `secretKeyRef`.
 fn check_is_path(variable: &str, value: &str) -> Result<(), SetupError> {
     let path = Path::new(value);
     // A secret in Base64 can have slashes too, but does not name a directory that exists.
@@ -85,6 +86,7 @@ fn check_is_path(variable: &str, value: &str) -> Result<(), SetupError> {
     })
 }
 
+/// Returns the identity of the user `admin`, whose password is in `file`.
 fn admin(file: &str) -> Result<Identity, String> {
     let mut text = String::new();
     // The limit keeps a device such as /dev/urandom from filling the memory.
