@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, path, read_password},
-    ended::Failure,
+    failure::Failure,
     format, print, progress,
 };
 
@@ -43,6 +43,7 @@ impl AclCommand {
         let acl = Acl::new(grants?).map_err(Failure::usage)?;
         let client = cluster.client()?;
         let has_children = self.set_own(&client, &acl)?;
+        // The count includes the znode itself.
         let mut count = 1;
         if self.recursive && has_children {
             let describe = || "setting the ACLs of the descendants".to_owned();
@@ -74,17 +75,20 @@ impl AclCommand {
         Ok(())
     }
 
-    /// Sets the ACL of the znode itself, and makes sure that the znode stays. Returns whether it
-    /// has children.
+    /// Sets the ACL of the znode itself. The same transaction creates the znode if it is missing,
+    /// and makes an empty container persistent. Returns whether the znode may have children.
     fn set_own(&self, client: &Client, acl: &Acl) -> Result<bool, Failure> {
         let path = &self.path;
-        // The permission to set an ACL also allows this read, unlike any other.
+        // `get_acl` is the only read that the `ADMIN` permission allows. The caller may lack
+        // `READ`.
         let stat = match client.get_acl(path, Consistency::Linearizable).wait() {
             Ok((_, stat)) => Some(stat),
             Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => None,
             Err(error) => return Err(error.into()),
         };
-        let put_if = match stat {
+        // A put is needed in two cases. Its guard keeps it from erasing data that another client
+        // has written since the read.
+        let put_guard = match stat {
             None => Some(Check::Exists(false)),
             // The first job creates its ancestors as containers. The cluster would delete one
             // together with its ACL as soon as no job runs, and a put makes it persistent.
@@ -95,27 +99,29 @@ impl AclCommand {
         };
 
         let mut ops = Vec::new();
-        if put_if.is_some() {
+        if put_guard.is_some() {
             ops.push(Op::Put { path: path.clone(), data: "".into() });
         }
         ops.push(Op::SetAcl { path: path.clone(), acl: acl.clone(), version: None });
-        // This check needs the permission to read under the new ACL. A client without it would
-        // close the znode, and then be unable to find the descendants or to undo the change.
+        // This check needs the permission to read under the new ACL, so it fails the transaction of
+        // a client that would lock itself out. That client could neither list the descendants nor
+        // undo the change.
         if self.recursive && stat.is_some_and(|stat| stat.children > 0) {
             ops.push(Op::Check(Guard { path: path.clone(), check: Check::Exists(true) }));
         }
         let mut txn = Txn::all(ops);
-        let is_put = put_if.is_some();
-        if let Some(check) = put_if {
+        let is_put = put_guard.is_some();
+        if let Some(check) = put_guard {
             txn = txn.guard(Guard { path: path.clone(), check });
         }
         let written = client.txn(txn).wait().map_err(|error| self.explain_refusal(error))?;
 
-        let may_end =
+        let may_expire =
             stat.is_some_and(|stat| stat.lifetime != Lifetime::Unlimited || stat.owner.is_some());
-        if may_end && !is_put {
+        if may_expire && !is_put {
             print::note("warning: the znode is not persistent, and its ACL ends with it");
         }
+        // Without the results, assume that there are children. At worst, that costs one listing.
         let Outcome::Txn { results, .. } = written.outcome else { return Ok(true) };
         Ok(results.iter().any(has_children))
     }
@@ -131,6 +137,7 @@ impl AclCommand {
                 self.path
             ));
         }
+        // The user has not asked for a transaction, so the error omits the index of the operation.
         Error::Request(RequestError::Op((**cause).clone())).into()
     }
 
@@ -157,13 +164,14 @@ fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> 
             let mut writes = Vec::new();
             for child in children.by_ref().take(IN_FLIGHT_MAX) {
                 let path = child?.path(&parent).map_err(Failure::failed)?;
+                // Only members may change a reserved znode, which describes the cluster itself.
                 if !is_reserved(&path) {
                     writes.push((client.set_acl(&path, acl.clone(), None), path));
                 }
             }
             for (write, path) in writes {
                 let outcome = match write.wait() {
-                    // Claims come and go while jobs run.
+                    // The child was deleted after the listing, as a lock's znode is on release.
                     Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => continue,
                     written => written?.outcome,
                 };
@@ -190,6 +198,7 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
     let (id, letters) = rest.rsplit_once(':').ok_or_else(|| invalid(form))?;
     let mut bits = 0u8;
     for letter in letters.chars() {
+        // The letters are in the order of ZooKeeper's permission bits, lowest first.
         let position = "rwcda".find(letter);
         bits |= 1 << position.ok_or_else(|| invalid("its rights must be letters from rwcda"))?;
     }
@@ -213,6 +222,7 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
             ));
         }
         _ => {
+            // The other schemes have ZooKeeper's syntax, which the import already parses.
             let entry = AclEntry { perms: bits.into(), id: Id { scheme, id } };
             let acl = StoreBuilder::convert_acl(&[entry]).map_err(Failure::usage)?;
             acl.grants()[0].principal.clone()
@@ -221,6 +231,7 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
     Ok(Grant { principal, rights })
 }
 
+/// The number of writes that a recursive change sends before it waits for their results.
 const IN_FLIGHT_MAX: usize = 64;
 
 #[cfg(test)]

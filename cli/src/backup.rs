@@ -1,4 +1,4 @@
-//! The `backup` command.
+//! The `backup` command, which saves an *image*: a snapshot of the cluster's whole state.
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use quorate::{
 use tempfile::NamedTempFile;
 
 use crate::{
-    cluster::Cluster, ended::Failure, platform::file::when_unused, print, progress, status,
+    cluster::Cluster, failure::Failure, platform::file::when_unused, print, progress, status,
 };
 
 #[derive(Args)]
@@ -41,6 +41,8 @@ impl Backup {
         Ok(())
     }
 
+    /// Downloads a current image. Without a quorum, it falls back to the member with the most
+    /// recent state, so that a cluster that is lost for good can still be restored.
     fn fetch(&self, cluster: &Cluster) -> Result<Image, Failure> {
         let client = cluster.client()?;
         print::note("requesting a snapshot of the cluster's state");
@@ -108,6 +110,8 @@ fn most_recent_member(cluster: &Cluster) -> Result<(&str, Status), Failure> {
     })
 }
 
+/// Returns whether the member has a state that is safe to back up. A quarantined member's state
+/// differs from that of the majority.
 fn has_state(status: &Status) -> bool {
     status.belongs && !matches!(status.divergence, Some(Divergence::Quarantined(_)))
 }
@@ -155,6 +159,7 @@ impl<'a> Output<'a> {
 fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<usize> {
     let bytes = copy(image, temporary.as_file_mut())?;
     progress::report(|| "syncing the backup".to_owned(), || temporary.as_file().sync_all())?;
+    // `persist_noclobber` consumes the file and returns it on failure, for the next attempt.
     let mut unnamed = Some(temporary);
     when_unused(|| {
         let temporary = unnamed.take().expect("a failed attempt returns the file");
@@ -183,11 +188,13 @@ fn copy(image: &Image, out: &mut impl Write) -> io::Result<usize> {
     })
 }
 
+/// Returns the directory of `file`. The parent of a bare name is empty, which cannot be opened.
 fn directory_of(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// This is long enough for an election.
+/// The time to wait for a quorum before falling back to one member. It outlasts an election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time to wait for the status of further members, once one of them can provide a backup.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,4 +1,7 @@
 //! The `clients` command, which shows who causes the load.
+//!
+//! Each member keeps running totals for its connections. The command samples them twice, and prints
+//! the differences as rates (docs/design/operating.md, "Load").
 
 use std::{
     cmp::Reverse,
@@ -16,7 +19,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, time},
-    ended::Failure,
+    failure::Failure,
     fleet::{Fleet, Loads},
     format,
     member_names::MemberNames,
@@ -38,7 +41,7 @@ pub(crate) struct Clients {
 pub(crate) struct Rate {
     pub(crate) member: NodeId,
     pub(crate) client: ClientLoad,
-    /// Per second.
+    /// The growth of the client's totals per second.
     pub(crate) load: Load,
 }
 
@@ -53,6 +56,7 @@ impl Clients {
         let names = fleet.names(&status);
         let mut before = fleet.loads()?;
         let start = Instant::now();
+        // A server that has not joined a cluster lists no members, so it has no error either.
         if before.values().all(Result::is_err) {
             let failure = before.pop_first().and_then(|(_, loads)| loads.err());
             return Err(failure.unwrap_or(Failure::failed("this server has not joined a cluster")));
@@ -70,7 +74,8 @@ impl Clients {
                 ));
             }
         }
-        // The load matters most when the cluster is too busy to answer a read.
+        // A local read works even if the cluster is too busy for a linearizable one, which is when
+        // this command is needed most. Without the names of instances, it shows their sessions.
         let instances =
             Instances::read(&fleet.client, quorate::Consistency::Local).unwrap_or_default();
         let mut rates = rates(&before, &after, elapsed);
@@ -93,6 +98,7 @@ pub(crate) fn rates(before: &Loads, after: &Loads, elapsed: Duration) -> Vec<Rat
         let key = |client: &ClientLoad| (client.kind, client.connection);
         let mut earlier: BTreeMap<_, Load> =
             before.clients.iter().map(|client| (key(client), client.load)).collect();
+        // A member reports all its closed connections as one client of the kind `Closed`.
         let (closed, open): (Vec<_>, Vec<_>) =
             after.clients.iter().partition(|client| client.kind == ClientKind::Closed);
         let mut add = |client: &ClientLoad, load| {
@@ -151,6 +157,8 @@ impl Rate {
     pub(crate) const HEADS: [&str; 9] =
         ["CLIENT", "KIND", "ADDRESS", "READS/S", "WRITES/S", "EVENTS/S", "IN/S", "OUT/S", "MEMBER"];
 
+    /// Returns the row under [`HEADS`](Self::HEADS). The client gets the most specific name that is
+    /// known.
     pub(crate) fn cells(&self, instances: &Instances, names: &MemberNames) -> Vec<String> {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
         let named = sessions.iter().find(|session| instances.record(**session).is_some());
@@ -178,7 +186,8 @@ impl Rate {
         ]
     }
 
-    /// The ZooKeeper port gets each change once, and matches the watches of its clients itself.
+    /// Returns the rate of watch events, which is unknown for a ZooKeeper client (`Gateway`). The
+    /// ZooKeeper port gets each change once, and matches the watches of its clients itself.
     fn events(&self) -> Option<u64> {
         (self.client.kind != ClientKind::Gateway).then_some(self.load.events)
     }
@@ -204,6 +213,7 @@ impl Rate {
     }
 }
 
+/// Over a shorter interval, the varying delays of the two samples would distort the rates.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use quorate::{
     tcp::{ClusterSecret, Connect},
 };
 
-use crate::{ended::Failure, input, print};
+use crate::{failure::Failure, input, print};
 
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
@@ -75,39 +75,40 @@ impl Cluster {
     pub(crate) fn connector(&self, addresses: &[&str]) -> Result<Connect, Failure> {
         // Incomplete credentials must not result in a plaintext or anonymous connection.
         if self.authorities.is_some() {
-            self.need("--authorities", "--certificate", self.certificate.as_ref())?;
+            self.require("--authorities", "--certificate", self.certificate.as_ref())?;
         }
         if self.key.is_some() {
-            self.need("--key", "--certificate", self.certificate.as_ref())?;
+            self.require("--key", "--certificate", self.certificate.as_ref())?;
         }
         if !self.member_hosts.is_empty() {
-            self.need("--member-hosts", "--certificate", self.certificate.as_ref())?;
+            self.require("--member-hosts", "--certificate", self.certificate.as_ref())?;
         }
         if self.password_file.is_some() {
-            self.need("--password-file", "--user", self.user.as_ref())?;
+            self.require("--password-file", "--user", self.user.as_ref())?;
         }
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
             let secret: Result<ClusterSecret, _> = crate::serve::server::trust::read_secret(file);
             connect = connect.secret(secret.map_err(Failure::usage)?);
         }
-        // With certificates, the TLS handshake checks the name, for members of any release.
+        // With certificates, the TLS handshake already checks the cluster's name, and that also
+        // works with members of older releases.
         if self.certificate.is_none() {
             if let Some(name) = &self.cluster {
                 connect = connect.cluster(name);
             }
         }
         if let Some(user) = &self.user {
-            let file = self.need("--user", "--password-file", self.password_file.as_deref())?;
+            let file = self.require("--user", "--password-file", self.password_file.as_deref())?;
             connect = connect.user(user, &read_password(file)?);
         }
         #[cfg(feature = "tls")]
         if let Some(certificate) = &self.certificate {
             use quorate::tls::{Certificates, MemberCertificates};
-            let of = "--certificate";
-            let key = self.need(of, "--key", self.key.as_deref())?;
-            let authorities = self.need(of, "--authorities", self.authorities.as_deref())?;
-            let cluster = self.need(of, "--cluster", self.cluster.as_deref())?;
+            let option = "--certificate";
+            let key = self.require(option, "--key", self.key.as_deref())?;
+            let authorities = self.require(option, "--authorities", self.authorities.as_deref())?;
+            let cluster = self.require(option, "--cluster", self.cluster.as_deref())?;
             let certificates = Certificates::from_files(certificate, key, authorities);
             let certificates = certificates.map_err(Failure::usage)?;
             let certificates = MemberCertificates::new(certificates, cluster);
@@ -122,7 +123,8 @@ impl Cluster {
         Ok(connect)
     }
 
-    fn need<'a, T: ?Sized>(
+    /// Returns the `value` of the option `other`, without which `option` must not be used.
+    fn require<'a, T: ?Sized>(
         &self,
         option: &str,
         other: &str,
@@ -134,6 +136,7 @@ impl Cluster {
 
 /// Reads a password without its line ending, and warns of invisible characters that it keeps.
 pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
+    // The file is read again for the client of each member.
     static WARNED: Once = Once::new();
     let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
     let text =

@@ -1,13 +1,14 @@
-//! The commands that use a cluster or a store.
+//! All subcommands but `serve` and `import`, which `main.rs` adds. Those two differ in taking
+//! `--config` for a `zoo.cfg`.
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
 
 use crate::{
-    acl, backup, clients, cluster::Cluster, completions, drain, du, ended::Failure, evict, health,
-    inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status, tree, ui,
-    watch,
+    acl, backup, clients, cluster::Cluster, completions, drain, du, evict, failure::Failure,
+    health, inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status, tree,
+    ui, watch,
 };
 
 #[derive(Subcommand)]
@@ -83,6 +84,7 @@ impl Command {
             Self::Rm(command) => command.run(cluster)?,
             Self::Acl(command) => command.run(cluster)?,
             Self::Watch(command) => command.run(cluster)?,
+            // `lock` passes on the exit code of the program that it runs.
             Self::Job(command) => return command.run(cluster),
             Self::Inspect(command) => command.run(cluster)?,
             Self::Backup(command) => command.run(cluster)?,

@@ -3,7 +3,7 @@
 use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;
 
-use crate::{Arguments, ended::Failure, print};
+use crate::{Arguments, failure::Failure, print};
 
 #[derive(Args)]
 pub(crate) struct Completions {

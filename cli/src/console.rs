@@ -1,6 +1,8 @@
-//! Messages for the operator: escaped, never a cause of a panic, and optionally never blocking.
+//! Messages for the operator. They are escaped for a terminal, and a closed stream never causes a
+//! panic. After [`detach`], printing never blocks either.
 //!
-//! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line.
+//! `tools/zookeeper_server` and `tools/import` include this module, so it uses nothing else of the
+//! command line.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -33,6 +35,7 @@ pub(crate) fn announce(text: String) {
 pub(crate) fn detach() -> io::Result<()> {
     let _ = STDOUT.set(Queue::spawn(io::stdout())?);
     let _ = STDERR.set(Queue::spawn(io::stderr())?);
+    // The default hook writes to standard error directly, and so could block.
     panic::set_hook(Box::new(|info| {
         note(format_args!("thread '{}' {info}", thread::current().name().unwrap_or("unnamed")));
         let backtrace = Backtrace::capture();
@@ -74,6 +77,7 @@ pub(crate) fn line(text: &str) -> String {
 
 /// Returns whether a character can control a terminal or reorder the text around it.
 pub(crate) fn is_unsafe(character: char) -> bool {
+    // The code points are Unicode's bidirectional marks, embeddings, overrides and isolates.
     character.is_control() && !matches!(character, '\n' | '\t')
         || matches!(character, '\u{61c}' | '\u{200e}'..='\u{200f}')
         || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -128,7 +132,7 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Waits for the next message.
+    /// Waits for the next message. Once the queue is empty, that is the report of any dropped ones.
     fn pop(&self) -> String {
         let is_empty = |state: &mut State| state.messages.is_empty() && state.dropped == 0;
         let waited = self.changed.wait_while(self.lock(), is_empty);
@@ -141,6 +145,7 @@ impl Queue {
         })
     }
 
+    /// Waits until all messages have been written, or until `timeout`.
     fn flush(&self, timeout: Duration) {
         let is_busy = |state: &mut State| state.bytes > 0 || state.dropped > 0;
         drop(self.changed.wait_timeout_while(self.lock(), timeout, is_busy));
@@ -151,9 +156,11 @@ impl Queue {
     }
 }
 
+// These are set by `detach`. Until then, each caller writes to the stream itself.
 static STDOUT: OnceLock<Arc<Queue>> = OnceLock::new();
 static STDERR: OnceLock<Arc<Queue>> = OnceLock::new();
 
+/// The memory that one stream may take while its reader stalls. Further messages are dropped.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 /// The time for which an exit waits for each stream.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

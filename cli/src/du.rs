@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, path},
-    ended::Failure,
+    failure::Failure,
     format, print, progress,
 };
 
@@ -31,8 +31,9 @@ pub(crate) struct DiskUsage {
 pub(crate) struct Usage {
     pub(crate) path: Path,
     pub(crate) totals: Totals,
-    /// The number of children, of which `largest` has some.
+    /// The number of all children, including those that `largest` omits.
     pub(crate) children: u64,
+    /// The largest children, largest first. It is empty below the requested depth.
     pub(crate) largest: Vec<Usage>,
 }
 
@@ -88,7 +89,9 @@ impl Usage {
         top: usize,
     ) -> Result<Self, Error> {
         let (_, stat) = client.get(root, Consistency::Linearizable).wait()?;
-        // A scan is depth first, so only the ancestors of the current znode are incomplete.
+        // `open` is the stack of the subtrees whose totals are incomplete. A scan is depth first,
+        // so those are the current znode and its ancestors. `close` adds the innermost to its
+        // parent.
         let mut open = vec![Self::of(root.clone(), Some(stat))];
         let close = |open: &mut Vec<Self>| {
             let mut child = open.pop().expect("only descendants are closed");
@@ -99,6 +102,7 @@ impl Usage {
         let list = List::of(root.clone()).recursive().with_stat();
         for child in client.scan(list, Consistency::Linearizable).wait()? {
             let child = child?;
+            // In a recursive scan, the name is the path relative to the root.
             let level = child.name.split('/').count();
             while open.len() > level {
                 close(&mut open);
@@ -113,6 +117,7 @@ impl Usage {
         Ok(usage)
     }
 
+    /// Returns the usage of one znode without its descendants. It has no `stat` if an ACL hides it.
     fn of(path: Path, stat: Option<Stat>) -> Self {
         let totals = Totals {
             znodes: 1,
@@ -123,6 +128,8 @@ impl Usage {
         Self { path, totals, children: stat.map_or(0, |stat| stat.children), largest: Vec::new() }
     }
 
+    /// Adds the totals of a complete `child`, and keeps it as a candidate for the list if
+    /// `is_listed`.
     fn add(&mut self, child: Self, is_listed: bool, top: usize) {
         self.totals.znodes += child.totals.znodes;
         self.totals.bytes += child.totals.bytes;
@@ -131,6 +138,7 @@ impl Usage {
         if is_listed {
             self.largest.push(child);
         }
+        // This bounds the memory for a znode with many children, without a sort for each child.
         if self.largest.len() > 2 * top {
             self.trim(top);
         }
@@ -141,6 +149,7 @@ impl Usage {
         self.largest.truncate(top);
     }
 
+    /// Appends this subtree and its listed descendants with their depths, parents first.
     fn flatten<'a>(&'a self, depth: usize, listed: &mut Vec<(usize, &'a Self)>) {
         listed.push((depth, self));
         for child in &self.largest {

@@ -10,13 +10,15 @@ use crate::{fleet::Statuses, format};
 
 /// The loss of one leader, with the account of each member that has seen it.
 pub(crate) struct Merged<'a> {
-    /// Never empty. The accounts that name a specific cause come first, earliest first.
+    /// Never empty. The accounts that name a specific cause come first, earliest first, so the
+    /// first is the best explanation.
     accounts: Vec<(NodeId, Election)>,
     statuses: &'a Statuses,
 }
 
 /// Returns the elections, oldest first.
 pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
+    // An account has the Raft term of the lost leader, which is the same on all members.
     let mut by_term: BTreeMap<u64, BTreeMap<NodeId, Election>> = BTreeMap::new();
     for status in statuses.all() {
         for election in &status.elections {
@@ -25,6 +27,7 @@ pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
     }
     let merged = by_term.into_values().map(|accounts| {
         let mut accounts = Vec::from_iter(accounts);
+        // A member gives the cause `replaced` if it has only seen others begin an election.
         accounts.sort_by_key(|(_, election)| (election.cause == "replaced", election.at_ms));
         Merged { accounts, statuses }
     });
@@ -32,7 +35,8 @@ pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
 }
 
 impl Merged<'_> {
-    /// The ids of `Member`s mean nothing to an operator.
+    /// Returns the address of a member if it is known, because a random id means nothing to an
+    /// operator.
     fn name(&self, member: NodeId) -> String {
         let address = self.statuses.address(member).map(|address| format::text(address, 64));
         address.unwrap_or_else(|| format!("member {member}"))
@@ -42,12 +46,14 @@ impl Merged<'_> {
         &self.accounts[0].1
     }
 
+    /// Returns one line that says when which leader was lost, and which member has followed it.
     pub(crate) fn summary(&self) -> String {
         let Election { at_ms, previous, term, .. } = self.first();
         let outcome = match self.accounts.iter().find_map(|(_, election)| election.successor) {
             Some((leader, outage)) => {
                 let again = if leader == *previous { " again" } else { "" };
-                // A member reads its clock once in each tick.
+                // A member reads its clock once in each tick, so an outage of zero only means that
+                // it was shorter than a tick.
                 let delay = (!outage.is_zero())
                     .then(|| format!("{} after that was noticed", format::duration(outage)));
                 format!(

@@ -23,9 +23,11 @@ pub(crate) fn wrongly_empty() -> impl Iterator<Item = &'static str> {
     NEVER_EMPTY.into_iter().filter(|name| is_empty(name))
 }
 
+/// Returns whether the variable of `argument` is empty, and may be ignored for that reason.
 fn counts_as_unset(argument: &Arg) -> bool {
     let Some(name) = argument.get_env().and_then(|name| name.to_str()) else { return false };
-    // An empty list disables all four-letter words, while the default enables them all.
+    // QUORATE_WORDS lists ZooKeeper's four-letter commands, such as `srvr`. An empty list disables
+    // them all, while the default enables them all.
     is_empty(name) && !NEVER_EMPTY.contains(&name) && name != "QUORATE_WORDS"
 }
 
@@ -33,7 +35,8 @@ fn is_empty(name: &str) -> bool {
     env::var_os(name).is_some_and(|value| value.is_empty())
 }
 
-/// The variables whose absence turns a protection off.
+/// The variables whose absence turns a protection off. If an empty one counted as unset, a mistake
+/// in a template would silently do so, so it is passed to the parser, which rejects it.
 const NEVER_EMPTY: [&str; 10] = [
     "QUORATE_ACCEPT_SECRET_FILE",
     "QUORATE_AUTHORITIES",

@@ -1,4 +1,9 @@
 //! The `evict` command, which takes claims from a holder that hangs.
+//!
+//! A *claim* is the znode of a holder or a waiter. An eviction replaces it with a *placeholder*,
+//! which keeps the next holder out until the evicted one's lease has certainly ended
+//! (docs/design/operating.md, "Eviction"). A session's *record* is the znode in which an instance
+//! publishes its name, and a *selector* is a value of `--instance`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,7 +17,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, path, time},
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     format, print, progress,
     survey::{Claim, Instances, Job, Kind, Survey},
@@ -47,9 +52,10 @@ impl Evict {
             None => survey.jobs.iter().collect(),
         };
         let sessions = self.select(&jobs, &survey)?;
+        // One wait covers all sessions, so it must be long enough for each.
         let mut ttl = self.delay.unwrap_or_default();
         for &session in &sessions {
-            self.check_notices(session, &jobs, &survey.instances)?;
+            self.check_owner_obeys(session, &jobs, &survey.instances)?;
             ttl = ttl.max(self.ttl(&fleet.client, session, &survey.instances)?);
         }
         let evictions: Vec<Eviction> =
@@ -77,6 +83,7 @@ impl Evict {
     /// Returns the sessions to evict, which belong to one process.
     fn select(&self, jobs: &[&Job], survey: &Survey) -> Result<BTreeSet<SessionId>, Failure> {
         let instances = &survey.instances;
+        // A placeholder belongs to the session of another evictor, and is never evicted.
         let session_of = |claim: &Claim| if claim.is_placeholder() { None } else { claim.session };
         let sessions: BTreeSet<SessionId> = match &self.instance {
             Some(selector) => {
@@ -85,6 +92,7 @@ impl Evict {
             }
             None => jobs.iter().flat_map(|job| &job.holders).filter_map(session_of).collect(),
         };
+        // If an ACL may hide the target, report that instead of saying that there is none.
         if sessions.is_empty() {
             instances.require_readable(jobs.iter().flat_map(|job| job.claims()))?;
             survey.require_complete()?;
@@ -98,6 +106,8 @@ impl Evict {
             .map(|session| instances.record(*session).map(|record| &record.host))
             .collect();
         let mut selectors: BTreeSet<String> = sessions.iter().map(selector).collect();
+        // Processes on different hosts can share a name and a pid, as in containers. Only their
+        // session ids then tell them apart.
         if selectors.len() < hosts.len() {
             selectors = sessions.iter().map(ToString::to_string).collect();
         }
@@ -117,18 +127,20 @@ impl Evict {
     }
 
     /// Fails if the owner of `session` may be a client that does not stop when it is evicted.
-    fn check_notices(
+    fn check_owner_obeys(
         &self,
         session: SessionId,
         jobs: &[&Job],
         instances: &Instances,
     ) -> Result<(), Failure> {
         let connection = instances.connection(session).map(|(kind, _)| kind);
+        // quorate's own clients stop when their claim is removed. Only they write records.
         let is_native = instances.record(session).is_some()
             || matches!(connection, Some(ClientKind::Local | ClientKind::Remote));
         if is_native || self.force {
             return Ok(());
         }
+        // Nothing is known of the owner. If an ACL hides its record, that is the better error.
         if connection.is_none() {
             let claims = jobs.iter().flat_map(|job| job.claims());
             instances.require_readable(claims.filter(|claim| claim.session == Some(session)))?;
@@ -146,8 +158,8 @@ impl Evict {
         )))
     }
 
-    /// Returns the time for which the owner of `session` may rely on a claim that has ended. Its
-    /// record has a TTL too, but other clients may have been able to change that.
+    /// Asks the member for how long the owner of `session` may rely on a claim that has ended. The
+    /// TTL in its record is not trusted, because other clients may have been able to change it.
     fn ttl(
         &self,
         client: &Client,
@@ -165,12 +177,15 @@ impl Evict {
         })
     }
 
+    /// Returns the evictions of the claims that `sessions` have in `job`.
     fn evictions(&self, job: &Job, sessions: &BTreeSet<SessionId>) -> Vec<Eviction> {
+        // A barrier has only participants that wait, and no holder to evict.
         if matches!(job.kind, Kind::Barrier { .. }) {
             return Vec::new();
         }
         let is_selected =
             |claim: &&Claim| claim.session.is_some_and(|session| sessions.contains(&session));
+        // Without `--instance`, the user has asked only for the job's holder.
         let waiters: &[Claim] = if self.instance.is_some() { &job.waiters } else { &[] };
         let replace = |claim: &Claim| match claim.partition {
             Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
@@ -183,4 +198,5 @@ impl Evict {
     }
 }
 
+/// The number of choices that the error for an ambiguous target lists.
 const SELECTORS_SHOWN: usize = 8;

@@ -14,12 +14,14 @@ use quorate::{
 
 use crate::{
     cluster::Cluster,
-    ended::Failure,
+    failure::Failure,
     member_names::{MemberNames, is_server_number},
 };
 
+/// The command's own client, and further ones that each connect to one particular member.
 pub(crate) struct Fleet<'a> {
     cluster: &'a Cluster,
+    /// The client for `--connect`, which may talk to any member.
     pub(crate) client: Client,
     /// The client for each address that was asked.
     clients: BTreeMap<String, Client>,
@@ -27,6 +29,7 @@ pub(crate) struct Fleet<'a> {
     found_address: Option<(NodeId, String)>,
 }
 
+/// The statuses of all members that have answered.
 pub(crate) struct Statuses {
     /// The status of the member that the command is connected to.
     pub(crate) asked: Status,
@@ -53,8 +56,10 @@ impl<'a> Fleet<'a> {
     pub(crate) fn statuses(&mut self) -> Result<Statuses, Failure> {
         let asked = self.client.status().wait()?;
         let answers = self.ask_peers(&asked, Client::status, |status| status.id);
+        // A member that has timed out or returned an error is left out.
         let others: Vec<Status> = answers.into_values().flatten().flatten().collect();
         let mut names = MemberNames::of_peers([&asked].into_iter().chain(&others));
+        // All peers have just been asked, so only the addresses in `--connect` remain.
         self.add_own_address(&mut names, asked.id, &[]);
         Ok(Statuses { asked, others, names })
     }
@@ -63,16 +68,19 @@ impl<'a> Fleet<'a> {
     pub(crate) fn names(&mut self, status: &Status) -> MemberNames {
         let mut names = MemberNames::of_peers([status]);
         let connected = status.peers.values().filter(|peer| peer.connected);
-        let peers = Vec::from_iter(connected.map(|peer| peer.address.as_str()).take(WITNESSES_MAX));
+        let peers =
+            Vec::from_iter(connected.map(|peer| peer.address.as_str()).take(ASKED_PEERS_MAX));
         self.add_own_address(&mut names, status.id, &peers);
         names
     }
 
+    /// Asks every member for the running totals of its clients.
     pub(crate) fn loads(&mut self) -> Result<Loads, Failure> {
         let status = self.client.status().wait()?;
         let own = self.client.client_loads();
         let mut answers = self.ask_peers(&status, Client::client_loads, |loads| loads.member);
         let own = own.wait();
+        // The client may have failed over since the status, so the answer's own id counts.
         answers.insert(own.as_ref().map_or(status.id, |loads| loads.member), Some(own));
         let explain = |answer: Option<Result<ClientLoads, Error>>| match answer {
             Some(Err(error)) if error.op().is_some() => Err(Failure::failed(
@@ -85,8 +93,8 @@ impl<'a> Fleet<'a> {
         Ok(members.map(|&id| (id, explain(answers.remove(&id).flatten()))).collect())
     }
 
-    /// Adds the address of the member that has answered. Its `peers` are asked first, because
-    /// `--connect` may name a load balancer.
+    /// Adds the address of the member that has answered, which its own status lacks. Its `peers`
+    /// are asked first, because `--connect` may name a load balancer.
     fn add_own_address(&mut self, names: &mut MemberNames, member: NodeId, peers: &[&str]) {
         if names.address(member).is_some() {
             return;
@@ -130,6 +138,8 @@ impl<'a> Fleet<'a> {
     }
 
     /// Asks the members that are connected to the one with this `status`, all at the same time.
+    /// `sender` returns the member that an answer comes from. A member that has not answered in
+    /// time maps to `None`.
     fn ask_peers<T>(
         &mut self,
         status: &Status,
@@ -139,6 +149,7 @@ impl<'a> Fleet<'a> {
         let peers = status.peers.iter();
         let peers: Vec<_> =
             peers.filter(|(id, peer)| peer.connected && status.members.contains_key(id)).collect();
+        // A command that keeps running must not keep dialing the addresses of former members.
         self.clients.retain(|address, _| peers.iter().any(|(_, peer)| peer.address == *address));
         let mut requests = Vec::new();
         for (&id, peer) in peers {
@@ -152,10 +163,8 @@ impl<'a> Fleet<'a> {
             let mut answer = request.and_then(|mut request| request.wait_timeout(left));
             // A client fails over to another member, so the answer may not come from the member
             // that was asked. Such an answer is discarded together with its client.
-            if answer
-                .take_if(|answer| answer.as_ref().is_ok_and(|found| sender(found) != id))
-                .is_some()
-            {
+            if matches!(&answer, Some(Ok(found)) if sender(found) != id) {
+                answer = None;
                 self.clients.remove(address);
             }
             answers.insert(id, answer);
@@ -177,8 +186,9 @@ impl Statuses {
         [&self.asked].into_iter().chain(&self.others)
     }
 
-    /// Returns the address of `member`, unless it is a numbered server that no peer knows. Its
-    /// address would only repeat `--connect`.
+    /// Returns the address of `member` for display. A server of `quorate serve` that no peer knows
+    /// gets none, because its number already names it and the address would only repeat
+    /// `--connect`.
     pub(crate) fn address(&self, member: NodeId) -> Option<&str> {
         let has_peer = self.all().any(|status| status.peers.contains_key(&member));
         if is_server_number(member) && !has_peer { None } else { self.names.address(member) }
@@ -186,7 +196,7 @@ impl Statuses {
 }
 
 /// The number of peers that are asked for the address of a member.
-const WITNESSES_MAX: usize = 3;
+const ASKED_PEERS_MAX: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Covers a connection with TLS and a secret and then a request, at round trips of 300 ms.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -28,7 +28,8 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
-/// Formats a time in UTC. 0 stands for a cluster without a wall clock.
+/// Formats a time in UTC. A cluster without a wall clock reports 0, and RFC 3339 ends with the year
+/// 9999.
 pub(crate) fn time(unix_ms: u64) -> String {
     if !(1..YEAR_10000_MS).contains(&unix_ms) {
         return "an unknown time".to_owned();
@@ -36,7 +37,8 @@ pub(crate) fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
 }
 
-/// Like [`time`], with the milliseconds if there are any, so that a command can name the same time.
+/// Like [`time`], with the milliseconds if there are any, so that the result can be passed to
+/// `quorate schedule run --due`.
 pub(crate) fn exact_time(moment: SystemTime) -> String {
     let unix_ms = unix_ms(moment);
     if unix_ms % 1_000 == 0 || unix_ms >= YEAR_10000_MS {
@@ -52,6 +54,7 @@ pub(crate) fn relative(unix_ms: u64, now_ms: u64) -> String {
 }
 
 pub(crate) fn bytes(bytes: u64) -> String {
+    // Each unit is paired with the power of two that it stands for.
     let units = ["TiB", "GiB", "MiB", "KiB"].into_iter().zip([40, 30, 20, 10]);
     let unit = units.into_iter().find(|(_, shift)| bytes >> shift > 0);
     unit.map_or(format!("{bytes} B"), |(name, shift)| {
@@ -59,7 +62,8 @@ pub(crate) fn bytes(bytes: u64) -> String {
     })
 }
 
-/// Returns users' text as one line of at most `max` characters, before they are escaped.
+/// Returns untrusted text as one escaped line. It is cut after `max` characters, which only keeps
+/// the output readable.
 pub(crate) fn text(text: &str, max: usize) -> String {
     match text.char_indices().nth(max) {
         Some((end, _)) => print::line(&text[..end]) + "...",
@@ -67,7 +71,7 @@ pub(crate) fn text(text: &str, max: usize) -> String {
     }
 }
 
-/// Formats ascending numbers as ranges, such as `0-2,7`. It ends after a few.
+/// Formats ascending numbers as ranges, such as `0-2,7`. It shows at most [`RANGES_MAX`] of them.
 pub(crate) fn ranges(numbers: impl IntoIterator<Item = u32>) -> String {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
@@ -95,6 +99,7 @@ pub(crate) fn shell_word(word: &str) -> String {
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
+    // Single quotes have no escapes, so a quote is written between two quoted parts.
     format!("'{}'", print::line(word).replace('\'', r"'\''"))
 }
 

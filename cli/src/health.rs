@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, time},
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     member_names::{MemberNames, is_server_number},
     print, status,
@@ -25,11 +25,12 @@ impl Health {
     /// Succeeds if a quorum confirms a read. A member's own status may name a leader that is gone.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
-        // A member answers this even without a leader, and so explains a failure.
-        let mut local = client.status();
+        // A member reports its own status even without a leader, which explains a failure. The
+        // request runs during the wait for a quorum, and is not waited for afterwards.
+        let mut local_status = client.status();
         let current = status::current(&client, self.timeout);
-        let local = local.try_take().and_then(Result::ok);
-        let known = current.as_ref().ok().or(local.as_ref());
+        let local_status = local_status.try_take().and_then(Result::ok);
+        let known = current.as_ref().ok().or(local_status.as_ref());
         let names = known.map(|status| member_names(cluster, &client, status));
         let names = names.unwrap_or_default();
         let troubles = known.map(|status| status::troubles(status, &names)).unwrap_or_default();
@@ -54,18 +55,22 @@ impl Health {
                 print::say_if_open(&format!("trouble: {}", print::line(&trouble)));
             }
         }
+        // The exit code tells a cluster that is unreachable from one that answers but has no
+        // quorum.
         match current {
             Ok(_) if leader.is_some() => Ok(()),
-            Err(failure) if local.is_none() => Err(failure),
+            Err(failure) if local_status.is_none() => Err(failure),
             _ => Err(Failure::failed("the cluster has no leader that can reach a quorum")),
         }
     }
 }
 
-/// Returns the addresses that the output needs. That of the member itself costs further
-/// connections, which a frequent probe should not open in vain.
+/// Returns the addresses that the output needs. A status lacks the member's own address, and
+/// finding it costs further connections. A frequent probe therefore does so only if it may be
+/// shown.
 fn member_names(cluster: &Cluster, client: &Client, status: &Status) -> MemberNames {
     let peers = MemberNames::of_peers([status]);
+    // The text shows a server of `quorate serve` by its number alone, but JSON has the address.
     let is_shown_as_leader =
         status.leader == Some(status.id) && (cluster.json || !is_server_number(status.id));
     if is_shown_as_leader || !status::troubles(status, &peers).is_empty() {

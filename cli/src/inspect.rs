@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::{
     backup,
     cluster::{Cluster, directory},
-    ended::Failure,
+    failure::Failure,
     platform, print, progress,
 };
 
@@ -44,7 +44,7 @@ impl Inspect {
         }
         let dir = directory(&self.dir)?;
         // A running member would change the files while they are being read.
-        let _held = lock(dir)?;
+        let _lock = lock(dir)?;
         let (mut log, restored, owner) =
             progress::report(|| "reading the store".to_owned(), || open(dir))?;
         progress::report(|| "verifying the store".to_owned(), || verify(&mut log))
@@ -81,7 +81,7 @@ impl Inspect {
             ("znodes", summary.znodes.to_string()),
             ("ephemerals", summary.ephemerals.to_string()),
             ("tree_bytes", summary.tree_bytes.to_string()),
-            ("state", WHOLE.to_owned()),
+            ("state", INTACT.to_owned()),
         ];
         print_facts(facts, cluster)
     }
@@ -114,6 +114,8 @@ fn lock(dir: &Path) -> Result<Option<File>, Failure> {
 
 /// Opens an in-memory copy of the store, because opening a store writes to it.
 fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
+    // A store opens only with its own cluster and member id, which the user need not know. These
+    // guesses are corrected from the errors, in at most three attempts.
     let mut cluster = ClusterId::named("");
     let mut node = NodeId::new(1).expect("1 is a valid id");
     let files = read(dir)?;
@@ -135,7 +137,8 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
 }
 
 fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
-    // The lock file contains the watermark, which is needed to detect a destroyed tail.
+    // The lock file also records how far the log was durable. Without that, a log whose end was
+    // destroyed would look complete.
     let is_needed = |name: &&str| is_store_file(name) || *name == LOCK;
     let mut files = Vec::new();
     let mut is_store = false;
@@ -151,6 +154,7 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     if is_store {
         return Ok(files);
     }
+    // With a zoo.cfg, the store is in this subdirectory of `dataDir`, which users often name.
     let below = dir.join("quorate");
     let dir = dir.display();
     Err(Failure::failed(if below.join(MANIFEST).exists() {
@@ -160,11 +164,15 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     }))
 }
 
-/// Scrubs all files of the store. Opening it has already read the log and the newest snapshot.
+/// Scrubs the store, which verifies the checksums of its full segments and its snapshots. Opening
+/// it has already read the log and the newest snapshot.
 fn verify(log: &mut Wal) -> Result<(), WalError> {
     let status = log.status();
     let bytes = status.bytes + status.snapshot_bytes;
-    for _ in 0..bytes / PIECE_BYTES + 2 * status.segments as u64 + 4 {
+    // Scrubbing starts over after the last file, and never reports an end. The steps of one pass
+    // are therefore overestimated: each file can add a partial step, and a repetition is harmless.
+    let spare_steps = 2 * status.segments as u64 + 4;
+    for _ in 0..bytes / SCRUB_STEP_BYTES + spare_steps {
         let Some(chore) = log.scrub() else { break };
         log.chore_done(chore.run())?;
     }
@@ -202,14 +210,14 @@ fn facts(
     let verdict = if restored.tail_cut {
         "the last batch is damaged: the member catches up before it votes"
     } else {
-        WHOLE
+        INTACT
     };
     facts.push(("state", verdict.to_owned()));
     facts
 }
 
-const WHOLE: &str = "whole: every checksum holds";
+const INTACT: &str = "whole: every checksum holds";
 const LOCK: &str = "LOCK";
 const MANIFEST: &str = "MANIFEST";
 /// The approximate number of bytes that one scrub step reads.
-const PIECE_BYTES: u64 = 1 << 20;
+const SCRUB_STEP_BYTES: u64 = 1 << 20;

@@ -13,9 +13,9 @@ mod console;
 mod drain;
 mod du;
 mod elections;
-mod ended;
 mod environment;
 mod evict;
+mod failure;
 mod fleet;
 mod format;
 mod health;
@@ -45,7 +45,7 @@ use std::{env, ffi::OsString, process::ExitCode};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use cluster::Cluster;
-use ended::Failure;
+use failure::Failure;
 
 /// Inspect, use and operate a quorate cluster
 #[derive(Parser)]
@@ -71,9 +71,9 @@ fn main() -> ExitCode {
     let _flush = console::FlushGuard;
     match run() {
         Ok(code) => code,
-        Err(ended) => {
-            print::note(format_args!("error: {ended}"));
-            ended.code()
+        Err(failure) => {
+            print::note(format_args!("error: {failure}"));
+            failure.code()
         }
     }
 }
@@ -92,6 +92,7 @@ fn run() -> Result<ExitCode, Failure> {
 fn parse() -> Result<Arguments, Failure> {
     let mut words: Vec<OsString> = env::args_os().collect();
     let mut arguments = parse_words(&words);
+    // For compatibility, `serve` also accepts its options after a `--`.
     if matches!(&arguments.command, Command::Serve(serve) if !serve.after_separator.is_empty()) {
         words.retain(|word| word != "--");
         arguments = parse_words(&words);
@@ -101,12 +102,15 @@ fn parse() -> Result<Arguments, Failure> {
     if matches!(arguments.command, Command::Serve(_) | Command::Import(_)) {
         return Ok(arguments);
     }
+    // The file's values become defaults, and the arguments are parsed again. clap thus applies the
+    // precedence, and checks these values like any others.
     let mut command = parser();
     for (name, value) in properties::read(file)? {
         let known = command.get_arguments().any(|argument| argument.get_long() == Some(&name));
         if !known || name == "config" {
             return Err(Failure::in_file(file, format!("unknown option `{name}`")));
         }
+        // clap identifies an option by the name of its field.
         let id = name.replace('-', "_");
         command = command.mut_arg(id, |argument| argument.default_value(value));
     }
@@ -114,11 +118,12 @@ fn parse() -> Result<Arguments, Failure> {
     Arguments::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// Parses flags and the environment, or exits. An invalid option of `serve` has the exit code 1, as
-/// in release 0.2.
+/// Parses flags and the environment, or exits. A usage error has the exit code 2, but 1 for
+/// `serve`, on which scripts written for release 0.2 may rely.
 fn parse_words(words: &[OsString]) -> Arguments {
     let matches = parser().try_get_matches_from(words);
     matches.and_then(|matches| Arguments::from_arg_matches(&matches)).unwrap_or_else(|error| {
+        // The error does not say which subcommand it belongs to.
         let lenient = parser().ignore_errors(true).try_get_matches_from(words);
         let is_serve = lenient.is_ok_and(|matches| matches.subcommand_name() == Some("serve"));
         exit_with(&error, if is_serve { 1 } else { 2 })

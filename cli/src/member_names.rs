@@ -1,4 +1,7 @@
-//! The addresses by which an operator knows the members. The id of a `Member` is a random number.
+//! The addresses by which an operator knows the members.
+//!
+//! The id of a `Member` is a random number, so the output adds its address. A server of `quorate
+//! serve` has a small *server number* as its id, which the operator has chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,8 +43,8 @@ impl MemberNames {
         }
     }
 
-    /// Like [`label`](Self::label), but leaves the number of a server as it is. That is a name
-    /// already, and scripts match the lines that have it.
+    /// Like [`label`](Self::label), but adds no address to a server number. The operator knows that
+    /// number, and scripts match the lines that have it.
     pub(crate) fn brief(&self, member: NodeId) -> String {
         if is_server_number(member) { member.to_string() } else { self.label(member) }
     }
@@ -55,9 +58,10 @@ impl MemberNames {
     }
 
     /// Adds the addresses to a message from a member, such as `waiting for members 1, 2 and 3`.
-    /// Members of all releases send these as text.
+    /// Parsing the text works with members of any release.
     pub(crate) fn annotate(&self, message: &str) -> String {
         let mut words = Vec::new();
+        // A number is an id only after a word such as `member`, or within the list that it starts.
         let mut expects_id = false;
         for word in message.split(' ') {
             let number = word.trim_end_matches([',', ':', ';', '.', ')']);
@@ -83,6 +87,7 @@ pub(crate) fn is_server_number(member: NodeId) -> bool {
     member.as_u64() <= SERVER_NUMBER_MAX
 }
 
+/// The highest `myid` that ZooKeeper's manual allows.
 const SERVER_NUMBER_MAX: u64 = 255;
 /// The longest DNS name, with a port.
 const ADDRESS_CHARS: usize = 260;

@@ -1,4 +1,7 @@
 //! The `members` and `transfer-leader` commands.
+//!
+//! A cluster that serves ZooKeeper clients lists its servers in the znode `/zookeeper/config`, from
+//! which the other servers learn the address of a new one.
 
 use std::{
     thread,
@@ -15,7 +18,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, member_id, time},
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     member_names::MemberNames,
     print, progress, status,
@@ -117,7 +120,8 @@ fn list(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
     if cluster.json { Ok(()) } else { print::table(&["ID", "ROLE", "STATE", "ADDRESS"], &rows) }
 }
 
-/// Describes a member, as the one with this `status` sees it.
+/// Returns the role and the state of member `id`, as the member with this `status` sees them. The
+/// state `asked` marks that member itself. It is empty if the transport reports no connections.
 pub(crate) fn role_and_state(status: &Status, id: NodeId) -> (&'static str, &'static str) {
     let role = match status.members.get(&id) {
         _ if status.leader == Some(id) => "leader",
@@ -184,11 +188,11 @@ impl Add {
             }
             read => read?,
         };
-        let own = format!("server.{}=", self.id);
+        let own_prefix = format!("server.{}=", self.id);
         let old = String::from_utf8_lossy(&data);
         let mut text = String::new();
         for line in
-            old.lines().filter(|line| line.starts_with("server.") && !line.starts_with(&own))
+            old.lines().filter(|line| line.starts_with("server.") && !line.starts_with(&own_prefix))
         {
             if line.contains(&format!("={address}:")) {
                 return Err(Failure::failed(format!(
@@ -199,8 +203,11 @@ impl Add {
         }
         let client_address =
             self.client.as_ref().map(|address| format!(";{address}")).unwrap_or_default();
+        // As in ZooKeeper, the version of the configuration is a zxid, in hexadecimal.
         let version = client.status().wait()?.zxid.as_u64();
-        text += &format!("{own}{address}:0:observer{client_address}\nversion={version:x}");
+        // The 0 fills the place of ZooKeeper's election port, which quorate does not use. An
+        // observer is ZooKeeper's word for a learner.
+        text += &format!("{own_prefix}{address}:0:observer{client_address}\nversion={version:x}");
         Ok(Some((text, stat.version)))
     }
 }
@@ -223,7 +230,9 @@ impl Remove {
     fn run(&self, client: &Client, status: &Status, names: &MemberNames) -> Result<(), Failure> {
         let id = self.id;
         let name = names.brief(id);
+        // This only checks that the id is that of a member.
         is_voter(status, id, names)?;
+        // Handing over first avoids the pause of an election after the leader's removal.
         if status.leader == Some(id)
             && status.members.values().filter(|member| member.voter).count() > 1
         {
@@ -301,7 +310,7 @@ fn retry(timeout: Duration, request: impl Fn() -> Result<(), Error>) -> Result<(
     let start = Instant::now();
     loop {
         let result = request();
-        let is_early = matches!(
+        let is_transient = matches!(
             result,
             Err(Error::Submit(
                 SubmitError::NoLeader | SubmitError::Membership(MembershipError::UnderWay)
@@ -309,7 +318,7 @@ fn retry(timeout: Duration, request: impl Fn() -> Result<(), Error>) -> Result<(
                 MembershipError::UnderWay | MembershipError::NotCaughtUp { .. }
             )))
         );
-        if !is_early || start.elapsed() >= timeout {
+        if !is_transient || start.elapsed() >= timeout {
             return result;
         }
         thread::sleep(RETRY_DELAY);
@@ -324,6 +333,7 @@ fn change_failure(error: Error, names: &MemberNames) -> Failure {
 fn address(text: &str) -> Result<String, String> {
     let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        // An IPv6 address has colons, and may have a zone after `%`.
         let symbols = if bracketed.is_some() { "-_.:%" } else { "-_." };
         let name = bracketed.unwrap_or(host);
         !name.is_empty()
@@ -340,6 +350,7 @@ fn config_path() -> Path {
 }
 
 const CONFIG: &str = "/zookeeper/config";
+/// The time for which a command waits for a quorum, or repeats a request that is refused for now.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The time to wait for a transfer. The leader abandons one after an election timeout, plus up to
 /// four more if the target lags.

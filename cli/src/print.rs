@@ -10,7 +10,7 @@ use quorate::{Lifetime, Stat};
 use serde_json::{Value, json};
 
 pub(crate) use crate::console::{line, note, plain};
-use crate::{console::is_unsafe, ended::Failure};
+use crate::{console::is_unsafe, failure::Failure};
 
 /// Prints a value: unchanged to a pipe or file, and as escaped text to a terminal.
 pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
@@ -52,7 +52,8 @@ pub(crate) fn warn_of_unreadable(count: u64) {
 pub(crate) fn json(value: &Value) -> String {
     let mut text = String::new();
     for character in value.to_string().chars() {
-        // Such a character occurs only inside a string, and needs no surrogate pair.
+        // Such a character occurs only inside a JSON string, where an escape is valid. All of them
+        // are below U+10000, so four digits suffice.
         if is_unsafe(character) {
             text += &format!("\\u{:04x}", u32::from(character));
         } else {
@@ -62,7 +63,8 @@ pub(crate) fn json(value: &Value) -> String {
     text
 }
 
-/// Keeps a closed pipe from ending the process with 0, for a command whose exit code is a verdict.
+/// Makes later writes ignore a closed pipe, instead of exiting with 0. A command whose exit code is
+/// a verdict would otherwise report success.
 pub(crate) fn ignore_closed_pipe() {
     IGNORES_CLOSED_PIPE.store(true, Ordering::Relaxed);
 }
@@ -110,6 +112,7 @@ pub(crate) fn json_stat(stat: &Stat) -> Value {
     json!({
         "czxid": stat.czxid.as_u64(),
         "mzxid": stat.mzxid.as_u64(),
+        // Many JSON parsers round large numbers, so the zxids are also given as strings.
         "czxid_text": stat.czxid.as_u64().to_string(),
         "mzxid_text": stat.mzxid.as_u64().to_string(),
         "ctime_ms": stat.ctime_ms,
@@ -128,6 +131,7 @@ pub(crate) fn kind(stat: &Stat) -> &'static str {
         (Some(_), _) => "ephemeral",
         (None, Lifetime::Unlimited) => "persistent",
         (None, Lifetime::Container) => "container",
+        // A znode with a TTL.
         (None, _) => "for a time",
     }
 }

@@ -18,6 +18,8 @@ pub(crate) fn report<T>(describe: impl Fn() -> String + Sync, work: impl FnOnce(
 
 fn run_with_ticks<T>(interval: Duration, tick: &(dyn Fn() + Sync), work: impl FnOnce() -> T) -> T {
     thread::scope(|scope| {
+        // Nothing is ever sent. `_running` is dropped when `work` returns or panics, which ends the
+        // other thread at once.
         let (_running, finished) = mpsc::channel::<()>();
         scope.spawn(move || {
             while finished.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {

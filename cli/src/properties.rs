@@ -5,7 +5,7 @@ use std::{borrow::Cow, path::Path};
 use encoding_rs::{UTF_8, WINDOWS_1252};
 use java_properties::{LineContent, PropertiesIter};
 
-use crate::{ended::Failure, input};
+use crate::{failure::Failure, input};
 
 /// Reads the names and values of a file, in order.
 pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
@@ -15,6 +15,8 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
 
 /// Decodes text with a byte order mark, UTF-8, or else Latin-1, which is Java's default.
 pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    // The flag is set if the bytes are malformed. `encoding_rs` offers Latin-1 as Windows-1252,
+    // which differs only in control characters.
     match UTF_8.decode(bytes) {
         (text, _, false) => text,
         (_, _, true) => WINDOWS_1252.decode_without_bom_handling(bytes).0,
@@ -27,6 +29,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n") + "\n\n";
     let comments: Vec<bool> =
         text.split('\n').map(|line| line.trim_start().starts_with(['#', '!'])).collect();
+    // The parser counts lines from 1.
     let is_comment = |number: usize| comments.get(number.saturating_sub(1)) == Some(&true);
     let mut found = Vec::new();
     for line in PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8) {

@@ -1,4 +1,9 @@
 //! The `rescue` command, which talks to a running `Member` through files in its data directory.
+//!
+//! A *rescue* starts a new cluster from a survivor of one that has lost its quorum for good
+//! (docs/design/instances.md, "Rescue"). The command writes the request to `RESCUE`, which the
+//! instance deletes when it takes it. The instance reports in `RESCUE.result`, whose lines are the
+//! state (`pending`, `done` or `refused`), the request and an explanation.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +16,7 @@ use std::{
 use clap::Args;
 use quorate::wal::{Fs as _, OsFs};
 
-use crate::{cluster::directory, ended::Failure, input, platform, print};
+use crate::{cluster::directory, failure::Failure, input, platform, print};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
@@ -34,6 +39,7 @@ impl Rescue {
         let request = self.request()?;
         let dir = directory(&self.data)?;
         let result = dir.join("RESCUE.result");
+        // The result of an earlier, equal request must not be taken for that of this one.
         remove(&result)?;
         submit(dir, &request)?;
         follow(&result, &request)
@@ -42,6 +48,7 @@ impl Rescue {
     /// Returns the text of the request, as the instance repeats it in its reports.
     fn request(&self) -> Result<String, Failure> {
         if self.lost.is_empty() {
+            // An instance with an anchor keeps this file in its directory.
             if !self.data.join("ANCHORED").exists() {
                 return Err(Failure::usage(format!(
                     "{} is not the data directory of an instance with an anchor, so the addresses \
@@ -49,9 +56,10 @@ impl Rescue {
                     self.data.display()
                 )));
             }
-            // An instance takes an empty file for one that is still being written.
+            // The request is a word, because an instance takes an empty file for an unfinished one.
             return Ok(if self.allow_empty { "allow-empty" } else { "anchor" }.to_owned());
         }
+        // The instance repeats the addresses sorted and in lower case, and `follow` compares them.
         let words = self.lost.iter().flat_map(|list| list.split_whitespace());
         let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
         Ok(lost.into_iter().collect::<Vec<_>>().join(" "))
@@ -62,7 +70,8 @@ impl Rescue {
 fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
     let file = dir.join("RESCUE");
     let staged = dir.join("RESCUE.new");
-    // The instance may run as another user.
+    // The rename keeps the instance from reading a partial list. The file must be readable, because
+    // the instance may run as another user.
     let written = fs::write(&staged, request)
         .and_then(|()| platform::file::make_readable(&staged))
         .and_then(|()| OsFs.rename(&staged, &file));
@@ -71,6 +80,8 @@ fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
     let deadline = Instant::now() + TIMEOUT;
     while file.exists() {
         if Instant::now() >= deadline {
+            // An instance that starts later must not carry out a request that was reported as
+            // failed.
             remove(&file)?;
             return Err(Failure::failed(format!(
                 "no instance took the request within {TIMEOUT:?}: check that a `Member` is running \
@@ -85,13 +96,14 @@ fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
 
 /// Prints the progress that the instance reports, until it reports an outcome.
 fn follow(result: &Path, request: &str) -> Result<(), Failure> {
-    let mut last = String::new();
-    let mut shown = String::new();
+    let mut last_text = String::new();
+    let mut shown_detail = String::new();
     let mut deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         let bytes = input::read_small(result).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes).into_owned();
         match text.lines().collect::<Vec<_>>()[..] {
+            // This report is about another request.
             [_, lost, ..] if lost != request => {}
             ["done", _, detail, ..] => {
                 print::note(detail);
@@ -100,19 +112,20 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
             ["refused", _, detail, ..] => {
                 return Err(Failure::failed(format!("rescue refused: {detail}")));
             }
-            [_, _, detail, ..] if detail != shown => {
+            [_, _, detail, ..] if detail != shown_detail => {
                 print::note(detail);
-                detail.clone_into(&mut shown);
+                detail.clone_into(&mut shown_detail);
             }
             _ => {}
         }
-        if text != last {
+        // Any change of the file shows that the instance is still at work.
+        if text != last_text {
             deadline = Instant::now() + if text.is_empty() { TIMEOUT } else { PROGRESS_TIMEOUT };
-            last = text;
+            last_text = text;
         }
         thread::sleep(POLL_INTERVAL);
     }
-    if last.is_empty() {
+    if last_text.is_empty() {
         // Release 0.2 takes the request, but writes no result.
         print::note("the instance took the request; see its log and its readiness for the outcome");
         return Ok(());
@@ -132,8 +145,10 @@ fn remove(file: &Path) -> Result<(), Failure> {
     }
 }
 
-/// An instance looks for a request at least every 2 s.
+/// The time for the instance to take the request, and then for its first report. It looks for a
+/// request at least every 2 s.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// An instance reports no progress while it rewrites its state, which can be large.
+/// The longest time between two reports. There is none while the instance rewrites its state, which
+/// can be large.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,4 +1,8 @@
-//! The `restore` command.
+//! The `restore` command, which turns a backup into the store of a new cluster's first member.
+//!
+//! The member may be a `Member`, or a server of `quorate serve`. A server that is configured with a
+//! `zoo.cfg` keeps its store in the subdirectory [`STORE_DIR`] of ZooKeeper's `dataDir`, beside the
+//! file `myid` with its number and ZooKeeper's own files in `version-2`.
 
 use std::{
     fs::{self, File},
@@ -16,7 +20,7 @@ use quorate::{
 
 use crate::{
     cluster::member_id,
-    ended::Failure,
+    failure::Failure,
     platform::file::{DIRECTORY_LOCK, lock_directory, when_unused},
     print, progress,
     serve::{
@@ -52,12 +56,12 @@ impl Restore {
         let id = self.member_id()?;
         let backup = progress::report(|| "reading the backup".to_owned(), || self.read())
             .map_err(|error| self.failure(&error))?;
-        let named = |error| Failure::io(&self.data, error);
-        let staging = Staging::create(&self.data).map_err(named)?;
+        let in_data_dir = |error| Failure::io(&self.data, error);
+        let staging = Staging::create(&self.data).map_err(in_data_dir)?;
         // Another restore may have finished since the first check.
         self.check_directory()?;
         self.bootstrap(id, backup, &staging.path)?;
-        staging.commit().map_err(named)?;
+        staging.commit().map_err(in_data_dir)?;
         print::note(format_args!(
             "{} is the first member of the new cluster `{}`, with id {id}\n\
              start the other members with empty data directories, and do not restore the backup \
@@ -72,6 +76,7 @@ impl Restore {
         self.cluster_name.as_deref().unwrap_or(&self.name)
     }
 
+    /// Fails unless the data directory is empty or missing.
     fn check_directory(&self) -> Result<(), Failure> {
         let dir = self.data.display();
         if ["myid", "version-2", STORE_DIR].iter().any(|name| self.data.join(name).exists()) {
@@ -103,7 +108,8 @@ impl Restore {
             ));
             return Ok(given);
         }
-        // A name that was only chosen to be new would give a store that no server opens.
+        // `--name` suggests a new name, but a server opens only the store of the cluster that its
+        // zoo.cfg names. `--cluster-name` shows that the user knows this.
         if self.name != CLUSTER {
             return Err(Failure::usage(format!(
                 "--name {0}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
@@ -137,6 +143,7 @@ impl Restore {
         let driver = Driver::spawn(host).map_err(|error| self.failure(&error))?;
         let root = quorate::Path::root();
         let client = driver.client();
+        // A linearizable read is answered only after the backup has been committed.
         let read = || client.exists(&root, Consistency::Linearizable).wait();
         let is_full = || client.status().wait().is_ok_and(|status| status.disk.is_full);
         let full = format!("the disk of {} is full: free space", self.data.display());
@@ -155,6 +162,7 @@ impl Restore {
             result
         });
         let lacks_space = result.is_err() && is_full();
+        // `stop` returns a reason only if the member had already ended by itself.
         match driver.stop() {
             Some(why) => Err(self.failure(&why)),
             None if crate::status::is_answered(&result) => Ok(()),
@@ -187,6 +195,7 @@ impl Staging {
             _ => error,
         })?;
         let path = target.join(STAGING);
+        // This is left from a restore that was killed. A running one would hold the lock.
         if path.exists() {
             when_unused(|| fs::remove_dir_all(&path))?;
         }
@@ -197,7 +206,8 @@ impl Staging {
     fn commit(mut self) -> io::Result<()> {
         let entries = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name()));
         let mut names = entries.collect::<io::Result<Vec<_>>>()?;
-        // A member refuses a store without a manifest, so it cannot open a partly moved one.
+        // The manifest is moved last. A member refuses a store without one, so it cannot open a
+        // partly moved store.
         names.sort_by_key(|name| name == "MANIFEST");
         for name in names {
             let file = self.target.join(&name);
@@ -236,6 +246,7 @@ fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
+/// The name of the [`Staging`] directory.
 const STAGING: &str = "restore.tmp";
 /// With a request timeout of 10 s, this allows ten minutes.
 const READ_RETRIES: usize = 60;

@@ -1,4 +1,7 @@
 //! The `schedule` command.
+//!
+//! The instances that run a schedule are its *candidates*, of which one leads. The command writes
+//! znodes that the leader obeys (docs/design/schedules.md, "Control").
 
 use std::time::SystemTime;
 
@@ -8,7 +11,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, path},
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     jobs, print,
     survey::{Job, Kind, ScheduleState, Survey},
@@ -59,6 +62,7 @@ struct Target {
 
 impl Schedule {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        // The path belongs either to the action or, without one, to the command itself.
         let path = match (&self.action, &self.path) {
             (Some(Action::Pause(target) | Action::Run { target, .. }), None) => &target.path,
             (Some(Action::Resume { path, .. }), None) | (None, Some(path)) => path,
@@ -79,7 +83,7 @@ impl Schedule {
         }
         let service = Service::new(fleet.client.clone());
         let applied = action.apply(&service, path, state);
-        // A session that cannot be closed expires, and holds nothing.
+        // An error is ignored: the session holds no claim, and expires by itself.
         let _ = service.close().wait();
         let (has_changed, text) = applied?;
         let result = json!({ "path": path.as_str(), "changed": has_changed });
@@ -96,7 +100,8 @@ fn show(job: &Job, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 impl Target {
-    /// Fails if a candidate would ignore the command.
+    /// Fails if a candidate may ignore the command. Every release that obeys it also publishes a
+    /// record with its name, so a claim without a record is the evidence.
     fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         let instances = &survey.instances;
         if !self.force {
@@ -135,7 +140,7 @@ impl Action {
         let client = service.client();
         let paths = SchedulePaths::of(path)?;
         let was_paused = state.paused_ms.is_some();
-        let (has_changed, done, needless) = match self {
+        let (has_changed, if_changed, if_unchanged) = match self {
             Self::Pause(_) => {
                 control.pause().wait()?;
                 (!was_paused, "is paused; a run that has started finishes", "was already paused")
@@ -145,6 +150,8 @@ impl Action {
                 (was_paused, "resumes, and skips the times of the pause", "was not paused")
             }
             Self::Resume { catch_up: true, .. } => {
+                // `resume` rewrites the znode of the pause, so that the leader skips its times.
+                // Without that znode, the leader sees them as merely late.
                 let deleted = has_effect(client.delete(&paths.paused, None).wait())?;
                 (deleted, "resumes, and runs the times of the pause", "was not paused")
             }
@@ -159,7 +166,7 @@ impl Action {
                 (has_effect(created)?, RUNS, ALREADY_REQUESTED)
             }
         };
-        Ok((has_changed, if has_changed { done } else { needless }))
+        Ok((has_changed, if has_changed { if_changed } else { if_unchanged }))
     }
 }
 
@@ -178,5 +185,6 @@ fn time(text: &str) -> Result<SystemTime, String> {
         .map_err(|error| format!("{error}: must be in UTC, such as 2026-01-15T01:30:00Z"))
 }
 
+// These two follow the path of the schedule in a sentence.
 const RUNS: &str = "runs as soon as it can; `quorate schedule` with its path shows the outcome";
 const ALREADY_REQUESTED: &str = "already has a request that has not started";

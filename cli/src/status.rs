@@ -15,7 +15,7 @@ use quorate::{
 use serde_json::json;
 
 use crate::{
-    cluster::Cluster, elections, ended::Failure, fleet::Fleet, member_names::MemberNames, print,
+    cluster::Cluster, elections, failure::Failure, fleet::Fleet, member_names::MemberNames, print,
 };
 
 #[derive(Args)]
@@ -38,6 +38,7 @@ impl Status {
         let predecessors: Vec<_> = status.predecessors.iter().map(ToString::to_string).collect();
         if cluster.json {
             let configured: Vec<_> = status.configured.iter().map(ToString::to_string).collect();
+            // Many JSON parsers round large numbers, so each id is also given as a `_text`.
             let line = json!({
                 "member": status.id.as_u64(),
                 "member_text": status.id.to_string(),
@@ -79,7 +80,8 @@ impl Status {
             None => "none is known".to_owned(),
         };
         let lineage = match predecessors.first() {
-            // A cluster with an anchor has predecessors even if it has started with an empty tree.
+            // This says "successor" and not "restored from", because a cluster with an anchor has
+            // predecessors even if it has started with an empty tree.
             Some(parent) => format!("{}, successor of {parent}", status.lineage),
             None => status.lineage.to_string(),
         };
@@ -132,6 +134,7 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
         ))
     };
     loop {
+        // A status is local. After a linearizable read, the member has applied all earlier commits.
         match client.exists(&Path::root(), Consistency::Linearizable).wait_timeout(left()) {
             Some(result) if is_answered(&result) => break,
             Some(Err(error)) if !error.is_transient() || left() < RETRY_DELAY => {
@@ -151,6 +154,7 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
     if status.leader.is_none() {
         troubles.push("no leader: nothing can be written".to_owned());
     }
+    // The lack of a leader, and what the member waits for, have been reported above.
     if let Err(cause @ (NotReady::Lagging { .. } | NotReady::Unconfirmed { .. })) =
         status.check_ready()
     {
@@ -165,6 +169,7 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
     );
     let voters = status.members.iter().filter(|(_, member)| member.voter);
     let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
+    // A member that has not joined yet does not know the voters.
     if status.belongs && !status.configured.is_empty() && status.configured != voters {
         let voters = names.brief_list(&voters);
         let configured = names.brief_list(&status.configured);
@@ -210,7 +215,7 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
     troubles
 }
 
-/// `--json` has all that the members remember.
+/// The number of recent elections in the text. `--json` has all that the members remember.
 const ELECTIONS_SHOWN: usize = 3;
 const SOLE_VOTER: &str =
     "none: the cluster depends on one voter, which may have the only copy of the latest writes";

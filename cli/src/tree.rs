@@ -9,7 +9,7 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    Client, LimitName, List as Listed, OpError, Path,
+    Client, LimitName, List as ListRequest, OpError, Path,
     node::Consistency,
     service::Service,
     tree::{ChildRange, Outcome},
@@ -17,7 +17,7 @@ use quorate::{
 use serde_json::json;
 
 use crate::{
-    cluster::Cluster, cluster::path, ended::Failure, input, print, progress,
+    cluster::Cluster, cluster::path, failure::Failure, input, print, progress,
     serve::server::PACKET_BYTES_MAX,
 };
 
@@ -68,6 +68,7 @@ impl Set {
             (None, None) => read_input()?,
         };
         let client = cluster.client()?;
+        // Unlike `set`, a put also creates the znode and its missing parents.
         match self.version {
             Some(version) => drop(client.set(&self.path, data, Some(version)).wait()?),
             None => Service::new(client).put(self.path.as_str(), data).wait()?,
@@ -109,7 +110,7 @@ pub(crate) struct List {
 impl List {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
-        let mut list = Listed::of(self.path.clone());
+        let mut list = ListRequest::of(self.path.clone());
         list.with_stat = self.long || cluster.json;
         let mut rows = Vec::new();
         loop {
@@ -127,6 +128,7 @@ impl List {
                         print::kind(&stat).to_owned(),
                         print::line(&child.name),
                     ]),
+                    // No stat was requested, or an ACL hides it.
                     None => print::say(&print::line(&child.name))?,
                 }
             }
@@ -163,6 +165,7 @@ impl Remove {
             let deleted = AtomicU64::new(0);
             let describe = || format!("deleted {} znodes", deleted.load(Ordering::Relaxed));
             let work = || delete_subtree(&client, &self.path, &deleted);
+            // In a script, a deletion that succeeds prints nothing.
             return if io::stderr().is_terminal() {
                 progress::report(describe, work)
             } else {
@@ -188,7 +191,9 @@ fn delete_subtree(client: &Client, path: &Path, deleted: &AtomicU64) -> Result<(
             "{error}; {count} znodes were deleted, so repeat the command for the rest"
         )),
     };
-    let step = ChildRange::of(path.clone()).limit(STEP_NODES);
+    // If the subtree is too large, steps delete its children, and the loop then tries the whole
+    // again. That also deletes any child that was created meanwhile.
+    let step = ChildRange::of(path.clone()).limit(STEP_ZNODES);
     loop {
         let Err(error) = client.delete_tree(path).wait() else { return Ok(()) };
         match error.op() {
@@ -209,4 +214,4 @@ fn delete_subtree(client: &Client, path: &Path, deleted: &AtomicU64) -> Result<(
 }
 
 /// The znodes in one step of a deletion. Other writes wait for each step.
-const STEP_NODES: u32 = 1_000;
+const STEP_ZNODES: u32 = 1_000;

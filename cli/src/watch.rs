@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, path},
-    ended::Failure,
+    failure::Failure,
     print,
 };
 
@@ -35,7 +35,8 @@ impl Watch {
         } else {
             Filter::Node(self.path.clone())
         };
-        let mut watch = node::Watch::of(filter, BUFFER);
+        let mut watch = node::Watch::of(filter, BUFFERED_EVENTS_MAX);
+        // Each event then has the data that the znode has after the change.
         watch.detail = Detail::After;
         let mut watcher = client.watch_with(watch.clone()).wait()?;
         if client.exists(&self.path, Consistency::Linearizable).wait()?.is_none() {
@@ -87,6 +88,7 @@ struct ConnectionMonitor<'a> {
     last_response: Instant,
     /// The time of the first probe that has not been answered.
     waiting_since: Option<Instant>,
+    /// The state that was last reported to the user.
     connected: bool,
 }
 
@@ -125,13 +127,17 @@ fn kind(kind: EventKind) -> &'static str {
         EventKind::Created => "created",
         EventKind::DataChanged => "changed",
         EventKind::Deleted => "deleted",
+        // The ACL has changed.
         _ => "rights",
     }
 }
 
 /// The maximum number of events that wait to be printed.
-const BUFFER: u32 = 1_024;
+const BUFFERED_EVENTS_MAX: u32 = 1_024;
+/// The longest wait for an event, after which the [`ConnectionMonitor`] is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time from a response of the cluster to the next probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// A failover to another member usually takes less, and is not reported.
+/// The time without a response after which the cluster counts as disconnected. A failover to
+/// another member usually takes less, and is not reported.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,4 +1,9 @@
 //! The `drain` and `undrain` commands.
+//!
+//! A drained instance gives up its leaderships, schedules and partitions, which are the jobs that
+//! *can move*. A drain is stored as a znode, its *marker*, which names the instance and whose place
+//! gives its scope (docs/design/operating.md, "The authority for a drain"). A *claim* is the znode
+//! with which an instance holds or waits for a job, and its session's *record* has its name.
 
 mod placement;
 
@@ -17,7 +22,7 @@ use serde_json::json;
 use self::placement::{Placement, Target};
 use crate::{
     cluster::{Cluster, path, time},
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     format, print, progress,
     survey::{Claim, Job, Survey, Surveyor},
@@ -50,7 +55,8 @@ pub(crate) struct Undrain {
 impl Drain {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let name = &self.name;
-        open_marker(name)?;
+        // This only checks the name, before anything is read.
+        open_scope_marker(name)?;
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let mut survey = Survey::settled(&mut fleet, &self.path)?;
         print::warn_of_unreadable(survey.hidden.count);
@@ -68,14 +74,14 @@ impl Drain {
         progress::report(
             || "waiting for the work to move".to_owned(),
             || {
-                while !self.held(&survey, true).is_empty() && start.elapsed() < self.wait {
+                while !self.unmoved_jobs(&survey).is_empty() && start.elapsed() < self.wait {
                     thread::sleep(POLL_INTERVAL);
                     survey = surveyor.survey(&mut fleet)?;
                 }
                 Ok::<(), Failure>(())
             },
         )?;
-        let remaining = self.held(&survey, true);
+        let remaining = self.unmoved_jobs(&survey);
         if !remaining.is_empty() && !self.wait.is_zero() {
             return Err(Failure::failed(format!(
                 "{name} is drained, but still has {} after {:?}: if it hangs, run `quorate evict \
@@ -85,7 +91,7 @@ impl Drain {
                 format::shell_word(name)
             )));
         }
-        let locks = self.held(&survey, false);
+        let locks = self.held_locks(&survey);
         let mut undrain = format!("quorate undrain {}", format::shell_word(name));
         if !self.path.is_root() {
             undrain += &format!(" {}", format::shell_word(self.path.as_str()));
@@ -107,6 +113,8 @@ impl Drain {
         print::result(cluster.json, &result, &text)
     }
 
+    /// Fails if no instance has the name, which is probably misspelled, or if the drain would leave
+    /// a job without any instance to run it.
     fn check(&self, survey: &Survey) -> Result<(), Failure> {
         let name = &self.name;
         let is_known = survey.instances.records().any(|(_, record)| record.name == *name)
@@ -119,6 +127,8 @@ impl Drain {
                  have none. --force drains an instance that starts later"
             )));
         }
+        // An owner without a record counts as available: it has no name by which it could be
+        // drained.
         let is_available = |claim: &Claim, job: &Job| {
             let record = survey.instances.record_of(claim);
             !claim.is_placeholder()
@@ -154,6 +164,7 @@ impl Drain {
                 self.check_release_0_5(job, survey)?;
                 targets.push(Target::Release05(&job.path));
             }
+            // Several instances may share the name, so a job can need both kinds of marker.
             if own.iter().any(|record| !record.version.starts_with("0.5.")) {
                 targets.push(Target::Current(&job.path));
             }
@@ -161,6 +172,7 @@ impl Drain {
         if targets.is_empty() {
             // The instance may start later, and then contend for any job, including a new one.
             targets.extend(movable().map(|job| Target::Possible(&job.path)));
+            // A marker for the whole subtree is a last resort if ACLs hide jobs in it.
             if targets.is_empty() || survey.hidden.count == 0 {
                 targets.push(Target::Possible(&self.path));
             }
@@ -180,13 +192,18 @@ impl Drain {
         )))
     }
 
-    /// Returns the jobs that the instance holds, among those whose ability to move equals
-    /// `can_move`. For a job that can move, a waiting claim counts too, because it may be next.
-    fn held<'a>(&self, survey: &'a Survey, can_move: bool) -> Vec<&'a str> {
+    /// Returns the jobs that can move, and in which the instance still has a claim. A waiting claim
+    /// counts too, because it may be next.
+    fn unmoved_jobs<'a>(&self, survey: &'a Survey) -> Vec<&'a str> {
+        let is_unmoved =
+            |job: &&Job| job.can_move() && job.claims().any(|claim| self.owns(claim, survey));
+        survey.jobs.iter().filter(is_unmoved).map(|job| job.path.as_str()).collect()
+    }
+
+    /// Returns the locks and semaphores that the instance holds, which a drain does not move.
+    fn held_locks<'a>(&self, survey: &'a Survey) -> Vec<&'a str> {
         let is_held = |job: &&Job| {
-            let count = if can_move { usize::MAX } else { job.holders.len() };
-            job.can_move() == can_move
-                && job.claims().take(count).any(|claim| self.owns(claim, survey))
+            !job.can_move() && job.holders.iter().any(|claim| self.owns(claim, survey))
         };
         survey.jobs.iter().filter(is_held).map(|job| job.path.as_str()).collect()
     }
@@ -199,7 +216,7 @@ impl Drain {
 impl Undrain {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let name = &self.name;
-        let open_marker = open_marker(name)?;
+        let open_scope_marker = open_scope_marker(name)?;
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let survey = Surveyor::new(self.path.clone()).survey(&mut fleet)?;
         print::warn_of_unreadable(survey.hidden.count);
@@ -208,10 +225,10 @@ impl Undrain {
             markers.partition(|marker| is_within(&marker.scope, &self.path));
         let mut paths: Vec<&Path> = selected.iter().map(|marker| &marker.path).collect();
         // An ACL may hide the list of these markers, and still allow deleting one.
-        if self.path.is_root() && !paths.contains(&&open_marker) {
-            let stat = fleet.client.exists(&open_marker, Consistency::Linearizable).wait();
+        if self.path.is_root() && !paths.contains(&&open_scope_marker) {
+            let stat = fleet.client.exists(&open_scope_marker, Consistency::Linearizable).wait();
             if stat != Ok(None) {
-                paths.push(&open_marker);
+                paths.push(&open_scope_marker);
             }
         }
         let mut was_drained = false;
@@ -249,7 +266,7 @@ fn is_within(scope: &DrainScope, root: &Path) -> bool {
 }
 
 /// Returns the marker with the scope [`DrainScope::Open`], and fails if the name is invalid.
-fn open_marker(name: &str) -> Result<Path, Failure> {
+fn open_scope_marker(name: &str) -> Result<Path, Failure> {
     let marker = drain_marker(name).ok().filter(|marker| marker.name() == name);
     marker.ok_or_else(|| Failure::usage(format!("{name:?} is not a valid name for an instance")))
 }

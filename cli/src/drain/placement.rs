@@ -1,4 +1,9 @@
-//! The choice and the creation of a drain's markers.
+//! The choice and the creation of a drain's *markers*, the znodes that tell instances with one name
+//! to give up jobs (docs/design/operating.md, "The authority for a drain").
+//!
+//! The place of a marker gives its *scope*: the subtree of its parent or, below `/quorate/drained`,
+//! the jobs that are open to all clients ([`DrainScope::Open`]). An instance obeys a marker only if
+//! everyone who could have created it may also change the job.
 //!
 //! Each job gets the widest scope that its instances obey and in which the caller may create a
 //! znode, so that the drain also covers jobs that start later. Only the cluster knows what the
@@ -13,7 +18,7 @@ use quorate::{
 
 use super::is_within;
 use crate::{
-    ended::Failure,
+    failure::Failure,
     survey::{Acls, Survey},
 };
 
@@ -27,6 +32,7 @@ pub(super) enum Target<'a> {
     Possible(&'a Path),
 }
 
+/// The search for the scopes in which to create the markers for the instance `name`.
 pub(super) struct Placement<'a> {
     client: &'a Client,
     name: &'a str,
@@ -37,6 +43,7 @@ pub(super) struct Placement<'a> {
     marked: BTreeSet<DrainScope>,
     /// The scopes in which no marker can be created.
     refused: BTreeSet<DrainScope>,
+    /// The cause of the latest refusal, for the error if no scope remains.
     last_refusal: Option<OpError>,
 }
 
@@ -64,6 +71,7 @@ impl<'a> Placement<'a> {
                 return scopes.iter().map(|scope| self.marker(scope)).collect();
             };
             let scope = missing[index].clone();
+            debug_assert!(!self.refused.contains(&scope), "a refused scope is not chosen again");
             if matches!(cause, OpError::NodeExists { .. }) {
                 self.marked.insert(scope);
             } else {
@@ -73,6 +81,7 @@ impl<'a> Placement<'a> {
         }
     }
 
+    /// Returns the scopes that cover `targets`, among those that have not been refused.
     fn choose(&mut self, targets: &[Target<'_>]) -> Result<BTreeSet<DrainScope>, Failure> {
         let mut scopes = BTreeSet::new();
         for target in targets {
@@ -135,6 +144,7 @@ impl<'a> Placement<'a> {
                 **cause,
                 OpError::NoAuth { .. } | OpError::NoNode { .. } | OpError::NodeExists { .. }
             );
+            // The index comes from the member, and the caller uses it in a slice.
             if is_about_scope && *index < scopes.len() as u64 {
                 return Ok(Some((*index as usize, (**cause).clone())));
             }
@@ -165,6 +175,7 @@ impl<'a> Placement<'a> {
         scope.marker(self.name).map_err(Failure::failed)
     }
 
+    /// Returns the error for a job that no scope can cover.
     fn denial(&self, job: &Path) -> Failure {
         let cause = match &self.last_refusal {
             Some(cause) => cause.to_string(),

@@ -71,7 +71,7 @@ impl Server {
             };
             let server = self.clone();
             let slot = self.slots.admit(connection);
-            // Without a thread, the connection is closed.
+            // If no thread can be started, the slot is dropped, which closes the connection.
             let _ = thread::Builder::new().spawn(move || server.answer(&slot));
         }
     }
@@ -136,8 +136,10 @@ fn to_request(parsed: &httparse::Request<'_, '_>) -> Option<Request> {
 
 /// The length of the kernel's accept queue. If it is full, a probe is delayed by a second or more.
 const BACKLOG: i32 = 1_024;
+/// The limit for the request line and the headers. A body is never read.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 /// The time limit for reading a request, and for each write of the response.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed `accept`, which would otherwise fail again in a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

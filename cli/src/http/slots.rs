@@ -14,6 +14,7 @@ use crate::platform::{net::Connection, process::file_limit};
 #[derive(Default)]
 pub(super) struct Slots {
     open: Mutex<VecDeque<Entry>>,
+    /// Signalled when a connection ends.
     freed: Condvar,
 }
 
@@ -31,20 +32,23 @@ pub(super) struct Slot {
 impl Slots {
     /// Waits until there is room for `stream`, and ends the oldest connection if that takes long.
     pub(super) fn admit(self: &Arc<Self>, stream: TcpStream) -> Slot {
-        // The descriptors come from the reserve that the store needs too.
-        let max = (file_limit() / 64).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+        // ZooKeeper clients may use three quarters of the process's descriptors, and the store
+        // needs some of the rest, so these connections get only a small share.
+        let max =
+            (file_limit() / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         let mut open = self.lock();
-        let mut has_waited = false;
+        let mut has_had_response_time = false;
         while open.len() >= max {
             let Some(oldest) = open.front() else { break };
             let mut pause = GRACE.saturating_sub(oldest.accepted_at.elapsed());
             if pause.is_zero() {
                 // A request that has already arrived is still answered.
                 oldest.connection.end_input();
-                if has_waited {
+                // Its client does not read the response, so the write is ended too.
+                if has_had_response_time {
                     let _ = oldest.connection.socket.shutdown(Shutdown::Both);
                 }
-                has_waited = true;
+                has_had_response_time = true;
                 pause = RESPONSE_TIME;
             }
             let waited = self.freed.wait_timeout_while(open, pause, |open| open.len() >= max);
@@ -67,7 +71,11 @@ impl Drop for Slot {
     }
 }
 
+/// One connection is allowed for this many descriptors in the process's limit.
+const DESCRIPTORS_PER_CONNECTION: usize = 64;
+/// Enough for the probes and a scrape at the same time.
 const CONNECTIONS_MIN: usize = 4;
+/// Each connection has a thread.
 const CONNECTIONS_MAX: usize = 64;
 /// The time for which a new connection is not ended. Its request usually arrives at once.
 const GRACE: Duration = Duration::from_millis(10);

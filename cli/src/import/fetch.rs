@@ -16,6 +16,7 @@ use super::importer::{
 /// Reads the subtree in `--below`. A traversal is not atomic, so a second one must find the same
 /// persistent znodes.
 pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result<Tree, Failure> {
+    // Only the second traversal reports its errors, so that each is counted once.
     let first = read(source, options, |_, _| {});
     let second = read(source, options, |path, error| {
         if error.is_about_znode() {
@@ -34,6 +35,7 @@ pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result
     Ok(second)
 }
 
+/// Traverses the source once. `give_up` gets each znode that cannot be read.
 fn read(
     source: &Source,
     options: &Options,
@@ -41,12 +43,15 @@ fn read(
 ) -> Result<Tree, Failure> {
     source.sync()?;
     let below = &options.below;
+    // A tree needs the parent of each znode, and the new store must see a skipped znode to count
+    // it. Empty znodes stand in for the ancestors of the subtree and for the skipped ones.
     let placeholder = |path: &str| (path.to_owned(), Box::new(Znode::open()));
     let ancestors: Vec<_> = if below == "/" {
         Vec::new()
     } else {
         below.match_indices('/').map(|(end, _)| placeholder(&below[..end])).collect()
     };
+    // The znodes that have been read, and their distinct ACLs.
     let found = Mutex::new((ancestors, AclTable::default()));
     let lock = || found.lock().unwrap_or_else(PoisonError::into_inner);
     let visit = |path: &str| {
@@ -54,6 +59,7 @@ fn read(
             lock().0.push(placeholder(path));
             return Ok(Vec::new());
         }
+        // A new store has no chroot, so the destination is the path itself.
         source.check_destination(path, path)?;
         let Some(mut node) = source.node(path, &options.policy)? else { return Ok(Vec::new()) };
         let children = source.children(&node, path)?;
@@ -70,11 +76,12 @@ fn read(
     Ok(Tree::from_znodes(znodes)?)
 }
 
-/// Returns what identifies the content of each persistent znode.
+/// Returns the path of each persistent znode, with the zxid of its data and its ACL's version.
 fn revisions(tree: &Tree) -> impl Iterator<Item = (String, i64, i32)> {
     let persistent = tree.iter().filter(|(_, znode)| tree.kind(znode) != Kind::Ephemeral);
     persistent.map(|(path, znode)| (path, znode.stat.mzxid, znode.stat.aversion))
 }
 
-/// An owner that cannot be mistaken for the marker of a TTL znode.
+/// The owner for all ephemeral znodes. ZooKeeper's files also use the owner field to mark a TTL
+/// znode, and a real session id can look like that marker.
 const ANY_SESSION: i64 = 1;

@@ -16,7 +16,7 @@ use quorate::NodeId;
 use crate::{
     cluster::Cluster,
     console,
-    ended::Failure,
+    failure::Failure,
     platform, properties,
     serve::{
         server::{self, Named, listen::look_up},
@@ -54,6 +54,8 @@ impl Import {
         if importer.to.is_some() {
             return importer.run().map_err(Failure::failed);
         }
+        // The new store must be one that `quorate serve` opens, so its options are read in the same
+        // way.
         let mut options =
             server::Options { id, data, cluster_name, jute_maxbuffer, ..Default::default() };
         if let Some(file) = &cluster.config {
@@ -63,10 +65,14 @@ impl Import {
         let Some((id, data)) = options.id.zip(options.data.as_deref()) else {
             return Err(Failure::usage("name the target with --config, --data and --id, or --to"));
         };
+        // The importing server becomes the new cluster's first voter, and an observer does not
+        // vote.
         if options.is_observer(id) {
             return Err(Failure::usage("this server is an observer: import on a participant"));
         }
         warn_of_other_owner(options.zoo_cfg.data_dir.as_deref().unwrap_or(data));
+        // Without `--from` or `--from-data`, the source is the ZooKeeper that the zoo.cfg
+        // describes.
         let source = || match (&options.zoo_cfg.data_dir, &importer.from, &importer.from_data) {
             (Some(data_dir), None, None) => {
                 check_stopped(&options)?;
@@ -103,6 +109,7 @@ fn warn_of_other_owner(dir: &Path) {
 
 /// Returns the value of ZooKeeper's setting for logs without a snapshot.
 fn trusts_empty_snapshot(zoo_cfg: &Path) -> Result<bool, Failure> {
+    // As in Java, the last line with a key counts.
     let setting =
         properties::read(zoo_cfg)?.into_iter().rfind(|(key, _)| key == "snapshot.trust.empty");
     Ok(setting.is_some_and(|(_, value)| value.trim().eq_ignore_ascii_case("true")))

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     console, platform, progress,
-    serve::server::{ids::StoreDir, store},
+    serve::server::{numbered::StoreDir, store},
 };
 
 /// Creates the store of member `id` in `data`, from the tree that `source` opens.
@@ -33,7 +33,8 @@ pub(super) fn import(
 ) -> Result<(), Failure> {
     let mut dir = store::directory(data, cluster);
     if store::exists(data) {
-        // This fails while a server runs. One that has waited for the import leaves an empty store.
+        // Opening fails while a server runs. A server that was started before the import has left
+        // an empty store, which is discarded.
         let store = store::open(&mut dir, id).map_err(|error| error.to_string())?;
         if store.restored.has_state() {
             let data = data.display();
@@ -44,25 +45,27 @@ pub(super) fn import(
         }
         dir.discard(store).map_err(|error| error.to_string())?;
     }
-    let unwritten = |error| Failure::from(format!("{error}; nothing was written"));
-    let source = source().map_err(unwritten)?;
-    let named = |error: io::Error| format!("{}: {error}", data.display());
+    let nothing_written = |error| Failure::from(format!("{error}; nothing was written"));
+    let source = source().map_err(nothing_written)?;
+    let in_data_dir = |error: io::Error| format!("{}: {error}", data.display());
     let existed = data.exists();
-    fs::create_dir_all(data.parent().unwrap_or(data)).map_err(named)?;
-    platform::file::create_private_directory(data).map_err(named)?;
+    fs::create_dir_all(data.parent().unwrap_or(data)).map_err(in_data_dir)?;
+    platform::file::create_private_directory(data).map_err(in_data_dir)?;
     let staging = data.join(STAGING);
+    // The closure releases the lock before the cleanup below, also after an error.
     let built = (|| {
-        let _lock = dir.lock().map_err(named)?;
-        remove(&staging).map_err(named)?;
-        let built = build(options, source, &staging, cluster, id, limits).map_err(unwritten);
-        let moved =
-            built.and_then(|()| Ok(install(&staging.join(RESTORED), &dir, data).map_err(named)?));
+        let _lock = dir.lock().map_err(in_data_dir)?;
+        remove(&staging).map_err(in_data_dir)?;
+        let built = build(options, source, &staging, cluster, id, limits).map_err(nothing_written);
+        let moved = built
+            .and_then(|()| Ok(install(&staging.join(RESTORED), &dir, data).map_err(in_data_dir)?));
         // The result stands, whether or not the remains can be removed.
         if let Err(error) = remove(&staging) {
             console::log(format_args!("warning: cannot remove {}: {error}", staging.display()));
         }
         moved
     })();
+    // A failed import leaves no directory that it has created.
     if built.is_err() && !existed {
         let _ = fs::remove_file(data.join(StoreDir::LOCK));
         let _ = fs::remove_dir(data);
@@ -121,4 +124,5 @@ fn remove(dir: &Path) -> io::Result<()> {
 
 /// The subdirectory of the data directory in which the store is built.
 const STAGING: &str = "quorate-import";
+/// The subdirectory of [`STAGING`] that holds the finished store.
 const RESTORED: &str = "restored";

@@ -21,7 +21,8 @@ pub(super) struct State<'a> {
     builder: &'a mut StoreBuilder,
     policy: &'a Policy,
     tally: &'a Tally,
-    /// The converted ACLs, by the address of the original, which many znodes share.
+    /// The converted ACLs, by the memory address of the original, which all znodes with that ACL
+    /// share. The tree outlives this map, so no address is reused.
     acls: HashMap<usize, Result<Acl, String>>,
 }
 
@@ -35,6 +36,8 @@ impl<'a> State<'a> {
         if contains(SYSTEM_ROOT, below) {
             return Err(format!("--below {below}: {SYSTEM_ROOT} is not copied").into());
         }
+        // The top of the last subtree that is not copied. The order is depth first, so one is
+        // enough.
         let mut left_out: Option<String> = None;
         for (path, znode) in tree.iter() {
             let is_left_out = left_out.as_ref().is_some_and(|top| contains(top, &path));
@@ -63,6 +66,7 @@ impl<'a> State<'a> {
             };
             match self.add(&path, znode, lifetime) {
                 Ok(()) => self.tally.count(Outcome::Made),
+                // A store cannot do without its root, so this loss cannot be accepted.
                 Err(cause) if path == "/" => return Err(format!("/: {cause}").into()),
                 Err(cause) => {
                     self.tally.abandon(self.policy, &path, &cause, || tree.descendants(&path));
@@ -100,6 +104,8 @@ impl<'a> State<'a> {
 
 /// Adds an empty, open znode above the subtree that is copied.
 fn add_ancestor(builder: &mut StoreBuilder, path: &str) -> Result<(), Failure> {
+    // `cversion` is the number of children ever created: the next znode on the way to the subtree,
+    // and for the root also `/zookeeper`.
     let stat = StatRecord { cversion: if path == "/" { 2 } else { 1 }, ..StatRecord::default() };
     Ok(builder.add(&Path::new(path)?, Some(&[]), &Acl::open(), Lifetime::Unlimited, &stat)?)
 }

@@ -12,6 +12,7 @@ use crate::{
     survey::{Claim, Job, Kind, Problem, Survey},
 };
 
+/// Returns the line of `quorate jobs --json` for one job.
 pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
     let claims =
         |claims: &[Claim]| claims.iter().map(|found| claim(found, job, survey)).collect::<Vec<_>>();
@@ -53,6 +54,8 @@ fn problem(problem: &Problem) -> Value {
     })
 }
 
+/// Describes a holder, a waiter or a member. The fields are those of [`Claim`], and of the record
+/// in which its session names its process.
 fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
     let record = survey.instances.record_of(claim);
     let connection = claim.session.and_then(|session| survey.instances.connection(session));
@@ -67,16 +70,19 @@ fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
         "client": connection.map(|(kind, _)| kind_name(kind)),
         "address": connection.map(|(_, address)| address),
         "data": claim.data,
+        // 0 stands for a cluster without a wall clock.
         "since_ms": Some(claim.since_ms).filter(|since| *since > 0),
         "since_is_exact": claim.is_exact,
         "new": claim.is_new,
         "partition": claim.partition,
         "running_ms": claim.running.map(format::millis),
         "stalled_ms": claim.stalled.map(format::millis),
+        // An eviction replaces the claim with a placeholder until its lease has run out.
         "evicted": claim.is_placeholder(),
     })
 }
 
+/// Describes a range of a schedule's due times that share one outcome.
 fn entry(entry: &ScheduleEntry) -> Value {
     json!({
         "first_ms": format::unix_ms(*entry.times.start()),
@@ -86,6 +92,7 @@ fn entry(entry: &ScheduleEntry) -> Value {
     })
 }
 
+/// Describes one attempt to run a schedule's job.
 fn run(run: &Run) -> Value {
     json!({
         "due_ms": run.due_ms,

@@ -1,4 +1,6 @@
 //! The `jobs` command, which shows what runs where.
+//!
+//! It prints a [`Survey`], which is one reading of all jobs in a subtree.
 
 pub(crate) mod json;
 mod terminal;
@@ -14,7 +16,7 @@ use quorate::{Consistency, Path};
 
 use crate::{
     cluster::{Cluster, path},
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     format, print, progress,
     survey::{Marker, REFRESH_INTERVAL, Survey, Surveyor},
@@ -81,6 +83,7 @@ impl Jobs {
         Ok(())
     }
 
+    /// Prints the survey, and fails if a job has a problem or an ACL may hide one.
     fn check(&self, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
         print::ignore_closed_pipe();
         self.print(survey, cluster)?;
@@ -106,9 +109,11 @@ impl Jobs {
         } else {
             text::table(&jobs, survey)?;
         }
+        // A path that names one job, and not only a subtree, also shows its queue and runs.
         if let Some(job) = jobs.iter().find(|job| job.path == self.path) {
             text::details(job, survey)?;
         }
+        // A marker is the znode that `quorate drain` creates for an instance.
         if survey.markers.is_empty() {
             return Ok(());
         }
@@ -117,4 +122,5 @@ impl Jobs {
     }
 }
 
+/// The ANSI sequences that move the cursor to the top left, and erase the screen.
 const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[2J";

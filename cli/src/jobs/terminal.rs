@@ -6,7 +6,7 @@ use anstyle::Style;
 use terminal_size::terminal_size_of;
 use textwrap::{Options, WordSplitter, core::display_width};
 
-use crate::{ended::Failure, print};
+use crate::{failure::Failure, print};
 
 /// Standard output, if it is a terminal.
 pub(super) struct Terminal {
@@ -50,6 +50,7 @@ impl Terminal {
                 *width = display_width(cell).max(*width);
             }
         }
+        // The last column needs room only for its head. A longer cell moves to the next line.
         let reserved = GAP * heads.len() + last_head.len();
         while widths.iter().sum::<usize>() + reserved > self.width {
             let widest = widths.iter_mut().max()?;
@@ -63,6 +64,8 @@ impl Terminal {
 
     /// Lays out one row. Nothing is cut off, because an operator needs whole paths and errors.
     fn lines(&self, cells: &[String], widths: Option<&[usize]>) -> Vec<String> {
+        // The terminal is too narrow for columns, so each row becomes a paragraph. A row without a
+        // first cell continues the previous one.
         let Some(widths) = widths else {
             let filled = cells.iter().map(String::as_str).filter(|cell| !cell.is_empty());
             let first_indent = if cells[0].is_empty() { INDENT } else { "" };
@@ -115,7 +118,9 @@ fn wrapping<'a>(width: usize) -> Options<'a> {
 
 /// For a terminal that does not report its size.
 const DEFAULT_WIDTH: usize = 80;
+/// A column is not narrowed below this width, at which wrapped text becomes hard to read.
 const WRAPPED_WIDTH_MIN: usize = 16;
+/// The number of spaces between two columns.
 const GAP: usize = 2;
 const INDENT: &str = "  ";
 

@@ -1,4 +1,7 @@
 //! Jobs as tables.
+//!
+//! A terminal gets the jobs with problems first, and a coloured row for each problem. A pipe gets
+//! them in the order of their paths. The page of `quorate ui` reuses the cells.
 
 use anstyle::{AnsiColor, Style};
 use quorate::service::{
@@ -8,7 +11,7 @@ use quorate::service::{
 
 use super::terminal::{Row, Terminal};
 use crate::{
-    ended::Failure,
+    failure::Failure,
     format, print,
     survey::{Claim, Job, Kind, Problem, ProblemKind, Survey},
 };
@@ -40,22 +43,25 @@ fn problem_note(problem: &Problem) -> String {
     format!("{} {}", problem.kind.name().to_uppercase(), problem.detail)
 }
 
-/// Returns one row for each holder, and one for each problem after the first.
+/// Returns the rows of the holders, and one for each problem. If the job has a single row without a
+/// note, the first problem goes there, so that `grep` finds it together with the path.
 fn piped_rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
     let mut rows = holder_rows(job, survey);
     for note in job.problems.iter().map(problem_note) {
         match &mut rows[..] {
-            [only] if only[5].is_empty() => only[5] = note,
+            [only] if only[NOTE].is_empty() => only[NOTE] = note,
             _ => rows.push(row(String::new(), String::new(), note)),
         }
     }
     rows
 }
 
+/// Returns a row under [`JOB_HEADS`], without the cells that only a job's first row has.
 fn row(holder: String, held: String, note: String) -> Vec<String> {
     vec![String::new(), String::new(), holder, held, String::new(), note]
 }
 
+/// Returns one row for each session that holds the job, and at least one.
 fn holder_rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
     let holders = job.holders_by_session();
     let mut rows: Vec<_> = holders
@@ -78,17 +84,19 @@ fn holder_rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
         ));
     }
     if rows.is_empty() {
+        // An idle lock is normal, but a leadership, a schedule or a partition should have a holder.
         let nobody = if job.can_move() { "NOBODY" } else { "-" };
         rows.push(row(nobody.to_owned(), String::new(), String::new()));
     }
     let first = &mut rows[0];
-    first[0] = format::text(job.path.as_str(), PATH_CHARS);
-    first[1] = job.kind.name().to_owned();
+    first[PATH] = format::text(job.path.as_str(), PATH_CHARS);
+    first[KIND] = job.kind.name().to_owned();
+    // Partitions are assigned to the members of a group, so there is no queue.
     if !matches!(job.kind, Kind::Partitions { .. }) {
-        first[4] = job.waiters.len().to_string();
+        first[WAITING] = job.waiters.len().to_string();
     }
-    let notes = [first[5].clone()].into_iter().chain(job.remarks(survey.now_ms));
-    first[5] = notes.filter(|note| !note.is_empty()).collect::<Vec<_>>().join(", ");
+    let notes = [first[NOTE].clone()].into_iter().chain(job.remarks(survey.now_ms));
+    first[NOTE] = notes.filter(|note| !note.is_empty()).collect::<Vec<_>>().join(", ");
     rows
 }
 
@@ -157,6 +165,7 @@ pub(crate) fn queue(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
             session,
         ]
     };
+    // The owners of partitions are listed once, as members.
     let holders = job.holders.iter().filter(|claim| claim.partition.is_none());
     let waiters = job.waiters.iter().zip(1..);
     holders
@@ -189,8 +198,15 @@ pub(crate) fn run_cells(run: &Run) -> Vec<String> {
 }
 
 const JOB_HEADS: [&str; 6] = ["PATH", "KIND", "HOLDER", "HELD", "WAITING", "NOTE"];
+// The positions of columns in `JOB_HEADS`.
+const PATH: usize = 0;
+const KIND: usize = 1;
+const WAITING: usize = 4;
+const NOTE: usize = 5;
+
 pub(crate) const QUEUE_HEADS: [&str; 4] = ["STATE", "INSTANCE", "FOR", "SESSION"];
 pub(crate) const OUTCOME_HEADS: [&str; 2] = ["DUE", "OUTCOME"];
 pub(crate) const RUN_HEADS: [&str; 6] = ["DUE", "STARTED", "TOOK", "INSTANCE", "OUTCOME", "ERROR"];
+/// The number of holders of one job that get a row.
 const HOLDERS_MAX: usize = 16;
 const PATH_CHARS: usize = 100;

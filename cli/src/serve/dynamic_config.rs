@@ -6,6 +6,10 @@
 //! Invariant: a line is removed, or a participant made an observer, only after this process has
 //! seen that change. The configuration may list servers that have yet to join, as after a restore.
 //! The addresses in a line are the operator's, and are never changed.
+//!
+//! In ZooKeeper's words, a *participant* is a voter, an *observer* is a learner, and
+//! `dynamicConfigFile` has a line `server.N` for each. A server keeps its *number* N for life, but
+//! takes a new member id after the loss of its store, so it can briefly have two ids.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +26,7 @@ use quorate::{
     zookeeper::ServerAddress,
 };
 
-use super::server::{Options, Recorded, ids};
+use super::server::{Options, Recorded, numbered};
 use crate::{console, properties};
 
 /// The writer of `dynamicConfigFile`.
@@ -36,7 +40,7 @@ pub(super) struct DynamicConfig {
     servers: Servers,
     /// The changes that are not in the configuration yet. `None` removes a line.
     unwritten: BTreeMap<u64, Option<Edit>>,
-    /// The last request to the operator.
+    /// The last warning that was printed, which is not repeated.
     reported: String,
 }
 
@@ -47,10 +51,12 @@ type Servers = BTreeMap<u64, Server>;
 struct Server {
     /// The member id that votes, if one does.
     voter: Option<NodeId>,
+    /// All its member ids. There are two while a new store replaces a lost one.
     ids: Vec<NodeId>,
     address: Option<ServerAddress>,
 }
 
+/// The content that a server's line must get.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Edit {
     votes: bool,
@@ -69,7 +75,7 @@ impl DynamicConfig {
                 || "--peers and --observers".to_owned(),
                 |file| file.display().to_string(),
             ),
-            configured: configured.map(|id| (ids::server(id), !is_observer(&id))).collect(),
+            configured: configured.map(|id| (numbered::server(id), !is_observer(&id))).collect(),
             servers: Servers::new(),
             unwritten: BTreeMap::new(),
             reported: String::new(),
@@ -78,6 +84,7 @@ impl DynamicConfig {
 
     /// Writes the changes in the membership to the file, or asks the operator to make them.
     pub(super) fn update(&mut self, status: &Status, recorded: &Recorded) {
+        // A server that has not joined yet does not know the membership.
         if !status.belongs {
             return;
         }
@@ -105,6 +112,7 @@ impl DynamicConfig {
 
     /// Derives the edits from the difference to the configuration, and to the last status.
     fn observe(&mut self, servers: Servers) {
+        // These servers have been removed since the last status.
         for number in self.servers.keys().filter(|number| !servers.contains_key(number)) {
             self.unwritten.remove(number);
             if self.configured.contains_key(number) {
@@ -114,14 +122,16 @@ impl DynamicConfig {
         for (&number, server) in &servers {
             let before = self.servers.get(&number);
             let listed_as_voter = self.configured.get(&number).copied();
-            // A learner under another id replaces the voter, and is promoted next.
+            // A server is demoted only if the same id has stopped voting. A learner under another
+            // id is replacing the voter, and is promoted next.
             let is_demoted = server.voter.is_none()
                 && before
                     .and_then(|before| before.voter)
                     .is_some_and(|id| server.ids.contains(&id));
             let pending = self.unwritten.get(&number).and_then(Option::as_ref);
-            let voted = pending.map(|edit| edit.votes).or(listed_as_voter);
-            let votes = server.voter.is_some() || voted == Some(true) && !is_demoted;
+            let was_participant = pending.map(|edit| edit.votes).or(listed_as_voter);
+            // A participant that is still a learner keeps its role, as the invariant requires.
+            let votes = server.voter.is_some() || was_participant == Some(true) && !is_demoted;
             let needs_address = listed_as_voter.is_none();
             if needs_address || listed_as_voter != Some(votes) {
                 let address = if needs_address { server.address.clone() } else { None };
@@ -133,7 +143,7 @@ impl DynamicConfig {
         self.servers = servers;
     }
 
-    /// Makes the edits that are complete.
+    /// Writes the edits to the file, except for those that need addresses which are not known.
     fn write(&mut self) -> Result<(), String> {
         let file = self.file.clone().ok_or("there is no dynamicConfigFile")?;
         let failed =
@@ -151,6 +161,7 @@ impl DynamicConfig {
             return Ok(());
         }
         let text: String = lines.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+        // Parsing has removed the escapes of Java properties, so backslashes need theirs again.
         replace(&file, &text.replace('\\', "\\\\")).map_err(|error| failed(&error))?;
         for number in written {
             match self.unwritten.remove(&number).flatten() {
@@ -175,11 +186,12 @@ impl DynamicConfig {
     }
 }
 
+/// Groups the members by server number. `recorded` has the addresses in `/zookeeper/config`.
 fn servers(status: &Status, recorded: &Recorded) -> Servers {
     let mut servers = Servers::new();
     for (&id, member) in &status.members {
         let empty = Server { voter: None, ids: Vec::new(), address: None };
-        let server = servers.entry(ids::server(id)).or_insert(empty);
+        let server = servers.entry(numbered::server(id)).or_insert(empty);
         server.ids.push(id);
         server.voter = server.voter.or(member.voter.then_some(id));
         // No other machine finds a server at a wildcard address.
@@ -222,6 +234,8 @@ fn line(address: &ServerAddress, votes: bool) -> String {
 
 /// Replaces the role in the value of a `server.N` line, and keeps all of its addresses.
 fn with_role(value: &str, votes: bool) -> String {
+    // The value is `HOST:PORT:PORT[:ROLE]`, possibly several with `|`, and then `;` and client
+    // ports.
     let (addresses, clients) = value.split_at(value.find(';').unwrap_or(value.len()));
     let replace = |address: &str| {
         let address = address.trim();
@@ -239,6 +253,7 @@ fn role(votes: bool) -> &'static str {
 
 /// Replaces the contents of a file durably, and atomically unless only the file itself is writable.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
+    // A rename would otherwise replace a symbolic link, and not the file that it leads to.
     let file = fs::canonicalize(file)?;
     let permissions = fs::metadata(&file)?.permissions();
     if permissions.readonly() {
@@ -261,6 +276,7 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
         return file.parent().map_or(Ok(()), |dir| OsFs.sync_dir(dir));
     };
     let _ = fs::remove_file(&staged);
+    // On a full disk, a write in place could leave half a file.
     if error.kind() == io::ErrorKind::StorageFull {
         return Err(error);
     }
@@ -290,7 +306,7 @@ mod tests {
         let server = |&(id, votes, host): &(u64, bool, &str)| {
             let id = NodeId::new(id).unwrap();
             let address = (!host.is_empty()).then(|| ServerAddress::new(format!("{host}:1")));
-            (ids::server(id), Server { voter: votes.then_some(id), ids: vec![id], address })
+            (numbered::server(id), Server { voter: votes.then_some(id), ids: vec![id], address })
         };
         config.observe(members.iter().map(server).collect());
         let _ = config.write();

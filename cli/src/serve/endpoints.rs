@@ -32,9 +32,11 @@ pub(super) struct Endpoints {
     observation: Mutex<Option<Observation>>,
 }
 
+/// The result of the main loop's latest request for the member's status.
 struct Observation {
     at: Instant,
     ready: Result<(), String>,
+    /// The handle to the figures and the readiness of the ZooKeeper port.
     monitor: Monitor,
 }
 
@@ -98,16 +100,19 @@ impl Endpoints {
         }
     }
 
-    /// Returns the values of `mntr`, or nothing if the member does not respond.
+    /// Returns the output of ZooKeeper's monitoring command `mntr`, or nothing if the member does
+    /// not respond.
     fn mntr(&self) -> String {
         let observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
         let monitor = observation.as_ref().map(|observation| observation.monitor.clone());
+        // The lock must not hold up the probes while this waits for the member.
         drop(observation);
         let values = monitor.and_then(|monitor| monitor.values(SCRAPE_TIME_MAX));
         values.unwrap_or_default()
     }
 
-    /// Returns the readiness. Fails if the member does not respond.
+    /// Returns the liveness as the outer result, and the readiness as the inner one. A server that
+    /// is starting is alive, so that a long recovery does not get it restarted.
     fn health(&self) -> Result<Result<(), String>, String> {
         let observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(Observation { at, ready, monitor }) = &*observation else {

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 
-use crate::{cluster::Cluster, console, ended::Failure};
+use crate::{cluster::Cluster, console, failure::Failure};
 use dynamic_config::DynamicConfig;
 use server::{ListenAddress, Named, Options};
 use zoo_cfg::ZooCfg;
@@ -47,6 +47,8 @@ impl Serve {
                 console::log(format_args!("{}: {warning}", file.display()));
             }
             http = http.or_else(|| cfg.http.clone());
+            // The start fails if the file restricts access in a way that this server cannot
+            // enforce.
             let enforced = cfg.check_restrictions(http.is_some());
             enforced.map_err(|why| Failure::in_file(file, why))?;
             for warning in cfg.unused_restrictions() {
@@ -59,6 +61,7 @@ impl Serve {
             .transpose()
             .map_err(Failure::failed)?;
         let mut dynamic_config = DynamicConfig::new(&options);
+        // The main loop calls this with each status, and with `None` while no member is open.
         let mut observe = |seen: Option<server::Observation<'_>>| {
             if let Some(probes) = &probes {
                 probes.observe(seen);

@@ -1,4 +1,7 @@
 //! Metrics with the names, types and units of ZooKeeper's `PrometheusMetricsProvider`.
+//!
+//! They keep existing dashboards working. Most come from the output of `mntr`, ZooKeeper's
+//! monitoring command, whose lines are `zk_NAME`, a tab and the value.
 
 use std::fmt::Write as _;
 
@@ -8,6 +11,7 @@ use metrics_exporter_prometheus::formatting::write_type_line;
 pub(super) fn render(mntr: &str, native: &str) -> String {
     let mut text = String::new();
     for (name, value) in mntr.lines().filter_map(number) {
+        // `mntr` reports a summary as `cnt_NAME` and `sum_NAME`.
         if let Some(summary) = name.strip_prefix("cnt_") {
             write_type_line(&mut text, summary, None, None, "summary");
             let _ = writeln!(text, "{summary}_count {value}");
@@ -45,6 +49,7 @@ fn total(native: &str, name: &str) -> f64 {
     native.lines().filter_map(value).fold(0.0, |total, value| total + value)
 }
 
+/// The values of `mntr` that ZooKeeper exports as counters. All others are gauges.
 const COUNTERS: [&str; 2] = ["bytes_received_count", "connection_rejected"];
 
 /// Summaries in milliseconds, each with the native metrics for its count and its sum.

@@ -1,4 +1,10 @@
 //! Turns the znodes of a scan into jobs, with the reads that confirm each kind.
+//!
+//! A *claim* is the znode of a holder, a waiter or a group's member. A recipe with several
+//! [`Part`]s keeps its claims below those children, and names its kind in the data of its own
+//! znode. Locks and elections have no such data, and are recognized by the names of their claims.
+//! Curator and kazoo are ZooKeeper's libraries for Java and Python, whose recipes are recognized
+//! too.
 
 use std::str;
 
@@ -16,8 +22,11 @@ use super::{
     index::{Index, is_hidden, kazoo_mutex},
 };
 
+/// The data and the stat of a znode, or `None` if it is missing or hidden.
 type Znode = Option<(Vec<u8>, Stat)>;
 
+/// Returns the jobs in `index`. Each takes its claims out of the index, so that those which remain
+/// at the end are plain queues.
 pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error> {
     let candidates = Vec::from_iter(std::mem::take(&mut index.candidates));
     let mut jobs = Vec::new();
@@ -84,6 +93,7 @@ fn described(
             Job { waiters, ..job(Kind::Barrier { size }) }
         }
         None => {
+            // kazoo stores the limit of a semaphore as a bare number.
             let limit = str::from_utf8(data).ok().and_then(|text| text.parse().ok());
             let Some(limit) = limit else { return Ok(None) };
             semaphore(path, Some(limit), index.take(path), index.take(&kazoo_mutex(path)))
@@ -96,14 +106,17 @@ fn curator_semaphore(path: &Path, limit: Option<u32>, index: &mut Index) -> Resu
     Ok(semaphore(path, limit, permits, index.take(&path.join(Part::Locks.name())?)))
 }
 
+/// Returns a semaphore. Its waiters queue in a separate mutex, and `places` are their claims there.
 fn semaphore(path: &Path, limit: Option<u32>, mut holders: Vec<Claim>, places: Vec<Claim>) -> Job {
     holders.sort_by_key(|claim| claim.czxid);
     let waiters = sort_queue(places).into_iter().map(|(_, claim)| claim).collect();
     Job { holders, waiters, ..Job::new(path.clone(), Kind::Semaphore { limit }) }
 }
 
+/// Returns the lock or election whose queue is `claims`, or `None` if none of them is a contender.
 fn lock(path: Path, claims: Vec<Claim>) -> Option<Job> {
     let kinds = claims.iter().filter_map(|claim| Contender::parse(claim.path.name()));
+    // Any name can look like that of a plain lock, so the most specific kind decides.
     let kind = match kinds.map(|contender| contender.kind).max()? {
         QueueKind::Lock => Kind::Lock,
         QueueKind::Election => Kind::Election,
@@ -116,6 +129,7 @@ fn lock(path: Path, claims: Vec<Claim>) -> Option<Job> {
 fn sort_queue(claims: Vec<Claim>) -> Vec<(Contender, Claim)> {
     let parse = |claim: Claim| Some((Contender::parse(claim.path.name())?, claim));
     let mut queue: Vec<_> = claims.into_iter().filter_map(parse).collect();
+    // A writer that downgrades has a reader with its own number, which must come second.
     queue.sort_by_key(|(contender, _)| (contender.number, contender.is_reader));
     queue
 }
@@ -125,8 +139,10 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
     let queue = sort_queue(claims);
     let readers = queue.iter().take_while(|(contender, _)| contender.is_reader).count();
     let mut holders: Vec<Claim> = queue.into_iter().map(|(_, claim)| claim).collect();
+    // The readers at the front hold together. Otherwise, the first claim holds alone.
     let waiters = holders.split_off(readers.max(1).min(holders.len()));
-    // The znode of a holder was created when it began to wait.
+    // The znode of a holder was created when it began to wait, so its age is only an upper bound.
+    // The placeholder of an eviction has never waited.
     for claim in &mut holders {
         claim.is_exact = claim.is_placeholder();
     }
@@ -136,19 +152,27 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
 fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Error> {
     let SchedulePaths { last, notes, runs, paused, request, rerun, outcomes, .. } = paths;
     let znodes = read_all(client, &[last, notes, runs, paused, request, rerun, outcomes])?;
-    let data = |index: usize| znodes[index].as_ref().map_or(&[][..], |(data, _)| data);
-    let pause = znodes[3].as_ref().filter(|(data, _)| data != RESUME);
-    let runs = Run::parse_all(data(2));
+    let [last, notes, runs, paused, request, rerun, outcomes] = &znodes[..] else {
+        unreachable!("`read_all` returns one znode for each path");
+    };
+    // After a resume, the znode remains until the leader has skipped the times of the pause.
+    let pause = paused.as_ref().filter(|(data, _)| data != RESUME);
+    let runs = Run::parse_all(data_of(runs));
     Ok(ScheduleState {
-        upcoming: upcoming_times(data(0), data(1)),
-        entries: schedule_entries(data(6), &runs),
+        upcoming: upcoming_times(data_of(last), data_of(notes)),
+        entries: schedule_entries(data_of(outcomes), &runs),
         runs,
         paused_ms: pause.map(|(_, stat)| stat.mtime_ms),
-        is_requested: znodes[4].is_some() || znodes[5].is_some(),
+        is_requested: request.is_some() || rerun.is_some(),
     })
 }
 
-/// Reads the data of the holders that have no record, which often names them.
+fn data_of(znode: &Znode) -> &[u8] {
+    znode.as_ref().map_or(&[], |(data, _)| data)
+}
+
+/// Reads the data of the claims whose holders have no session record with their name. Other
+/// libraries often store a host name there.
 pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances) {
     let holders = jobs.iter_mut().filter(|job| !matches!(job.kind, Kind::Schedule(_)));
     let holders = holders.flat_map(|job| &mut job.holders);
@@ -156,6 +180,7 @@ pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances
         holders.filter(|claim| instances.record_of(claim).is_none()).take(DATA_READS_MAX).collect();
     let paths: Vec<Path> = unnamed.iter().map(|claim| claim.path.clone()).collect();
     for (claim, znode) in unnamed.into_iter().zip(read_all(client, &paths).unwrap_or_default()) {
+        // Another czxid means that the znode has been created again since the scan.
         let data = znode.filter(|(data, stat)| stat.czxid == claim.czxid && !data.is_empty());
         claim.data = data
             .map(|(data, _)| String::from_utf8_lossy(&data).chars().take(DATA_CHARS_MAX).collect());
@@ -178,9 +203,10 @@ pub(super) fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Er
     Ok(znodes)
 }
 
+/// The number of reads in flight.
 const READS_MAX: usize = 64;
 /// Beyond this, holders without a record are shown by their sessions alone.
 const DATA_READS_MAX: usize = 1_024;
 const DATA_CHARS_MAX: usize = 200;
-/// No znode of a recipe is larger.
+/// The number of bytes that are kept of each znode. No znode of a recipe is larger.
 const DATA_BYTES_MAX: usize = 16 << 10;

@@ -1,4 +1,8 @@
 //! The drain markers, and the claims for which they count.
+//!
+//! A marker's place gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the
+//! jobs that are open to all clients. It has *authority* over a job only if everyone who could have
+//! created it may also change that job (docs/design/operating.md, "The authority for a drain").
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +19,12 @@ pub(crate) struct Marker {
     pub(crate) name: String,
     pub(crate) scope: DrainScope,
     pub(crate) path: Path,
-    /// The number of jobs in its scope that the instance still runs, because it lacks authority.
-    ignored_by: usize,
+    /// The number of jobs in its scope that the instance still runs, because the marker has no
+    /// authority over them.
+    ignoring_jobs: usize,
 }
 
-/// Reads each ACL once.
+/// A cache of the ACLs in force. An ACL that this client may not read is `None`.
 pub(crate) struct Acls<'a> {
     client: &'a Client,
     known: BTreeMap<Path, Option<Acl>>,
@@ -32,8 +37,8 @@ impl Marker {
         if let Some(path) = self.scope.znode().filter(|path| !path.is_root()) {
             label += &format!(" in {}", format::text(path.as_str(), 100));
         }
-        if self.ignored_by > 0 {
-            let jobs = format::count(self.ignored_by, "job");
+        if self.ignoring_jobs > 0 {
+            let jobs = format::count(self.ignoring_jobs, "job");
             label += &format!(" (except for {jobs} that ACLs protect)");
         }
         label
@@ -73,6 +78,7 @@ pub(super) fn read(client: &Client, root: &Path, found: &[Path]) -> Result<Vec<M
     for scope in DrainScope::all_for(root) {
         let (parent, prefix) = match scope {
             DrainScope::Open => (drain_markers(), ""),
+            // The scan has already covered this scope.
             DrainScope::Subtree(path) if path == *root => continue,
             DrainScope::Subtree(path) => (path, SCOPED_MARKER_PREFIX),
         };
@@ -83,7 +89,7 @@ pub(super) fn read(client: &Client, root: &Path, found: &[Path]) -> Result<Vec<M
     }
     let marker = |path: &Path| {
         let (scope, name) = DrainScope::parse_marker(path)?;
-        Some(Marker { name: name.to_owned(), scope, path: path.clone(), ignored_by: 0 })
+        Some(Marker { name: name.to_owned(), scope, path: path.clone(), ignoring_jobs: 0 })
     };
     let mut markers: Vec<Marker> = paths.iter().filter_map(marker).collect();
     markers.sort_by(|one, other| one.name.cmp(&other.name));
@@ -97,6 +103,7 @@ pub(super) fn apply(
     jobs: &mut [Job],
     instances: &Instances,
 ) -> Result<(), Error> {
+    debug_assert!(markers.is_sorted_by(|one, other| one.name <= other.name));
     if markers.is_empty() {
         return Ok(());
     }
@@ -111,14 +118,15 @@ pub(super) fn apply(
                 of_name.filter(|marker| scopes.contains(&marker.scope)).collect();
             let mut is_drained = false;
             for marker in &in_scope {
-                // A drain does not affect a lock, so its ACL is not worth a request.
+                // A lock does not move in any case, so the flag only informs, and is not worth a
+                // request for its ACL.
                 is_drained |= !job.can_move() || acls.is_obeyed(&marker.scope, &job.path)?;
             }
             if is_drained {
                 job.drained.insert(name.clone());
             } else {
                 for marker in &mut in_scope {
-                    marker.ignored_by += 1;
+                    marker.ignoring_jobs += 1;
                 }
             }
         }

@@ -1,4 +1,7 @@
 //! The recent failures of leaders and partitions (docs/design/operating.md, "The last failure").
+//!
+//! A failure leaves up to two traces. The instance writes a znode with a TTL, which has the error.
+//! It also adds a line to its session's *record*, which has only the checksum of the job's path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +19,7 @@ use crate::format;
 /// A znode with the last failure of a job.
 pub(super) struct FailureZnode {
     pub(super) path: Path,
+    /// The path of the election, or of the group of partitions.
     pub(super) recipe: Path,
     job: FailedJob,
     stat: Stat,
@@ -23,20 +27,22 @@ pub(super) struct FailureZnode {
 
 /// The failures of one recipe, described by the latest.
 pub(super) struct Failing {
+    /// The time since the latest failure.
     pub(super) age: Duration,
     pub(super) partition: Option<u32>,
     pub(super) instance: String,
     /// The best name for the instance. It is safe on a terminal.
     pub(super) label: String,
+    /// The number of consecutive failures.
     pub(super) count: u32,
-    /// `None` if the instance has not published it.
+    /// The error, or `None` if the instance has not published it.
     pub(super) message: Option<String>,
     /// All partitions that have failed.
     pub(super) partitions: BTreeSet<u32>,
 }
 
 impl FailureZnode {
-    /// Returns `None` for any other znode, and for one that only awaits its deletion.
+    /// Returns `None` if the znode does not hold a failure, or if its TTL has run out.
     pub(super) fn new(path: &Path, stat: &Stat) -> Option<Self> {
         let Lifetime::Ttl(ttl) = stat.lifetime else { return None };
         let (recipe, job) = FailedJob::parse(path)?;
@@ -58,6 +64,8 @@ pub(super) fn trusted(
 ) -> Result<BTreeMap<Path, Vec<FailureZnode>>, Error> {
     let mut trusted: BTreeMap<Path, Vec<FailureZnode>> = BTreeMap::new();
     for znode in znodes {
+        // A leader's failure is a sibling of its election, so its parent's ACL governs it. That of
+        // a partition is a child of the recipe.
         if znode.is_of_leader() {
             match znode.job.shares_acl(client, &znode.recipe).wait() {
                 Ok(true) => {}
@@ -83,6 +91,7 @@ pub(super) fn read(
     for ((recipe, znodes), stored) in znodes.iter().zip(read_all(client, &paths)?) {
         let Some((data, stat)) = stored else { continue };
         let Some(failure) = LastFailure::parse(&data) else { continue };
+        // The znode has the error, so it replaces the record's account, except for the partitions.
         let mut partitions = found.remove(recipe).map(|known| known.partitions).unwrap_or_default();
         partitions.extend(znodes.iter().filter_map(|znode| znode.job.partition()));
         let failing = Failing {

@@ -1,4 +1,8 @@
 //! The znodes of a scan that may belong to recipes. It goes by names and stats alone.
+//!
+//! A *claim* is the znode of a holder, a waiter or a group's member. A scan has the size of each
+//! znode's data, but not the data, so `assemble.rs` confirms the candidates with reads. kazoo is
+//! ZooKeeper's library for Python, whose semaphores have a layout of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +19,15 @@ pub(super) struct Index {
     pub(super) claims: BTreeMap<Path, Vec<Claim>>,
     /// The znodes whose data may describe a recipe.
     pub(super) candidates: BTreeSet<Path>,
-    /// The checksums of the paths whose jobs have failed, and the znodes that have one of them.
+    /// The checksums of the paths whose jobs have failed. The records of sessions have no paths,
+    /// which could be secret.
     failed_checksums: BTreeSet<u32>,
+    /// The paths of the jobs that have failed.
     pub(super) failed: Vec<Path>,
+    /// The znodes that hold the error of a failed job.
     pub(super) failures: Vec<FailureZnode>,
     pub(super) drain_markers: Vec<Path>,
+    /// The number of znodes that were scanned.
     pub(super) znodes: u64,
     /// The znodes whose subtrees an ACL hides.
     pub(super) hidden: Hidden,
@@ -86,19 +94,20 @@ impl Index {
     ) -> Result<(), Error> {
         // The size of the data of each ancestor of the current znode.
         let mut sizes = vec![stat.map_or(0, |stat| stat.data_length)];
-        self.check_failed(root);
+        self.note_if_failed(root);
         if let Some(stat) = &stat {
             self.failures.extend(FailureZnode::new(root, stat));
-            self.check_marker(root);
+            self.note_if_drain_marker(root);
         }
         for child in scan {
             let child = child?;
             self.znodes += 1;
+            // The scan is depth first, and a name is the path relative to the root.
             sizes.truncate(child.name.split('/').count());
             let parent_bytes = sizes.last().copied().unwrap_or(0);
             sizes.push(child.stat.map_or(0, |stat| stat.data_length));
             let path = child.path(root)?;
-            self.check_marker(&path);
+            self.note_if_drain_marker(&path);
             match child.stat {
                 Some(stat) => self.add(path, &stat, parent_bytes),
                 None => self.hidden.add(path),
@@ -107,37 +116,40 @@ impl Index {
         Ok(())
     }
 
+    /// Classifies one znode. `parent_bytes` is the size of its parent's data.
     fn add(&mut self, path: Path, stat: &Stat, parent_bytes: u64) {
-        self.check_failed(&path);
+        self.note_if_failed(&path);
         let name = path.name();
         let parent = || path.parent().expect("a child has a parent");
-        if Part::parse(name).is_some() && MARKER_BYTES.contains(&parent_bytes) {
+        if Part::parse(name).is_some() && DESCRIPTION_BYTES.contains(&parent_bytes) {
             self.candidates.insert(parent());
         }
         self.failures.extend(FailureZnode::new(&path, stat));
         let is_ephemeral = stat.owner.is_some();
         let is_contender = Contender::parse(name).is_some();
+        // A permit of kazoo is named by a UUID, and its parent's data is the limit.
         let is_kazoo_permit = is_ephemeral
             && !is_contender
-            && NUMBER_BYTES.contains(&parent_bytes)
+            && KAZOO_LIMIT_BYTES.contains(&parent_bytes)
             && (is_placeholder(&path, stat) || is_uuid(name));
         if is_kazoo_permit {
             self.candidates.insert(parent());
         }
+        // A part is a child of a recipe, such as `owners`, whose ephemeral children are claims.
         let is_in_part = is_ephemeral && Part::parse(parent().name()).is_some();
         if is_contender || is_kazoo_permit || is_in_part {
             self.claims.entry(parent()).or_default().push(Claim::new(path.clone(), stat));
         }
     }
 
-    fn check_failed(&mut self, path: &Path) {
+    fn note_if_failed(&mut self, path: &Path) {
         let checksums = &self.failed_checksums;
         if !checksums.is_empty() && checksums.contains(&RecentFailure::checksum_of(path)) {
             self.failed.push(path.clone());
         }
     }
 
-    fn check_marker(&mut self, path: &Path) {
+    fn note_if_drain_marker(&mut self, path: &Path) {
         if path.name().starts_with(SCOPED_MARKER_PREFIX) {
             self.drain_markers.push(path.clone());
         }
@@ -188,12 +200,14 @@ pub(super) fn outermost(paths: impl Iterator<Item = Path>) -> Vec<Path> {
     all.iter().filter(|path| !is_nested(path)).cloned().collect()
 }
 
+/// Returns whether `name` starts with a UUID in hexadecimal, without hyphens.
 fn is_uuid(name: &str) -> bool {
     name.as_bytes().get(..32).is_some_and(|start| start.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// The most requests in flight. Each scan among them may keep a snapshot on the member.
 pub(super) const IN_FLIGHT_MAX: usize = 16;
-/// The sizes of the data with which a recipe describes itself, and of the limit that kazoo stores.
-const MARKER_BYTES: std::ops::RangeInclusive<u64> = 16..=32;
-const NUMBER_BYTES: std::ops::RangeInclusive<u64> = 1..=10;
+/// The sizes of the data with which a recipe names its kind, such as `quorate:schedule`.
+const DESCRIPTION_BYTES: std::ops::RangeInclusive<u64> = 16..=32;
+/// The sizes of a `u32` in decimal.
+const KAZOO_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 1..=10;

@@ -1,4 +1,8 @@
-//! What is known about the owners of sessions.
+//! The names of the processes that own sessions.
+//!
+//! A service describes itself and its claims in a znode, its session's *record*
+//! (docs/design/operating.md, "The record of a session"). Other owners, such as ZooKeeper clients,
+//! are known only by their connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +16,7 @@ use quorate::{
 };
 
 use super::{Claim, index};
-use crate::{ended::Failure, fleet::Loads, format};
+use crate::{failure::Failure, fleet::Loads, format};
 
 #[derive(Default)]
 pub(crate) struct Instances {
@@ -91,7 +95,8 @@ impl Instances {
         self.record(claim.session?)
     }
 
-    /// Returns how a session is connected, and its address. It is asked only for want of a record.
+    /// Returns how a session is connected, and its address. A survey collects these only if some
+    /// claim has no record.
     pub(crate) fn connection(&self, session: SessionId) -> Option<(ClientKind, &str)> {
         self.connections.get(&session).map(|(kind, address)| (*kind, address.as_str()))
     }
@@ -136,13 +141,15 @@ impl Instances {
         selector == session.to_string() || self.record(session).is_some_and(is_named)
     }
 
-    /// Adds what the record of a holder says about its claim.
+    /// Adds what the record of a holder says about its claim (docs/design/operating.md, "The age of
+    /// a claim").
     pub(super) fn describe(&self, claim: &mut Claim, job: &Path, now_ms: u64) {
         let Some((record, written_ms)) =
             claim.session.and_then(|session| self.records.get(&session))
         else {
             return;
         };
+        // The ages in a record are as of the time at which it was written.
         let aged = |age: &Duration| age.saturating_add(since(*written_ms, now_ms));
         claim.running = record.running.get(&claim.czxid).map(aged);
         claim.stalled = record.stalled.get(&claim.czxid).map(aged);
@@ -158,6 +165,8 @@ impl Instances {
         if record.is_truncated || record.version.starts_with("0.5.") {
             return;
         }
+        // At a path where the service has waited, a claim without an age was granted after the
+        // record was written. Anywhere else, it was granted when its znode was created.
         claim.is_new = record.contended.contains(&RecentFailure::checksum_of(job));
         claim.is_exact = !claim.is_new;
     }
@@ -181,11 +190,14 @@ impl Instances {
     }
 }
 
-/// Returns the time since `then_ms`, which is 0 in a cluster without a wall clock.
+/// Returns the time since `then_ms`. A cluster without a wall clock reports that as 0, which gives
+/// a duration of zero.
 pub(super) fn since(then_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(if then_ms == 0 { 0 } else { now_ms.saturating_sub(then_ms) })
 }
 
+/// The length after which a name is cut in the output.
 const NAME_CHARS: usize = 48;
-/// Twice the longest delay of a restart, so that a job that keeps failing is always shown.
+/// The age up to which a failure is shown: twice the longest delay of a restart, so that a job that
+/// keeps failing is always shown.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);

@@ -54,8 +54,9 @@ pub(crate) struct ScheduleState {
     pub(crate) runs: Vec<Run>,
     /// The recent outcomes, oldest first.
     pub(crate) entries: Vec<ScheduleEntry>,
-    /// The time at which it was paused.
+    /// The time at which it was paused. Like all times here, it is in Unix milliseconds.
     pub(crate) paused_ms: Option<u64>,
+    /// Whether an operator has requested a run that has not started.
     pub(crate) is_requested: bool,
 }
 
@@ -64,16 +65,18 @@ pub(crate) struct Claim {
     pub(crate) path: Path,
     /// `None` if the znode is not ephemeral.
     pub(crate) session: Option<SessionId>,
+    /// The zxid of its creation, which is also a holder's fencing token.
     pub(crate) czxid: Zxid,
     /// The time since which it holds or waits, or 0 if the cluster has no wall clock.
     pub(crate) since_ms: u64,
-    /// Whether that is known, instead of being the earliest possible time.
+    /// Whether `since_ms` is exact. Otherwise it is the time at which the holder began to wait.
     pub(crate) is_exact: bool,
     /// Whether it was granted so recently that its holder has not published the time yet.
     pub(crate) is_new: bool,
     pub(crate) partition: Option<u32>,
     /// The age of a scheduled run that has lasted for over a second.
     pub(crate) running: Option<Duration>,
+    /// The time for which the holder's job has blocked its task without yielding.
     pub(crate) stalled: Option<Duration>,
     /// The data of the znode, if nothing else names its owner.
     pub(crate) data: Option<String>,
@@ -106,12 +109,13 @@ impl Job {
         sessions
     }
 
-    /// Returns whether a drained instance gives it up.
+    /// Returns whether this is work that runs for long, and that a drained instance hands over to
+    /// another. A lock is not: it stays until its holder releases it.
     pub(crate) fn can_move(&self) -> bool {
         matches!(self.kind, Kind::Election | Kind::Partitions { .. } | Kind::Schedule(_))
     }
 
-    /// Returns what is worth knowing about it, apart from its holders and problems.
+    /// Returns the notes for the job's row in a table, apart from its holders and problems.
     pub(crate) fn remarks(&self, now_ms: u64) -> Vec<String> {
         let mut remarks = Vec::new();
         let first = self.holders.first();
@@ -140,6 +144,7 @@ impl Job {
                 }
             }
         }
+        // The candidates of an election are meant to wait for ever, so their time says nothing.
         if !self.can_move() {
             if let Some(wait) = self.waiters.iter().filter_map(|claim| claim.age(now_ms)).max() {
                 remarks.push(format!("longest wait {}", format::duration(wait)));
@@ -148,6 +153,8 @@ impl Job {
         remarks
     }
 
+    /// Returns the subtrees that contain the job's znodes. The Python library kazoo keeps the
+    /// waiters of a semaphore in a sibling.
     pub(super) fn subtrees(&self) -> impl Iterator<Item = Path> {
         let mutex = matches!(self.kind, Kind::Semaphore { .. }).then(|| kazoo_mutex(&self.path));
         [self.path.clone()].into_iter().chain(mutex)
@@ -185,6 +192,7 @@ impl Claim {
         }
     }
 
+    /// Returns the time for which it has held or waited, or `None` without a wall clock.
     pub(crate) fn age(&self, now_ms: u64) -> Option<Duration> {
         (self.since_ms > 0).then(|| Duration::from_millis(now_ms.saturating_sub(self.since_ms)))
     }

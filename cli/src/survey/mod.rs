@@ -1,5 +1,9 @@
 //! A *survey* is one reading of the state of all jobs, as the tree shows it
 //! (docs/design/operating.md, "Discovery").
+//!
+//! A scan fills an `Index` with the znodes that may belong to jobs, and `assemble` confirms them.
+//! The *records* in which sessions describe themselves then name the owner of each *claim*, which
+//! is the znode of a holder or a waiter.
 
 mod assemble;
 mod drains;
@@ -25,7 +29,7 @@ pub(crate) use self::{
     job::{Claim, Job, Kind, ScheduleState},
     problems::{Problem, ProblemKind},
 };
-use crate::{ended::Failure, fleet::Fleet, format};
+use crate::{failure::Failure, fleet::Fleet, format};
 
 pub(crate) struct Survey {
     /// The time at which it was taken, in milliseconds since the Unix epoch.
@@ -45,11 +49,12 @@ pub(crate) struct Surveyor {
     last_scan: Option<Scan>,
     /// The subtrees of the jobs that the last scan has found.
     known: Vec<Path>,
-    /// The last leader's claim in each election, and when it was seen. An election without
-    /// candidates leaves no trace.
+    /// The czxid of the last leader's claim in each election, and when it was seen. An election
+    /// without candidates leaves no znode, so only this memory can show it as vacant.
     elections: BTreeMap<Path, (Zxid, Instant)>,
 }
 
+/// The cost and the result of the last scan of the whole subtree.
 struct Scan {
     ended_at: Instant,
     duration: Duration,
@@ -58,7 +63,8 @@ struct Scan {
 }
 
 impl Survey {
-    /// Takes a survey on which a command can act. A new session needs a moment for its record.
+    /// Takes a survey on which a command can act. If a claim is so new that its session may not
+    /// have written its record yet, it waits and takes another.
     pub(crate) fn settled(fleet: &mut Fleet<'_>, root: &Path) -> Result<Self, Failure> {
         let survey = Surveyor::new(root.clone()).survey(fleet)?;
         let is_new = |claim: &Claim| {
@@ -104,6 +110,8 @@ impl Surveyor {
         let scans_all = self.is_scan_due();
         if scans_all {
             let start = Instant::now();
+            // If the root is itself a job, two of its znodes may be siblings: the mutex of a
+            // semaphore in kazoo's layout, and a leader's last failure.
             let mut roots = vec![self.root.clone(), index::kazoo_mutex(&self.root)];
             roots.extend(FailedJob::Leader.znode(&self.root));
             index.scan(&client, &roots)?;
@@ -145,6 +153,7 @@ impl Surveyor {
             }
             job.problems = problems::find(job, &instances, failures.get(&job.path), now_ms);
         }
+        // An owner without a record is named by its connection, and by its claim's data.
         if jobs.iter().flat_map(Job::claims).any(|claim| instances.record_of(claim).is_none()) {
             // Without the permission for this, such holders are shown by their sessions.
             if let Ok(loads) = fleet.loads() {
@@ -157,8 +166,8 @@ impl Surveyor {
         Ok(Survey { now_ms, jobs, instances, markers, hidden })
     }
 
-    /// Returns whether to look for new jobs. That takes a small share of the time, unless reading
-    /// the known ones would cost as much.
+    /// Returns whether to scan the whole subtree for new jobs, instead of reading only the known
+    /// ones. Scans get a small share of the time, unless they cost no more than those reads.
     fn is_scan_due(&self) -> bool {
         self.last_scan.as_ref().is_none_or(|scan| {
             scan.ended_at.elapsed() >= scan.duration * SCAN_PAUSE_FACTOR
@@ -166,7 +175,9 @@ impl Surveyor {
         })
     }
 
+    /// Adds the elections that an earlier survey has seen, and that now have no candidate.
     fn add_vacant_elections(&mut self, jobs: &mut Vec<Job>, instances: &Instances) {
+        // A leader whose job has returned has left its election on purpose.
         let finished: BTreeSet<&Zxid> =
             instances.records().flat_map(|(_, record)| record.finished.keys()).collect();
         self.elections.retain(|_, (claim, _)| !finished.contains(&*claim));
@@ -187,7 +198,9 @@ impl Surveyor {
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// A service writes its record within half a second, and changes it at most once a second.
 const RECORD_DELAY: Duration = Duration::from_millis(1_500);
+/// The pause after a scan, in multiples of its duration. Scans thus take 2% of the time.
 const SCAN_PAUSE_FACTOR: u32 = 50;
+/// The size up to which a tree is cheap enough to scan for each survey.
 const SMALL_TREE_ZNODES: u64 = 10_000;
 /// The znodes that a scan reads in the time of one request.
 const ZNODES_PER_REQUEST: u64 = 20;

@@ -24,10 +24,15 @@ pub(crate) struct Problem {
 /// The most urgent comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum ProblemKind {
+    /// An election, a schedule or a partition has no holder.
     Vacant,
+    /// A holder's job blocks its task without yielding.
     Stalled,
+    /// A schedule's due time has passed, and its run has not started.
     Overdue,
+    /// A schedule's due time has ended without a successful run.
     Lost,
+    /// The job, or the last run of a schedule, has failed.
     Failed,
     /// A candidate may run a schedule that is paused.
     Unpausable,
@@ -83,7 +88,8 @@ pub(super) fn find(
     problems
 }
 
-/// A job that waits for its restart has no claim either, but needs another remedy.
+/// Finds a job or partitions without a holder. One that waits for its restart has no claim either,
+/// but is reported as failed, because it needs another remedy.
 fn vacancy(job: &Job, failing: Option<&Failing>) -> Option<Problem> {
     match job.kind {
         Kind::Election if failing.is_some() => None,
@@ -109,6 +115,7 @@ fn vacancy(job: &Job, failing: Option<&Failing>) -> Option<Problem> {
     }
 }
 
+/// Describes the holder that has been stalled longest.
 fn stall(job: &Job, instances: &Instances) -> Option<Problem> {
     let stalls = job.holders.iter().filter_map(|claim| Some((claim.stalled?, claim)));
     let (time, claim) = stalls.clone().max_by_key(|(time, _)| *time)?;
@@ -122,7 +129,8 @@ fn stall(job: &Job, instances: &Instances) -> Option<Problem> {
     })
 }
 
-/// A due time that is being run is not late, but one that has to wait for that run is.
+/// Describes by how much a schedule is overdue. `running` is the age of the run in progress. The
+/// due time of that run is not late, but the next one is if it has to wait for the run.
 fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Option<String> {
     let started_ms = running.map_or(0, |age| now_ms.saturating_sub(format::millis(age)));
     let is_running = schedule.upcoming.first().is_some_and(|first| *first <= started_ms);
@@ -132,7 +140,8 @@ fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Op
     is_late.then(|| format!("by {}", format::duration(delay)))
 }
 
-/// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor names.
+/// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor the
+/// records that name instances, so a missing record is the evidence.
 fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String> {
     let is_nameless = |claim: &&Claim| {
         instances.record_of(claim).is_none()
@@ -146,8 +155,8 @@ fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String
     ))
 }
 
-/// Describes the newest loss, other than a pause, after which neither a later time nor a repetition
-/// has succeeded.
+/// Describes the newest due times that were lost, unless a pause has skipped them or a time at
+/// least as late has succeeded since.
 fn loss(schedule: &ScheduleState) -> Option<String> {
     let mut latest_success = None;
     for entry in schedule.entries.iter().rev() {
@@ -162,6 +171,8 @@ fn loss(schedule: &ScheduleState) -> Option<String> {
     None
 }
 
+/// Describes the last run if it has failed. An interrupted run counts as neither failed nor
+/// successful.
 fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<Problem> {
     let runs = schedule.runs.iter().rev();
     let mut failed = runs
@@ -173,6 +184,7 @@ fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<Problem> {
         RunOutcome::GivenUp => ", given up",
         _ => "",
     };
+    // The last attempt may have no error text, so use that of an earlier one for the same time.
     let explained = failed.find(|run| run.due_ms == last.due_ms && !run.message.is_empty());
     let error = explained.map(|run| run.message.clone());
     let quoted = error.as_deref().map(quote).unwrap_or_default();
@@ -181,6 +193,7 @@ fn failed_run(schedule: &ScheduleState, now_ms: u64) -> Option<Problem> {
     Some(Problem { instance, error, ..Problem::new(ProblemKind::Failed, detail) })
 }
 
+/// Describes a leader or partitions that have failed, and are restarted.
 fn restarts(failing: &Failing) -> Problem {
     let Failing { label, count, .. } = failing;
     let age = format::duration(failing.age);
@@ -218,7 +231,7 @@ fn quote(error: &str) -> String {
     format!(": \"{}\"", format::text(error, MESSAGE_CHARS))
 }
 
-/// The instances of a schedule count as agreeing on the time within this.
+/// The delay at which a due time is overdue. A shorter one may only be a difference between clocks.
 const OVERDUE_MIN: Duration = Duration::from_secs(10);
 const MESSAGE_CHARS: usize = 80;
 

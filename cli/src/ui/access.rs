@@ -1,5 +1,5 @@
-//! Who may see the page. It uses the operator's credentials, which other users of the machine and
-//! other web sites must not borrow.
+//! Access control for the page of `quorate ui`. The page uses the operator's credentials, which
+//! other users of the machine and other web sites must not borrow.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -9,13 +9,14 @@ use std::{
 use base64::prelude::*;
 use subtle::ConstantTimeEq as _;
 
-use crate::{ended::Failure, http::Request, input};
+use crate::{failure::Failure, http::Request, input};
 
-/// The first segment of every path.
+/// The secret that must be the first segment of every path.
 pub(super) struct Token(String);
 
 impl Token {
     pub(super) fn random() -> Result<Self, Failure> {
+        // These 144 bits give 24 characters of Base64.
         let mut bytes = [0; 18];
         getrandom::fill(&mut bytes)
             .map_err(|error| Failure::failed(format!("cannot generate a token: {error}")))?;
@@ -25,6 +26,7 @@ impl Token {
     pub(super) fn read(file: &Path) -> Result<Self, Failure> {
         let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
         let text = String::from_utf8_lossy(&bytes);
+        // An editor may have added a byte order mark, and a line ending.
         let token = text.trim_start_matches('\u{feff}').trim();
         let is_allowed =
             |character: char| character.is_ascii_alphanumeric() || "-_".contains(character);
@@ -44,6 +46,7 @@ impl Token {
     /// Returns the rest of the request's target, if it has the token and is meant for this machine.
     pub(super) fn admit<'a>(&self, request: &'a Request) -> Option<&'a str> {
         let (token, rest) = request.target.strip_prefix('/')?.split_once('/')?;
+        // A comparison in constant time does not reveal how much of a guess was right.
         let has_token = bool::from(token.as_bytes().ct_eq(self.0.as_bytes()));
         if !has_token || !is_loopback_host(request.host.as_deref()?) {
             return None;
@@ -52,8 +55,8 @@ impl Token {
     }
 }
 
-/// Another name may belong to a web site that has pointed it at this machine. A tunnel may change
-/// the port.
+/// Returns whether a `Host` header names this machine. Any other name may belong to a web site that
+/// has pointed it here (DNS rebinding). The port is ignored, because a tunnel may change it.
 fn is_loopback_host(host: &str) -> bool {
     let has_port = |(_, port): &(&str, &str)| port.parse::<u16>().is_ok();
     let name = host.rsplit_once(':').filter(has_port).map_or(host, |(name, _)| name);
@@ -61,6 +64,7 @@ fn is_loopback_host(host: &str) -> bool {
     name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
+/// Parses the value of `--listen`.
 pub(super) fn loopback(text: &str) -> Result<SocketAddr, String> {
     let address = text.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback());
     address.ok_or_else(|| {

@@ -24,6 +24,7 @@ pub(super) fn serve(address: SocketAddr, state: Arc<State>) -> io::Result<Socket
 
 pub(super) fn render(latest: &Latest) -> String {
     let mut text = String::new();
+    // A stale survey is left out, so that alerts do not act on problems that may have ended.
     let survey = if latest.staleness().is_none() { latest.survey.as_ref() } else { None };
     let mut gauge = |name: &str, help: &str, samples: Vec<(String, u64)>| {
         write_help_line(&mut text, name, None, None, help);
@@ -43,6 +44,7 @@ pub(super) fn render(latest: &Latest) -> String {
     let jobs = survey.iter().flat_map(|survey| &survey.value.jobs);
     let problems = jobs.flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let problems = problems.take(SERIES_MAX).map(|(job, problem)| {
+        // `sanitize_label_value` takes a backslash for the start of an escape, so double it first.
         let path = sanitize_label_value(&job.path.as_str().replace('\\', "\\\\"));
         (format!("{{path=\"{path}\",problem=\"{}\"}}", problem.kind.name()), 1)
     });
@@ -50,4 +52,5 @@ pub(super) fn render(latest: &Latest) -> String {
     text
 }
 
+/// The limit on the series of problems, so that an outage of many jobs cannot overload Prometheus.
 const SERIES_MAX: usize = 1_000;

@@ -18,7 +18,7 @@ use self::{
 };
 use crate::{
     cluster::Cluster,
-    ended::Failure,
+    failure::Failure,
     fleet::Fleet,
     http::{self, Request, Response, Server},
     print,
@@ -62,10 +62,12 @@ impl Ui {
             urls["metrics_url"] = metrics_url.into();
         }
         print::result(cluster.json, &urls, &url)?;
+        // This thread keeps the data up to date from here on, and never returns.
         state.poll(&mut fleet)
     }
 }
 
+/// Serves a page or one of its files, to a request whose path starts with the token.
 fn answer(request: &Request, token: &Token, state: &State) -> Response {
     let Some(target) = token.admit(request) else {
         return Response::text("403 Forbidden", "use the URL that `quorate ui` has printed\n");

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::format;
 
+/// A kind of page. `Job` shows one job, and belongs to the tab of `Jobs`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum View {
     Jobs,
@@ -24,6 +25,7 @@ pub(super) struct Query {
     pub(super) filter: String,
     /// Counted from 0.
     pub(super) page: usize,
+    /// Whether the tree's page shows the znode's value. It may be secret, so that takes a click.
     pub(super) shows_value: bool,
 }
 
@@ -52,7 +54,8 @@ impl View {
         }
     }
 
-    /// Returns a link that is relative, and so keeps the token.
+    /// Returns a link to this view. It is relative, and so keeps the access token at the start of
+    /// the page's path.
     pub(super) fn link(self, parameters: &[(&str, &str)]) -> String {
         let query =
             form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish();
@@ -120,10 +123,12 @@ pub(super) fn render(view: View, query: &Query, state: &State) -> Markup {
                     }
                     span.address { (format::text(&state.addresses, 60)) }
                 }
+                // refresh.js shows this if it cannot load the page again.
                 p #offline .banner role="alert" hidden {
                     "This page is stale: " code { "quorate ui" } " does not answer."
                 }
-                // Each view of the tree costs a scan.
+                // refresh.js reloads the pages with this attribute. The tree's page lacks it,
+                // because each load costs a scan.
                 main data-refresh[view != View::Tree] {
                     (banner(&latest))
                     (content)
@@ -133,6 +138,7 @@ pub(super) fn render(view: View, query: &Query, state: &State) -> Markup {
     }
 }
 
+/// Renders the notice that the data is missing or out of date, if it is.
 fn banner(latest: &Latest) -> Markup {
     let why = latest.error.as_deref().unwrap_or("the cluster has not answered");
     html! {

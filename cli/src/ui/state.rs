@@ -18,12 +18,14 @@ use crate::{
 
 pub(super) struct State {
     pub(super) client: Client,
+    /// The value of `--connect`, for the page's header.
     pub(super) addresses: String,
     latest: Mutex<Latest>,
     /// The subtree that was measured last. The lock allows one scan at a time.
     usage: Mutex<Option<Sample<Usage>>>,
 }
 
+/// The latest results of polling. A failed request leaves the previous result in place.
 #[derive(Clone, Default)]
 pub(super) struct Latest {
     pub(super) survey: Option<Sample<Survey>>,
@@ -35,6 +37,7 @@ pub(super) struct Latest {
     pub(super) error: Option<String>,
 }
 
+/// A value that was read from the cluster.
 pub(super) struct Sample<T> {
     pub(super) value: Arc<T>,
     pub(super) taken_at: Instant,
@@ -51,9 +54,11 @@ impl State {
         lock(&self.latest).clone()
     }
 
+    /// Refreshes the data for ever.
     pub(super) fn poll(&self, fleet: &mut Fleet<'_>) -> ! {
         let mut surveyor = Surveyor::new(Path::root());
         let own_name = fleet.set_name("ui");
+        // The previous totals of all clients, from which their rates are computed.
         let mut earlier: Option<(Loads, Instant)> = None;
         loop {
             // A member answers these without a quorum, so they explain a survey that fails.
@@ -97,7 +102,7 @@ impl State {
     pub(super) fn usage(&self, path: &Path) -> Result<Sample<Usage>, Error> {
         let mut last = lock(&self.usage);
         let is_fresh = |last: &&Sample<Usage>| {
-            last.value.path == *path && last.taken_at.elapsed() < 10 * last.duration
+            last.value.path == *path && last.taken_at.elapsed() < SCAN_PAUSE_FACTOR * last.duration
         };
         if let Some(fresh) = last.as_ref().filter(is_fresh) {
             return Ok(fresh.clone());
@@ -116,6 +121,8 @@ impl Latest {
     pub(super) fn staleness(&self) -> Option<Duration> {
         let survey = self.survey.as_ref()?;
         let age = survey.taken_at.elapsed();
+        // The next survey may take as long as the last. Three intervals allow for one that is
+        // slower.
         let is_stale = self.error.is_some() || age > 3 * REFRESH_INTERVAL + survey.duration;
         if is_stale { Some(age) } else { None }
     }
@@ -139,4 +146,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The time for which a measurement is reused, in multiples of its duration.
+const SCAN_PAUSE_FACTOR: u32 = 10;
+/// The number of a znode's largest children that the tree's page lists.
 const CHILDREN_MAX: usize = 100;

@@ -1,4 +1,5 @@
-//! Pending responses and request errors.
+//! The pending responses of the import's ZooKeeper client, and the errors of copying a znode from
+//! the *source* to the *target*.
 
 use std::{fmt, sync::mpsc::Receiver};
 
@@ -18,7 +19,7 @@ pub(crate) enum Error {
     Refused(i32),
     /// The response cannot be decoded, or does not match the request.
     Malformed,
-    /// The source has hidden the password hashes of an ACL.
+    /// The source has hidden the password hashes of an ACL, so a copy would lock their users out.
     MaskedAcl,
     /// The target has an ephemeral znode at the path of a persistent one.
     EphemeralTarget,
@@ -32,11 +33,15 @@ impl PendingResponse {
         Self { op, packet }
     }
 
-    /// Waits for the response, and extracts a value from it with `what`.
-    pub(crate) fn take<T>(self, what: impl FnOnce(Response<'_>) -> Option<T>) -> Result<T, Error> {
+    /// Waits for the response, and returns the value that `extract` finds in it. `extract` returns
+    /// `None` for a response of the wrong type.
+    pub(crate) fn take<T>(
+        self,
+        extract: impl FnOnce(Response<'_>) -> Option<T>,
+    ) -> Result<T, Error> {
         let packet = self.packet.recv().map_err(|_| Error::Lost)?;
         match Response::decode(Some(self.op), &packet) {
-            Ok((header, response)) if header.err == 0 => what(response).ok_or(Error::Malformed),
+            Ok((header, response)) if header.err == 0 => extract(response).ok_or(Error::Malformed),
             Ok((header, _)) => Err(Error::Refused(header.err)),
             Err(_) => Err(Error::Malformed),
         }
@@ -48,7 +53,8 @@ impl Error {
         self == Self::Refused(code.number())
     }
 
-    /// Returns `true` if the error itself says why a particular znode cannot be copied.
+    /// Returns `true` if the error says why this particular znode cannot be copied. The user may
+    /// accept the loss of such a znode, but not a failure of the connection.
     pub(crate) fn is_about_znode(self) -> bool {
         matches!(self, Self::MaskedAcl | Self::EphemeralTarget | Self::SystemTarget)
             || self.is(ErrorCode::NoAuth)

@@ -19,7 +19,8 @@ pub(crate) struct Client {
     /// The `host:port` address of each server.
     servers: Vec<String>,
     /// The chroot prefix of every path: `/app` for `host:2181/app`, otherwise empty.
-    root: String,
+    chroot: String,
+    /// The scheme and the credentials, which each new connection presents.
     auth: Option<(String, String)>,
     connection: Mutex<Option<Connection>>,
 }
@@ -27,7 +28,7 @@ pub(crate) struct Client {
 impl Client {
     /// Opens a session at one of `HOST:PORT,..`.
     pub(crate) fn connect(servers: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
-        let (hosts, root) = servers.split_at(servers.find('/').unwrap_or(servers.len()));
+        let (hosts, chroot) = servers.split_at(servers.find('/').unwrap_or(servers.len()));
         let hosts = hosts.split([',', ';', ' ']).filter(|host| !host.is_empty());
         let servers: Vec<_> = hosts.map(with_port).collect::<io::Result<_>>()?;
         if servers.is_empty() {
@@ -35,7 +36,7 @@ impl Client {
         }
         let client = Self {
             servers,
-            root: root.trim_end_matches('/').to_owned(),
+            chroot: chroot.trim_end_matches('/').to_owned(),
             auth: auth.map(|(scheme, proof)| (scheme.to_owned(), proof.to_owned())),
             connection: Mutex::new(None),
         };
@@ -45,17 +46,20 @@ impl Client {
     }
 
     /// Returns `path` with the chroot prefix.
-    pub(crate) fn at(&self, path: &str) -> String {
-        let below = if path == "/" && !self.root.is_empty() { "" } else { path };
-        format!("{}{below}", self.root)
+    pub(crate) fn with_chroot(&self, path: &str) -> String {
+        // A path must not end with a slash, so the root of a chroot is the prefix alone.
+        let below = if path == "/" && !self.chroot.is_empty() { "" } else { path };
+        format!("{}{below}", self.chroot)
     }
 
-    /// Returns `true` if the server answers a small request, but not a read of `bytes` bytes.
+    /// Returns `true` if the server answers a small request, but closes the connection on one of
+    /// `bytes` bytes. That is all that shows its limit on packets.
     pub(crate) fn refuses_size(&self, bytes: usize) -> bool {
         // The first request may still go to a connection that the server has closed.
         if self.sync().or_else(|_| self.sync()).is_err() {
             return false;
         }
+        // A read with a long path tests the size without changing anything.
         let path = format!("/{}", "x".repeat(bytes));
         let answer = self.send_request(&Request::GetAcl(PathRecord { path: &path }));
         answer.and_then(|answer| answer.take(|_| Some(()))) == Err(Error::Lost)
@@ -78,7 +82,7 @@ impl Client {
 
     /// Ensures that later reads see every write that was acknowledged before this call.
     pub(crate) fn sync(&self) -> Result<(), Error> {
-        let path = self.at("/");
+        let path = self.with_chroot("/");
         self.send_request(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
     }
 
@@ -96,10 +100,11 @@ impl Client {
                             return Err(error);
                         }
                     }
-                    ended => return ended,
+                    // Wrong credentials would fail on every server.
+                    opened_or_denied => return opened_or_denied,
                 }
             }
-            thread::sleep(PAUSE);
+            thread::sleep(ROUND_PAUSE);
         }
     }
 }
@@ -117,4 +122,5 @@ fn with_port(host: &str) -> io::Result<String> {
     }
 }
 
-const PAUSE: Duration = Duration::from_millis(100);
+/// The pause before all servers are tried again.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);

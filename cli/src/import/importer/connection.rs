@@ -14,10 +14,10 @@ use super::answer::PendingResponse;
 
 pub(crate) struct Connection {
     socket: TcpStream,
-    /// The xid of the most recent request.
+    /// The xid of the most recent request, which is ZooKeeper's number for it.
     xid: i32,
     /// The queue of response channels, in request order. It closes with the connection.
-    asked: Sender<Sender<Vec<u8>>>,
+    responders: Sender<Sender<Vec<u8>>>,
 }
 
 impl Connection {
@@ -28,7 +28,7 @@ impl Connection {
         for address in server.to_socket_addrs()? {
             match Self::open_at(address, auth) {
                 Err(error) if error.kind() != io::ErrorKind::PermissionDenied => last_error = error,
-                ended => return ended,
+                opened_or_denied => return opened_or_denied,
             }
         }
         Err(last_error)
@@ -39,6 +39,7 @@ impl Connection {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(SESSION_TIMEOUT))?;
         socket.set_write_timeout(Some(SESSION_TIMEOUT))?;
+        // The session id 0 and a password of zeros ask for a new session.
         let hello = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: 0,
@@ -49,6 +50,7 @@ impl Connection {
         };
         send(&mut socket, |out| hello.encode(out))?;
         let packet = receive(&mut socket)?;
+        // A server refuses a session by granting a timeout of 0.
         if ConnectResponse::decode(&packet).map_or(0, |response| response.timeout) == 0 {
             return Err(io::Error::other("the server refused to open a session"));
         }
@@ -56,26 +58,28 @@ impl Connection {
             let auth = AuthPacket { kind: 0, scheme, auth: Some(proof.as_bytes()) };
             send(&mut socket, |out| Request::Auth(auth).encode(XID_OF_AUTH, out))?;
             let packet = receive(&mut socket)?;
-            if Response::decode(Some(OpCode::Auth), &packet).map_or(-1, |(header, _)| header.err)
-                != 0
-            {
+            let response = Response::decode(Some(OpCode::Auth), &packet);
+            if !response.is_ok_and(|(header, _)| header.err == 0) {
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
                     "authentication failed",
                 ));
             }
         }
-        let (asked, waiting) = channel();
-        let answers = socket.try_clone()?;
-        thread::spawn(move || answer(answers, &waiting));
-        Ok(Self { socket, xid: 0, asked })
+        let (responders, waiting) = channel();
+        let reader = socket.try_clone()?;
+        thread::spawn(move || dispatch_responses(reader, &waiting));
+        Ok(Self { socket, xid: 0, responders })
     }
 
     /// Sends a request. Returns `None` without sending if the connection is closed.
     pub(crate) fn send_request(&mut self, request: &Request<'_>) -> Option<PendingResponse> {
         let (sender, packet) = channel();
-        self.asked.send(sender).ok()?;
+        self.responders.send(sender).ok()?;
+        // Negative xids are reserved, so the count starts again instead of wrapping.
         self.xid = self.xid.checked_add(1).unwrap_or(1);
+        // A partial packet makes the connection unusable. The shutdown ends the reading thread,
+        // which fails this request and all others in flight.
         if send(&mut self.socket, |out| request.encode(self.xid, out)).is_err() {
             let _ = self.socket.shutdown(Shutdown::Both);
         }
@@ -93,8 +97,9 @@ impl Drop for Connection {
 }
 
 /// Dispatches responses until the connection closes, which fails all pending requests.
-fn answer(mut socket: TcpStream, waiting: &Receiver<Sender<Vec<u8>>>) {
+fn dispatch_responses(mut socket: TcpStream, waiting: &Receiver<Sender<Vec<u8>>>) {
     while let Ok(packet) = receive(&mut socket) {
+        // The client sets no watches, so a packet without a request violates the protocol.
         let Ok(sender) = waiting.try_recv() else { break };
         // The caller may have dropped the receiver.
         let _ = sender.send(packet);
@@ -114,6 +119,7 @@ fn send(socket: &mut TcpStream, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result
 fn receive(socket: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
+    // The length may be garbage, so memory grows only with the bytes that arrive.
     let mut packet = Vec::new();
     let length = u64::from(u32::from_be_bytes(length));
     socket.take(length).read_to_end(&mut packet)?;
@@ -126,6 +132,7 @@ fn receive(socket: &mut TcpStream) -> io::Result<Vec<u8>> {
 
 /// The session timeout, which is also the timeout of the socket.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The xid that ZooKeeper's protocol reserves for authentication.
 const XID_OF_AUTH: i32 = -4;
 
 #[cfg(test)]

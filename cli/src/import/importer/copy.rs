@@ -1,4 +1,8 @@
-//! The first pass, which writes every znode that is missing or differs.
+//! The first pass of an import, which writes every znode that is missing or differs in the target.
+//! The second pass is in `verify.rs`.
+//!
+//! No request can set a znode's version or ACL version (`aversion`). To preserve them, the import
+//! repeats a write until the target's counter has reached the source's.
 
 use quorate::zookeeper::ErrorCode;
 
@@ -21,14 +25,17 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         ends.tally.count(Outcome::Gone);
         return Ok(Vec::new());
     };
+    // An ephemeral znode belongs to a session, which cannot be copied.
     if source.kind == Kind::Ephemeral {
         ends.tally.count(Outcome::Ephemeral);
         return Ok(Vec::new());
     }
-    ends.from.check_destination(path, &ends.to.at(path))?;
+    ends.from.check_destination(path, &ends.to.with_chroot(path))?;
     let children = ends.from.children(&source, path)?;
     let mut written = write(ends, path, &source, &[]);
-    // The target deletes a container or TTL znode that is still waiting for its children.
+    // A container or TTL znode can expire in the target before its children are copied. The write
+    // then fails with `NoNode`, and is repeated together with the expired ancestors. It fails with
+    // `NodeExists` if the copy of a sibling has just created them again.
     for _ in 0..EXPIRIES_MAX {
         if written
             .is_err_and(|error| error.is(ErrorCode::NoNode) || error.is(ErrorCode::NodeExists))
@@ -37,6 +44,7 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         }
     }
     match written {
+        // The copy itself keeps expiring, which the second pass counts.
         Err(error) if source.has_expired(error) => {}
         written => ends.tally.count(written?),
     }
@@ -61,8 +69,9 @@ fn write(
         let is_changed = amend(ends, path, source, &target)?;
         return Ok(if is_changed { Outcome::Changed } else { Outcome::Same });
     }
-    make(ends.to, ancestors, (path, source), sets(ends, 0, source.znode.stat.version))?;
-    match set_acl(ends, path, source, 0) {
+    let data_writes = writes_to_raise(ends, 0, source.znode.stat.version);
+    make(ends.to, ancestors, (path, source), data_writes)?;
+    match raise_acl_version(ends, path, source, 0) {
         Err(error) if !source.has_expired(error) => Err(error),
         _ => Ok(Outcome::Made),
     }
@@ -98,28 +107,36 @@ pub(crate) fn amend(
     if target.kind == Kind::Ephemeral {
         return Err(Error::EphemeralTarget);
     }
-    let mut sets = sets(ends, target.znode.stat.version, source.znode.stat.version);
-    if sets == 0 && source.data() != target.data() {
-        sets = 1;
+    let mut data_writes =
+        writes_to_raise(ends, target.znode.stat.version, source.znode.stat.version);
+    // The content must be copied even if the version cannot be matched. So must the ACL below.
+    if data_writes == 0 && source.data() != target.data() {
+        data_writes = 1;
     }
-    set(ends.to, path, source.znode.data.as_deref(), sets)?;
-    let mut listed = set_acl(ends, path, source, target.znode.stat.aversion)?;
-    if !listed && !rights::are_equal(&source.znode.acl, &target.znode.acl) {
+    set(ends.to, path, source.znode.data.as_deref(), data_writes)?;
+    let mut has_written_acl = raise_acl_version(ends, path, source, target.znode.stat.aversion)?;
+    if !has_written_acl && !rights::are_equal(&source.znode.acl, &target.znode.acl) {
         write::set_acl(ends.to, path, &source.znode.acl)?;
-        listed = true;
+        has_written_acl = true;
     }
-    Ok(sets > 0 || listed)
+    Ok(data_writes > 0 || has_written_acl)
 }
 
 /// Returns the number of writes that raise a version from `from` to `to`. If that takes too many,
 /// only the content is copied, and the second pass reports the version.
-fn sets(ends: &Endpoints<'_>, from: i32, to: i32) -> usize {
-    distance(from, to).filter(|sets| *sets <= ends.counters_max).unwrap_or(0)
+fn writes_to_raise(ends: &Endpoints<'_>, from: i32, to: i32) -> usize {
+    distance(from, to).filter(|writes| *writes <= ends.counters_max).unwrap_or(0)
 }
 
-/// Sets the ACL until its version matches the source. Returns `false` if nothing was written.
-fn set_acl(ends: &Endpoints<'_>, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
-    let times = sets(ends, from, source.znode.stat.aversion);
+/// Sets the ACL until its version has gone from `from` to the source's. Returns `false` if nothing
+/// was written.
+fn raise_acl_version(
+    ends: &Endpoints<'_>,
+    path: &str,
+    source: &Node,
+    from: i32,
+) -> Result<bool, Error> {
+    let times = writes_to_raise(ends, from, source.znode.stat.aversion);
     for _ in 0..times {
         write::set_acl(ends.to, path, &source.znode.acl)?;
     }

@@ -7,10 +7,10 @@ use flate2::Crc;
 
 use super::tree::Znode;
 
-/// The digest under each of the [`CHARSET_ENDS`]. ZooKeeper encodes paths for it in the default
+/// The digest under each of the [`CHARSETS`]. ZooKeeper encodes paths for it in the default
 /// charset of its JVM, which the files do not name.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Digest([u64; CHARSET_ENDS.len()]);
+pub(super) struct Digest([u64; CHARSETS.len()]);
 
 impl Digest {
     /// Adds a znode. The path of the root is empty.
@@ -26,6 +26,7 @@ impl Digest {
         }
     }
 
+    /// Returns `true` if ZooKeeper's `recorded` digest equals this one in any charset.
     pub(super) fn matches(self, recorded: u64) -> bool {
         self.matches_with_error(recorded, Self::default())
     }
@@ -35,18 +36,23 @@ impl Digest {
         Self(self.0.map(|sum| recorded.wrapping_sub(sum)))
     }
 
+    /// Like [`matches`](Self::matches), for a digest that is known to be off by `error`. See
+    /// `files/known_error.rs`.
     pub(super) fn matches_with_error(self, recorded: u64, error: Self) -> bool {
         self.error_of(recorded).0.iter().zip(&error.0).any(|(found, known)| found == known)
     }
 }
 
-fn terms(path: &str, znode: &Znode) -> [u32; CHARSET_ENDS.len()] {
+/// Returns the contribution of one znode to the sum, in each charset.
+fn terms(path: &str, znode: &Znode) -> [u32; CHARSETS.len()] {
+    // ZooKeeper leaves the descendants of its own subtree out of the digest.
     if path.starts_with("/zookeeper/") {
         return Default::default();
     }
     let in_utf8 = checksum(path.as_bytes(), znode);
-    CHARSET_ENDS.map(|end| match end {
+    CHARSETS.map(|end| match end {
         Some(end) if !path.is_ascii() => {
+            // Java encodes a character that the charset lacks as a question mark.
             let encode = |character| u8::try_from(character).ok().filter(|byte| *byte <= end);
             let bytes: Vec<_> =
                 path.chars().map(|character| encode(character).unwrap_or(b'?')).collect();
@@ -58,6 +64,7 @@ fn terms(path: &str, znode: &Znode) -> [u32; CHARSET_ENDS.len()] {
 
 fn checksum(path: &[u8], znode: &Znode) -> u32 {
     let stat = &znode.stat;
+    // ZooKeeper's `DigestCalculator` has this layout: five longs, three ints and the owner.
     let mut numbers = [0; 60];
     let longs = [stat.czxid, stat.mzxid, stat.pzxid, stat.ctime, stat.mtime];
     numbers[..40].copy_from_slice(longs.map(i64::to_be_bytes).as_flattened());
@@ -73,5 +80,5 @@ fn checksum(path: &[u8], znode: &Znode) -> u32 {
 
 /// The version of the algorithm in all releases from 3.6 to 3.9.
 pub(super) const VERSION: i32 = 2;
-/// The last character of each charset that has one byte per character: UTF-8, ASCII and Latin-1.
-const CHARSET_ENDS: [Option<u8>; 3] = [None, Some(0x7f), Some(0xff)];
+/// The possible charsets: UTF-8 (`None`), and ASCII and Latin-1, each by its highest character.
+const CHARSETS: [Option<u8>; 3] = [None, Some(0x7f), Some(0xff)];

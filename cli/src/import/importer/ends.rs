@@ -18,14 +18,16 @@ use super::{
     walk::join,
 };
 
+/// The state that both passes of an import into a running cluster share.
 pub(crate) struct Endpoints<'a> {
     pub(crate) from: Source,
     pub(crate) to: &'a Client,
     pub(crate) policy: &'a Policy,
-    /// Counters that are behind by more than this are not raised.
+    /// The most writes to spend on raising one version or sequence number. One that is further
+    /// behind the source is not raised.
     pub(crate) counters_max: usize,
     pub(crate) tally: Tally,
-    /// The znodes that have been reported as failed.
+    /// The znodes that have been reported as failed, which the second pass skips.
     pub(crate) given_up: Mutex<HashSet<String>>,
 }
 
@@ -54,6 +56,7 @@ impl Endpoints<'_> {
     /// Reports a znode whose visit has failed with `error`.
     pub(crate) fn give_up(&self, path: &str, error: Error) {
         self.given_up().insert(path.to_owned());
+        // The user may accept the loss of a znode that is itself the cause, but no other failure.
         match self.cause(path, error) {
             Some(cause) => {
                 self.tally.abandon(self.policy, path, &cause, || self.from.descendants(path));
@@ -71,6 +74,7 @@ impl Endpoints<'_> {
         if error.is_about_znode() {
             return Some(error.to_string());
         }
+        // The target's error code does not say why, so look for the cause in the znode itself.
         let source = self.source(path).ok()??;
         if error.is(ErrorCode::InvalidAcl) {
             return Some(rights::convert(&source.znode.acl).err().unwrap_or(error.to_string()));
@@ -106,7 +110,8 @@ impl Source {
             Self::Files(tree) => tree.node(path),
         };
         let Some(node) = node else { return Ok(None) };
-        // A server accepts any digest credentials, so they do not show that this is the superuser.
+        // A server hides password hashes from a client without the admin permission. It also
+        // accepts a wrong password silently, so `--from-auth` does not rule this out.
         if matches!(self, Self::Server(_))
             && node.kind != Kind::Ephemeral
             && rights::is_masked(&node.znode.acl, &policy.map_acl(&node.znode.acl))
@@ -146,7 +151,7 @@ impl Source {
     /// Fails if `path` is an application's znode, but its `destination` belongs to the target.
     pub(crate) fn check_destination(&self, path: &str, destination: &str) -> Result<(), Error> {
         let is_system = match self {
-            Self::Server(client) => contains(SYSTEM_ROOT, &client.at(path)),
+            Self::Server(client) => contains(SYSTEM_ROOT, &client.with_chroot(path)),
             Self::Files(_) => contains(SYSTEM_ROOT, path),
         };
         if contains(SYSTEM_ROOT, destination) && !is_system {
@@ -155,11 +160,14 @@ impl Source {
         Ok(())
     }
 
-    /// Returns `true` if a copy is certainly of a different kind. ZooKeeper's servers report
-    /// container and TTL znodes as persistent, but its files distinguish them.
+    /// Returns `true` if the `copy` is certainly of another kind than its source.
+    ///
+    /// A ZooKeeper server reports container and TTL znodes as persistent, and only its files
+    /// distinguish them. So `Persistent` proves nothing if it comes from a server.
     pub(crate) fn differs(&self, kind: Kind, copy: Kind) -> bool {
-        let hidden = kind == Kind::Persistent && copy.expires() && matches!(self, Self::Server(_));
-        kind != copy && copy != Kind::Persistent && !hidden
+        let source_may_hide_kind =
+            kind == Kind::Persistent && copy.expires() && matches!(self, Self::Server(_));
+        kind != copy && copy != Kind::Persistent && !source_may_hide_kind
     }
 }
 

@@ -77,7 +77,8 @@ impl Options {
     /// Copies the tree to the running cluster in `--to`.
     pub(crate) fn run(mut self) -> Result<(), Failure> {
         self.policy.check()?;
-        // The only reason to lower the limit is to give up counters for speed.
+        // The only reason to lower the limit is to give up versions and sequence numbers for speed,
+        // so that needs no `--accept-loss`.
         if self.counters_max < COUNTERS_MAX {
             self.policy.accept_loss.push(Loss::Counters);
         }
@@ -107,11 +108,12 @@ impl Options {
 
     /// Fails if the subtree to copy does not exist, and warns of the limitations of the source.
     pub(crate) fn check_source(&self, source: &Source) -> Result<(), Failure> {
+        // Any other error is reported with the znode, when it is copied.
         if let Ok(None) = source.node(&self.below, &self.policy) {
             return Err(format!("{} does not exist in the source", self.below).into());
         }
         if let Source::Server(_) = source {
-            say(format_args!("{HIDDEN}"));
+            say(format_args!("{HIDDEN_KINDS_NOTE}"));
         }
         let quotas = source.node("/zookeeper/quota", &self.policy);
         if matches!(quotas, Ok(Some(quotas)) if quotas.has_children) {
@@ -139,6 +141,7 @@ impl Options {
         }
         let give_up = |path: &str, error| ends.give_up(path, error);
         walk("copied", self.scope(), |path| copy(&ends, path), give_up);
+        // After a reconnection, the reads may go to a server that lacks the last writes.
         ends.sync()?;
         walk("verified", self.scope(), |path| verify(&ends, path), give_up);
         Ok(ends.tally.conclude(&self.policy)?)
@@ -156,6 +159,8 @@ fn number(text: &str) -> Result<usize, &'static str> {
     text.trim().replace('_', "").parse().map_err(|_| "must be a non-negative integer")
 }
 
+/// The default of `--counters-max`.
 const COUNTERS_MAX: usize = 10_000;
-const HIDDEN: &str = "ZooKeeper's protocol does not identify container and TTL znodes, so they \
-    are copied as persistent znodes. To preserve them, import its files with --from-data DIR";
+const HIDDEN_KINDS_NOTE: &str = "ZooKeeper's protocol does not identify container and TTL \
+    znodes, so they are copied as persistent znodes. To preserve them, import its files with \
+    --from-data DIR";

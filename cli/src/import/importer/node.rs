@@ -30,7 +30,7 @@ pub(crate) enum Kind {
 impl Node {
     /// Reads the znode at `path`. Returns `None` if it does not exist.
     pub(crate) fn read(client: &Client, path: &str) -> Result<Option<Self>, Error> {
-        let path = &*client.at(path);
+        let path = &*client.with_chroot(path);
         // Pipeline the two requests.
         let data = client.send_request(&Request::GetData(WatchedRequest { path, watch: false }))?;
         let acl = client.send_request(&Request::GetAcl(PathRecord { path }))?;
@@ -70,8 +70,8 @@ impl Node {
 
     /// Like [`children`](Self::children), for a znode that has not been read.
     pub(crate) fn list(client: &Client, path: &str) -> Result<Vec<String>, Error> {
-        let at = client.at(path);
-        let list = Request::GetChildren(WatchedRequest { path: &at, watch: false });
+        let full_path = client.with_chroot(path);
+        let list = Request::GetChildren(WatchedRequest { path: &full_path, watch: false });
         let listed = client.send_request(&list)?.take(|response| match response {
             Response::Names(children) => {
                 Some(children.names.into_iter().map(str::to_owned).collect::<Vec<_>>())
@@ -80,12 +80,13 @@ impl Node {
         });
         match listed {
             Err(error) if error.is(ErrorCode::NoNode) => Ok(Vec::new()),
-            listed => Ok(listed?.into_iter().filter(|name| is_copied(&at, name)).collect()),
+            listed => Ok(listed?.into_iter().filter(|name| is_copied(&full_path, name)).collect()),
         }
     }
 }
 
 impl Kind {
+    /// The owner field of a container. It is 0 for a persistent znode, and otherwise a session id.
     pub(crate) const CONTAINER_OWNER: i64 = i64::MIN;
     /// The marker in the owner field of a TTL znode. The low bits hold the TTL in milliseconds.
     pub(crate) const TTL_OWNER: i64 = 0xff << 56;
@@ -117,9 +118,11 @@ impl Kind {
     }
 }
 
+/// Converts the stat in a response to the form in ZooKeeper's files.
 fn stored(stat: &StatRecord) -> Stat {
-    // `cversion` counts creations and deletions, and wraps around before the sequence number does.
-    let twice = stat.cversion.wrapping_add(stat.num_children) as u32;
+    // A response's `cversion` is creations plus deletions, and the number of children is creations
+    // minus deletions. Their sum wraps around before the sequence number does, so it is unsigned.
+    let twice_creations = stat.cversion.wrapping_add(stat.num_children) as u32;
     Stat {
         czxid: stat.czxid,
         mzxid: stat.mzxid,
@@ -128,7 +131,7 @@ fn stored(stat: &StatRecord) -> Stat {
         mtime: stat.mtime,
         version: stat.version,
         aversion: stat.aversion,
-        children_made: (twice / 2) as i32,
+        children_made: (twice_creations / 2) as i32,
         owner: stat.ephemeral_owner,
     }
 }
@@ -141,4 +144,5 @@ pub(crate) fn is_copied(parent: &str, name: &str) -> bool {
 
 /// The subtree that each cluster maintains itself.
 pub(crate) const SYSTEM_ROOT: &str = "/zookeeper";
+/// The 40 bits of the owner field that hold a TTL.
 const TTL_MASK: i64 = 0xff_ffff_ffff;

@@ -1,4 +1,7 @@
 //! The user's decisions about data that cannot be imported as it is.
+//!
+//! A *rule* is one `--skip` or `--map-acl`. The values of the latter are stored flat, so rule `n`
+//! has its FROM at `2 * n` and its TO at `2 * n + 1`.
 
 use std::{
     collections::BTreeSet,
@@ -121,6 +124,7 @@ impl Policy {
                 return Some(item.clone());
             };
             self.used().map_acl.insert(rule);
+            // Only `REMOVE` has no colon, so the entry is dropped for it.
             let (scheme, id) = self.map_acl[2 * rule + 1].split_once(':')?;
             Some(AclItem { perms: item.perms, scheme: scheme.to_owned(), id: id.to_owned() })
         };
@@ -148,6 +152,7 @@ fn skipped_subtree(text: &str) -> Result<String, &'static str> {
 pub(crate) fn is_digest_id(id: &str) -> bool {
     let digits = id.split_once(':').and_then(|(_, hash)| hash.strip_suffix('='));
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
+    // The 20 bytes of a SHA-1 take 27 digits and one `=`.
     digits.is_some_and(|digits| digits.len() == 27 && digits.bytes().all(is_digit))
 }
 

@@ -20,6 +20,7 @@ pub(super) struct ReportingFile {
     file: File,
     path: PathBuf,
     length: u64,
+    /// The number of bytes that have been read.
     read: u64,
     reported_at: Instant,
 }

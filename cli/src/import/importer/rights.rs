@@ -7,9 +7,10 @@ use quorate::{
     zookeeper::{AclEntry, Id, ImportError, StoreBuilder},
 };
 
-/// An ACL entry.
+/// An ACL entry in ZooKeeper's form, which may have a scheme that quorate does not support.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct AclItem {
+    /// The permissions, as ZooKeeper's bits.
     pub(crate) perms: i32,
     pub(crate) scheme: String,
     pub(crate) id: String,
@@ -42,7 +43,7 @@ impl AclItem {
     }
 
     /// Returns the id, with an explicit prefix length if it is an IP address.
-    fn plain_id(&self) -> String {
+    fn normalized_id(&self) -> String {
         let (address, bits) = self.id.split_once('/').unwrap_or((&self.id, ""));
         match address.parse::<IpAddr>() {
             Ok(address) if self.scheme == "ip" => {
@@ -55,6 +56,7 @@ impl AclItem {
 }
 
 impl AclTable {
+    /// Returns the one allocation that all equal ACLs use.
     pub(crate) fn share(&mut self, acl: Vec<AclItem>) -> SharedAcl {
         if let Some(known) = self.0.get(&acl[..]) {
             return known.clone();
@@ -69,7 +71,7 @@ impl AclTable {
 /// permissions, and quorate omits a prefix length that covers the whole address.
 pub(crate) fn are_equal(one: &[AclItem], other: &[AclItem]) -> bool {
     let grant =
-        |item: &AclItem| (item.perms & ALL_PERMISSIONS, item.scheme.clone(), item.plain_id());
+        |item: &AclItem| (item.perms & ALL_PERMISSIONS, item.scheme.clone(), item.normalized_id());
     let grants = |acl: &[AclItem]| acl.iter().map(grant).collect::<HashSet<_>>();
     one == other || grants(one) == grants(other)
 }
@@ -91,12 +93,15 @@ pub(crate) fn convert(acl: &[AclItem]) -> Result<Acl, String> {
 /// Returns `true` if a server may have hidden the password hashes, as it does from a client without
 /// the admin permission, and one of them is still in `mapped`, the ACL of the copy.
 pub(crate) fn is_masked(acl: &[AclItem], mapped: &[AclItem]) -> bool {
+    // A server replaces each hash with `x`, unless the client may administer the znode. If everyone
+    // may, an `x` is the real content.
     let is_hidden = |item: &AclItem| item.scheme == "digest" && item.id.ends_with(":x");
     let admits_all = |item: &AclItem| item.scheme == "world" && item.perms & ADMIN != 0;
     mapped.iter().any(is_hidden) && !acl.iter().any(admits_all)
 }
 
+// ZooKeeper's permission bits are read (1), write (2), create (4), delete (8) and admin (16).
 const ADMIN: i32 = 16;
-const ALL_PERMISSIONS: i32 = 31;
+pub(super) const ALL_PERMISSIONS: i32 = 31;
 /// The scheme of [`AclItem::unknown`].
 const UNKNOWN: &str = "unknown";

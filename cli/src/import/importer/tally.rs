@@ -8,24 +8,36 @@ use super::{
 };
 use crate::console;
 
-/// The outcome for one znode.
+/// The outcome for one znode. The copying pass and the verifying pass each count their own.
 #[derive(Clone, Copy)]
 pub(crate) enum Outcome {
+    /// It was missing in the target, and was created.
     Made,
+    /// It was in the target, and was updated.
     Changed,
+    /// It was in the target, and needed no write.
     Same,
     Ephemeral,
+    /// It was deleted from the source after its parent was listed.
     Gone,
+    /// It is the top of a subtree in `--skip`.
     Skipped,
+    /// It cannot be copied, and the user accepts that.
     Abandoned,
     BelowAbandoned,
+    /// It is a container or TTL znode whose copy the target has already deleted.
     Expired,
+    /// Its copy was verified. The next three outcomes are counted in addition to this one.
     Equal,
+    /// Its copy has another version or ACL version, and the user accepts that.
     OtherVersion,
+    /// Its copy has a lower sequence number, and the user accepts that.
     LowerSequence,
+    /// One side does not report whether it is a container or TTL znode.
     HiddenKind,
     Differing,
-    Unknown,
+    /// It exists only in the target.
+    OnlyInTarget,
     Failed,
 }
 
@@ -34,8 +46,8 @@ pub(crate) enum Outcome {
 pub(crate) struct Tally([AtomicU64; TEXTS.len()]);
 
 impl Tally {
-    pub(crate) fn count(&self, found: Outcome) {
-        self.add(found, 1);
+    pub(crate) fn count(&self, outcome: Outcome) {
+        self.add(outcome, 1);
     }
 
     /// Counts the znodes of a new store as equal. It is built from the source's tree itself, and
@@ -45,9 +57,9 @@ impl Tally {
     }
 
     /// Counts an outcome, and prints it with the znode's path.
-    pub(crate) fn report(&self, found: Outcome, path: &str, what: &str) {
+    pub(crate) fn report(&self, outcome: Outcome, path: &str, what: &str) {
         console::log(format_args!("{path}: {what}"));
-        self.count(found);
+        self.count(outcome);
     }
 
     /// Reports a znode that cannot be copied. This fails the import, unless the user accepts it.
@@ -72,13 +84,15 @@ impl Tally {
     }
 
     pub(crate) fn has_failures(&self) -> bool {
-        [Outcome::Differing, Outcome::Unknown, Outcome::Failed].into_iter().any(|one| self.has(one))
+        [Outcome::Differing, Outcome::OnlyInTarget, Outcome::Failed]
+            .into_iter()
+            .any(|one| self.has(one))
     }
 
     /// Prints the summary. Fails if the trees differ in a way that the user has not accepted.
     pub(crate) fn conclude(&self, policy: &Policy) -> Result<(), &'static str> {
         policy.warn_of_unused_rules();
-        // Scripts may rely on the other rows, which are always printed.
+        // These rows are printed only if they are not zero. Scripts may rely on all others.
         let optional = Outcome::Skipped as usize..=Outcome::Expired as usize;
         for (row, (text, count)) in TEXTS.iter().zip(&self.0).enumerate() {
             let count = count.load(Ordering::Relaxed);

@@ -1,8 +1,8 @@
 //! An in-memory ZooKeeper tree.
 //!
-//! Its changes replay transactions on a fuzzy snapshot, which may already include their effects, or
-//! those of later ones. The tree is exact once all transactions up to the end of the snapshot have
-//! been replayed.
+//! Its changes replay transactions on a *fuzzy* snapshot: one that the server wrote while it went
+//! on applying transactions, and that may already include their effects, or those of later ones.
+//! The tree is exact once all transactions up to the end of the snapshot have been replayed.
 //!
 //! Invariants:
 //! - The root exists, and so does the parent of every other znode.
@@ -27,11 +27,12 @@ pub(crate) struct Tree {
     znodes: BTreeMap<Key, Box<Znode>>,
     /// The znodes of each owner, other than persistent ones and containers.
     owned: HashMap<i64, BTreeSet<Key>>,
-    /// The sessions whose ids look like the marker of a TTL znode.
+    /// The sessions whose ids look like the marker of a TTL znode. See [`Kind::in_files`].
     ambiguous_sessions: HashSet<i64>,
+    /// ZooKeeper's checksum of the tree, to compare with those in its files.
     digest: Digest,
     /// The znodes that were written to while they did not exist, and were not replaced or deleted
-    /// afterwards.
+    /// afterwards. They are evidence that a log is missing.
     missing: BTreeSet<Key>,
 }
 
@@ -117,21 +118,26 @@ impl Tree {
             let stat = &mut parent.stat;
             let counted = stat.children_made.wrapping_add(i32::from(!exists));
             let children_made = children_made.unwrap_or(counted);
+            // The snapshot may already show this creation, or later ones.
             if children_made > stat.children_made {
                 stat.children_made = children_made;
                 stat.pzxid = zxid;
             }
         });
+        // A later transaction deletes the parent, or else it is now in `missing`.
         if !has_parent {
             return;
         }
         self.missing.remove(&key);
         if let Some(existing) = self.remove(&key) {
             if existing.stat.mzxid > zxid {
-                // The snapshot shows a later write, but its table of ACLs may lack this one.
+                // The snapshot shows a later write, which is kept. Only the ACL is taken from the
+                // transaction, because the snapshot's table of ACLs may lack it.
                 znode = Znode { acl: znode.acl, ..*existing };
             } else {
-                // Its data may come from a replayed write to an earlier znode at this path.
+                // The data is replaced, because it may come from a replayed write to an earlier
+                // znode at this path. The counters of children are kept, because the snapshot may
+                // show later children.
                 znode.stat.children_made = existing.stat.children_made;
                 znode.stat.pzxid = existing.stat.pzxid.max(zxid);
             }
@@ -255,6 +261,7 @@ impl Tree {
         (key.parent() == Some(&parent.0)).then_some(key)
     }
 
+    /// Adds a znode to the index by which a closed session's znodes are deleted.
     fn own(&mut self, key: &Key, owner: i64) {
         if owner != 0 && owner != Kind::CONTAINER_OWNER {
             self.owned.entry(owner).or_default().insert(key.clone());
@@ -300,6 +307,7 @@ impl Key {
 
     /// Returns the lowest key after this one and its descendants.
     fn after_subtree(&self) -> Self {
+        // The keys of descendants continue with 0, and those of longer names with at least 1.
         Self([&self.0[..], &[1]].concat())
     }
 }
@@ -324,6 +332,7 @@ fn stored_path(path: &str) -> &str {
 /// Checks that sorted keys are those of a tree.
 fn check_parents<'a>(mut keys: impl Iterator<Item = &'a Key>) -> Result<(), String> {
     let root = keys.next().filter(|key| key.0.is_empty()).ok_or("the root is missing")?;
+    // The previous key and its ancestors. In depth-first order, the parent must be among them.
     let mut open = vec![root];
     for key in keys {
         if open.last() == Some(&key) {

@@ -1,4 +1,8 @@
 //! The second pass, which compares the trees and raises sequence counters that are behind.
+//!
+//! A znode's *sequence counter* is the number of children ever created below it, and gives the next
+//! sequential child its number. If the copy's counter were lower, new children would sort before
+//! the copied ones.
 
 use std::collections::BTreeSet;
 
@@ -29,27 +33,29 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
     let Some(target) = read_target(ends, path, &source)? else {
         if source.kind.expires() {
             ends.tally.count(Outcome::Expired);
+            // Its descendants are still verified: a persistent one must not be missing.
             return Ok(names);
         }
         ends.tally.report(Outcome::Differing, path, "missing in the target");
         return Ok(Vec::new());
     };
-    let others = target.children(ends.to, path)?;
-    find_unknown(ends, path, &names, others)?;
+    let target_names = target.children(ends.to, path)?;
+    report_extra_children(ends, path, &names, target_names)?;
     let differs = |what| ends.tally.report(Outcome::Differing, path, what);
-    match () {
-        () if source.data() != target.data() => differs("its data differs"),
-        () if !rights::are_equal(&source.znode.acl, &target.znode.acl) => {
-            differs("its ACL differs")
-        }
-        () if ends.from.differs(source.kind, target.kind) => differs("its kind differs"),
-        () => compare_counters(ends, path, &source, &target)?,
+    if source.data() != target.data() {
+        differs("its data differs");
+    } else if !rights::are_equal(&source.znode.acl, &target.znode.acl) {
+        differs("its ACL differs");
+    } else if ends.from.differs(source.kind, target.kind) {
+        differs("its kind differs");
+    } else {
+        compare_counters(ends, path, &source, &target)?;
     }
     Ok(names)
 }
 
-/// Reads the copy of `source`. If it has expired and was created again for a descendant, raises its
-/// versions first.
+/// Reads the copy of `source`. One that has expired and was created again for a descendant has lost
+/// its versions, so a container or TTL znode is amended first.
 fn read_target(ends: &Endpoints<'_>, path: &str, source: &Node) -> Result<Option<Node>, Error> {
     match Node::read(ends.to, path)? {
         Some(target) if source.kind.expires() => match amend(ends, path, source, &target) {
@@ -62,14 +68,14 @@ fn read_target(ends: &Endpoints<'_>, path: &str, source: &Node) -> Result<Option
 }
 
 /// Reports children that exist only in the target, except for ephemeral ones.
-fn find_unknown(
+fn report_extra_children(
     ends: &Endpoints<'_>,
     path: &str,
     names: &[String],
-    others: Vec<String>,
+    target_names: Vec<String>,
 ) -> Result<(), Error> {
     let names: BTreeSet<&String> = names.iter().collect();
-    for name in others.iter().filter(|name| !names.contains(name)) {
+    for name in target_names.iter().filter(|name| !names.contains(name)) {
         let child = join(path, name);
         if ends.policy.skips(&child) {
             continue;
@@ -82,11 +88,13 @@ fn find_unknown(
 /// Reports a persistent znode of the target at a path where the source has none.
 fn report_if_persistent(ends: &Endpoints<'_>, path: &str) -> Result<(), Error> {
     if Node::read(ends.to, path)?.is_some_and(|node| node.kind != Kind::Ephemeral) {
-        ends.tally.report(Outcome::Unknown, path, "it is in the target only");
+        ends.tally.report(Outcome::OnlyInTarget, path, "it is in the target only");
     }
     Ok(())
 }
 
+/// Raises the sequence counter of a copy with the right content, and counts the copy as equal
+/// unless a counter still differs without the user's consent.
 fn compare_counters(
     ends: &Endpoints<'_>,
     path: &str,
@@ -96,7 +104,7 @@ fn compare_counters(
     let wanted = &source.znode.stat;
     let found = &target.znode.stat;
     let mut losses = Vec::new();
-    // A higher sequence number keeps the order of the children.
+    // A counter that is ahead does no harm: new children still sort after the copied ones.
     let behind = distance(found.children_made, wanted.children_made).unwrap_or(0);
     if behind > ends.counters_max {
         let numbers = (found.children_made, wanted.children_made);
@@ -126,6 +134,7 @@ fn compare_counters(
     for (outcome, ..) in losses {
         ends.tally.count(outcome);
     }
+    // The caller has ruled out a real difference.
     if source.kind != target.kind {
         ends.tally.count(Outcome::HiddenKind);
     }
@@ -139,6 +148,8 @@ fn accept(
     name: &str,
     (found, wanted): (i32, i32),
 ) -> Result<(), String> {
+    // A counter within the limit is behind only if the source has changed since the first pass. One
+    // that is ahead cannot be lowered.
     let remedy = match distance(found, wanted) {
         Some(behind) if behind > ends.counters_max => {
             format!("raise --counters-max to {behind}, import into a new store")

@@ -1,4 +1,6 @@
 //! Concurrent tree traversal that visits parents before their children.
+//!
+//! The source's client pipelines requests, so visiting many znodes at once hides the round trips.
 
 use std::{
     sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock},
@@ -20,22 +22,25 @@ use super::{
 /// At most one list of children is held per level and per visit in flight, so the tree may be
 /// larger than memory as long as each list fits.
 pub(crate) fn walk(
-    what: &str,
+    verb: &str,
     (root, window): (&str, usize),
     visit: impl Fn(&str) -> Result<Vec<String>, Error> + Sync,
     give_up: impl Fn(&str, Error) + Sync,
 ) {
-    let walk = Walk::new(what, root);
-    let turn = RwLock::new(());
+    let walk = Walk::new(verb, root);
+    // First attempts share this lock. A retry holds it alone, and so does `give_up`, which may test
+    // the server's limit on packets and thereby close the connection.
+    let exclusion = RwLock::new(());
     thread::scope(|scope| {
         for _ in 0..window {
             scope.spawn(|| {
                 while let Some(path) = walk.next() {
-                    let children = attempts(&path, &visit, &turn).unwrap_or_else(|error| {
-                        let _alone = turn.write();
-                        give_up(&path, error);
-                        Vec::new()
-                    });
+                    let children =
+                        visit_with_retries(&path, &visit, &exclusion).unwrap_or_else(|error| {
+                            let _alone = exclusion.write();
+                            give_up(&path, error);
+                            Vec::new()
+                        });
                     walk.visited(path, children);
                 }
             });
@@ -45,7 +50,8 @@ pub(crate) fn walk(
 
 /// The work queue that the threads share.
 struct Walk<'a> {
-    what: &'a str,
+    /// The first word of each progress report, such as `copied`.
+    verb: &'a str,
     begun: Instant,
     nodes: Mutex<Nodes>,
     changed: Condvar,
@@ -60,11 +66,12 @@ struct Nodes {
 }
 
 impl<'a> Walk<'a> {
-    fn new(what: &'a str, root: &str) -> Self {
+    fn new(verb: &'a str, root: &str) -> Self {
+        // The root is entered as the child of an empty path, to which `join` adds the slash again.
         let waiting = vec![(String::new(), vec![root[1..].to_owned()])];
         let begun = Instant::now();
         let nodes = Nodes { waiting, in_flight: 0, done: 0, last_report: begun };
-        Self { what, begun, nodes: Mutex::new(nodes), changed: Condvar::new() }
+        Self { verb, begun, nodes: Mutex::new(nodes), changed: Condvar::new() }
     }
 
     fn nodes(&self) -> MutexGuard<'_, Nodes> {
@@ -82,6 +89,7 @@ impl<'a> Walk<'a> {
                 }
                 nodes.waiting.pop();
             }
+            // Otherwise, a visit in flight may still find children.
             if nodes.in_flight == 0 {
                 return None;
             }
@@ -104,34 +112,34 @@ impl<'a> Walk<'a> {
         }
         if left == 0 || nodes.last_report.elapsed() > REPORT_INTERVAL {
             nodes.last_report = Instant::now();
-            let what = self.what;
+            let verb = self.verb;
             let done = nodes.done;
             let rate = done as f64 / self.begun.elapsed().as_secs_f64();
             let found = done + left;
-            say(format_args!("{what} {done} nodes of {found} found so far, {rate:.0} per second"));
+            say(format_args!("{verb} {done} nodes of {found} found so far, {rate:.0} per second"));
         }
     }
 }
 
 /// Visits a znode, and retries with backoff after a lost connection or throttling.
 ///
-/// A retry has `turn` to itself. A server closes the shared connection when a request is too large,
-/// which would otherwise fail the retries of the other znodes too.
-fn attempts(
+/// A retry holds `exclusion` alone. A server closes the shared connection when a request is too
+/// large, which would otherwise fail the retries of the other znodes too.
+fn visit_with_retries(
     path: &str,
     visit: impl Fn(&str) -> Result<Vec<String>, Error>,
-    turn: &RwLock<()>,
+    exclusion: &RwLock<()>,
 ) -> Result<Vec<String>, Error> {
-    let shared = turn.read();
+    let shared = exclusion.read();
     let mut result = visit(path);
     drop(shared);
-    for attempt in 1..=ATTEMPTS {
+    for attempt in 1..=RETRIES {
         if !matches!(result, Err(error) if error == Error::Lost || error.is(ErrorCode::ThrottledOp))
         {
             break;
         }
-        thread::sleep(Duration::from_millis(200) * attempt);
-        let _alone = turn.write();
+        thread::sleep(RETRY_DELAY_STEP * attempt);
+        let _alone = exclusion.write();
         result = visit(path);
     }
     result
@@ -144,5 +152,7 @@ pub(crate) fn join(parent: &str, name: &str) -> String {
     }
 }
 
-/// The delays of this many attempts add up to about one session timeout.
-const ATTEMPTS: u32 = 16;
+/// The amount by which the delay grows with each retry.
+const RETRY_DELAY_STEP: Duration = Duration::from_millis(200);
+/// The delays of this many retries add up to about one session timeout.
+const RETRIES: u32 = 16;

@@ -1,4 +1,7 @@
 //! Writes znodes in transactions, repeating writes until their counters match the source.
+//!
+//! No request can set a version or a sequence number. Each write raises one by 1, so the
+//! repetitions carry no data, except for the last.
 
 use quorate::zookeeper::{
     AclEntry, CreateRequest, CreateTtlRequest, ErrorCode, Id, OpCode, PartResponse, Request,
@@ -9,38 +12,44 @@ use super::{
     answer::Error,
     client::Client,
     node::{Kind, Node},
-    rights::AclItem,
+    rights::{ALL_PERMISSIONS, AclItem},
 };
 
-/// Creates a copy of `source`, and sets its data `sets` times to raise its version. The same
+/// Creates a copy of `source`, and sets its data `data_writes` times to raise its version. The same
 /// transaction first creates the `ancestors`, so that none of them can expire in between.
 pub(crate) fn make(
     client: &Client,
     ancestors: &[(&str, Node)],
     (path, source): (&str, &Node),
-    sets: usize,
+    data_writes: usize,
 ) -> Result<(), Error> {
-    let paths: Vec<_> = ancestors.iter().map(|(path, _)| client.at(path)).collect();
+    let paths: Vec<_> = ancestors.iter().map(|(path, _)| client.with_chroot(path)).collect();
     let above = paths.iter().zip(ancestors);
     let above = above.map(|(path, (_, node))| create(path, node, node.znode.data.as_deref()));
-    let path = &*client.at(path);
+    let path = &*client.with_chroot(path);
     let data = source.znode.data.as_deref();
-    let own = create(path, source, if sets == 0 { data } else { Some(&[]) });
-    commit(client, above.chain([own]).chain(data_sets(path, data, sets)))
+    let own = create(path, source, if data_writes == 0 { data } else { Some(&[]) });
+    commit(client, above.chain([own]).chain(data_sets(path, data, data_writes)))
 }
 
 fn create<'a>(path: &'a str, source: &'a Node, data: Option<&'a [u8]>) -> Request<'a> {
+    debug_assert_ne!(source.kind, Kind::Ephemeral, "an ephemeral znode is never copied");
     let acl = source.znode.acl.iter().map(AclItem::entry).collect();
     match source.kind {
         Kind::Persistent | Kind::Ephemeral => {
-            Request::Create(OpCode::Create, CreateRequest { path, data, acl, flags: 0 })
+            Request::Create(OpCode::Create, CreateRequest { path, data, acl, flags: PERSISTENT })
         }
-        Kind::Container => {
-            Request::Create(OpCode::CreateContainer, CreateRequest { path, data, acl, flags: 4 })
-        }
-        Kind::Ttl { ms } => {
-            Request::CreateTtl(CreateTtlRequest { path, data, acl, flags: 5, ttl: ms })
-        }
+        Kind::Container => Request::Create(
+            OpCode::CreateContainer,
+            CreateRequest { path, data, acl, flags: CONTAINER },
+        ),
+        Kind::Ttl { ms } => Request::CreateTtl(CreateTtlRequest {
+            path,
+            data,
+            acl,
+            flags: PERSISTENT_WITH_TTL,
+            ttl: ms,
+        }),
     }
 }
 
@@ -51,7 +60,7 @@ pub(crate) fn set(
     data: Option<&[u8]>,
     times: usize,
 ) -> Result<(), Error> {
-    commit(client, data_sets(&client.at(path), data, times))
+    commit(client, data_sets(&client.with_chroot(path), data, times))
 }
 
 /// Returns `times` requests, of which only the last carries the data.
@@ -62,30 +71,30 @@ fn data_sets<'a>(
 ) -> impl Iterator<Item = Request<'a>> {
     (0..times).rev().map(move |left| {
         let data = if left == 0 { data } else { Some(&[][..]) };
-        Request::SetData(SetDataRequest { path, data, version: -1 })
+        Request::SetData(SetDataRequest { path, data, version: ANY_VERSION })
     })
 }
 
 pub(crate) fn set_acl(client: &Client, path: &str, acl: &[AclItem]) -> Result<(), Error> {
-    let path = &*client.at(path);
+    let path = &*client.with_chroot(path);
     let acl = acl.iter().map(AclItem::entry).collect();
     client
-        .send_request(&Request::SetAcl(SetAclRequest { path, acl, version: -1 }))?
+        .send_request(&Request::SetAcl(SetAclRequest { path, acl, version: ANY_VERSION }))?
         .take(|_| Some(()))
 }
 
 /// Creates and deletes a child `times` times, to raise its parent's sequence counter.
 pub(crate) fn make_and_remove(client: &Client, path: &str, times: usize) -> Result<(), Error> {
-    let path = &*client.at(path);
-    let pair = |_| [open(path), Request::Delete(VersionRequest { path, version: -1 })];
+    let path = &*client.with_chroot(path);
+    let pair = |_| [open(path), Request::Delete(VersionRequest { path, version: ANY_VERSION })];
     commit(client, (0..times).flat_map(pair))
 }
 
 /// Creates a znode and its ancestors if they do not exist.
 pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
-    let ends = path.match_indices('/').map(|(at, _)| at).skip(1).chain([path.len()]);
+    let ends = path.match_indices('/').map(|(index, _)| index).skip(1).chain([path.len()]);
     for end in ends {
-        match client.send_request(&open(&client.at(&path[..end])))?.take(|_| Some(())) {
+        match client.send_request(&open(&client.with_chroot(&path[..end])))?.take(|_| Some(())) {
             Err(error) if error.is(ErrorCode::NodeExists) => {}
             made => made?,
         }
@@ -95,11 +104,11 @@ pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
 
 /// Returns a request that creates an empty znode with an open ACL.
 fn open(path: &str) -> Request<'_> {
-    let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
-    Request::Create(OpCode::Create, CreateRequest { path, data: Some(&[]), acl, flags: 0 })
+    let acl = vec![AclEntry { perms: ALL_PERMISSIONS, id: Id { scheme: "world", id: "anyone" } }];
+    Request::Create(OpCode::Create, CreateRequest { path, data: Some(&[]), acl, flags: PERSISTENT })
 }
 
-/// Commits `ops` in transactions that are small enough for any cluster (`Limits::txn_ops_max`).
+/// Commits `ops` in order, in transactions of at most [`OPS_MAX`] operations.
 fn commit<'a>(client: &Client, ops: impl Iterator<Item = Request<'a>>) -> Result<(), Error> {
     let mut ops = ops.peekable();
     while ops.peek().is_some() {
@@ -117,11 +126,21 @@ fn commit<'a>(client: &Client, ops: impl Iterator<Item = Request<'a>>) -> Result
 
 /// Returns the error code of the operation that caused a transaction to fail.
 fn reason(part: &PartResponse<'_>) -> Option<i32> {
-    let with_another = [ErrorCode::Ok.number(), ErrorCode::RuntimeInconsistency.number()];
+    // A server reports `Ok` for the operations before the one that failed, and
+    // `RuntimeInconsistency` for those after it.
+    let not_the_cause = [ErrorCode::Ok.number(), ErrorCode::RuntimeInconsistency.number()];
     match part {
-        PartResponse::Failed(code) if !with_another.contains(code) => Some(*code),
+        PartResponse::Failed(code) if !not_the_cause.contains(code) => Some(*code),
         _ => None,
     }
 }
 
+/// Far below the default of `Limits::txn_ops_max`, so that a target with lower limits accepts it.
 const OPS_MAX: usize = 100;
+/// The expected version that makes a write unconditional.
+const ANY_VERSION: i32 = -1;
+
+// The flags of a creation, from ZooKeeper's `CreateMode`.
+const PERSISTENT: i32 = 0;
+const CONTAINER: i32 = 4;
+const PERSISTENT_WITH_TTL: i32 = 5;

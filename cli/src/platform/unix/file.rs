@@ -30,6 +30,7 @@ pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
 }
 
 /// Runs an operation on files, and repeats it while another program blocks it by having one open.
+/// That happens only on Windows.
 pub(crate) fn when_unused<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     operation()
 }
@@ -52,4 +53,5 @@ pub(crate) fn other_owner(dir: &Path) -> Option<(u32, u32)> {
     (owner != user).then_some((owner, user))
 }
 
+/// The name of the file that [`lock_directory`] creates. Unix locks the directory itself.
 pub(crate) const DIRECTORY_LOCK: Option<&str> = None;

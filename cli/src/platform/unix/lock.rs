@@ -1,5 +1,9 @@
 //! The `lock` and `lead` commands, which provide locks and leader election to programs in any
 //! language.
+//!
+//! This process holds the claim, and `job` runs the user's command under it. A `Service` grants a
+//! claim by calling a closure with its [`Term`]. The closure here only hands that out, and its
+//! future never ends, so the claim lasts until the call's future is dropped.
 
 use std::{
     cell::Cell,
@@ -35,7 +39,7 @@ use super::{
 use crate::{
     cluster::{Cluster, path, time},
     console,
-    ended::Failure,
+    failure::{Failure, SUPERVISION_FAILED},
     print,
 };
 
@@ -99,6 +103,7 @@ impl Lock {
         let exit = self.run_session(cluster, client, &mut waiter);
         match (exit, waiter.gave_up, self.conflict_exit_code) {
             (Ok(Exit::Exited(status)), ..) => {
+                // A calling script stops after Ctrl-C only if this process dies of the signal too.
                 if status.signal() == Some(SIGINT) {
                     signals.raise_interrupt();
                 }
@@ -127,13 +132,16 @@ impl Lock {
         client: Client,
         waiter: &mut Waiter<'_>,
     ) -> Result<Exit, Failure> {
+        // With a limit, an outage should end the wait on time. `--wait 0` only asks whether the
+        // lock is taken, so the cluster always gets its time to respond.
         let mut outage =
             self.wait.filter(|wait| !wait.is_zero()).map(|_| OutageProbe::new(cluster));
         waiter.check_quorum(&client, || outage.as_mut().is_some_and(OutageProbe::is_certain))?;
         let service = self.run.service(client)?;
         let exit = self.run_in(&service, waiter);
         if let Ok(Exit::Lost) = exit {
-            // The cluster is probably unreachable. If it is not, the exit waits for the close.
+            // The cluster is probably unreachable, so the close is requested but not waited for
+            // here.
             drop(service.close());
         } else {
             wait_for_close(service.close());
@@ -153,7 +161,7 @@ impl Lock {
             lock = lock.timeout(left);
         }
         let granted = Cell::new(None);
-        // It holds the lock until it is dropped.
+        // This future holds the lock until it is dropped.
         let mut holder = pin!(lock.run(|term| {
             granted.set(Some(term));
             pending::<Infallible>()
@@ -168,7 +176,7 @@ impl Lead {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let (client, mut signals) = start(cluster)?;
         self.run.warn_of_short_ttl();
-        // An invalid name would otherwise be retried.
+        // This checks `--name`. In the loop, its error would be retried for ever.
         self.run.service(client.clone())?;
         let mut last_reason = String::new();
         let mut failures = Failures::default();
@@ -194,6 +202,8 @@ impl Lead {
         Ok(())
     }
 
+    /// Waits for the leadership, and runs the command once. The session is closed afterwards,
+    /// unless `failures` keeps it.
     fn term(
         &self,
         client: &Client,
@@ -221,15 +231,17 @@ impl Lead {
         failures: &mut Failures,
     ) -> Result<Exit, Failure> {
         let granted = Cell::new(None);
-        // It leads until it is dropped.
+        // This future keeps the leadership until it is dropped.
         let mut leader = pin!(service.lead_with(&self.path, host_name(), |term| {
             granted.set(Some(term));
             pending::<Infallible>()
         }));
         let term = waiter.acquire(leader.as_mut(), &granted)?;
         print::note(format_args!("elected leader with fencing token {}", term.token()));
-        // After notice the command ends as it does before an expiry. The claim outlasts its term,
-        // because the future is not polled again.
+        // A term gets notice to stop, for example from `quorate drain`. The lease is then cut to a
+        // quarter of the TTL, the point at which the supervisor sends SIGTERM, and is no longer
+        // renewed. The claim stays until the command has ended, because `leader` is not polled
+        // again.
         let last_deadline = Cell::new(None);
         let state = || match (term.state(), last_deadline.get()) {
             (LeaseState::Held { until }, None) if term.is_stopping() => {
@@ -248,6 +260,7 @@ impl Lead {
             return exit;
         }
         let error = error_of(&exit);
+        // A command that has run for this long had recovered, so its failure starts a new count.
         if error.is_none() || began.elapsed() >= LastFailure::RETENTION {
             failures.count = 0;
         }
@@ -270,7 +283,8 @@ struct Failures {
     service: Option<Service>,
 }
 
-/// Describes the failure of a command for `quorate jobs`. Its arguments may have secrets.
+/// Describes the failure of a command for `quorate jobs`. It omits the command line, which may have
+/// secrets. 126 and 127 are a shell's codes for a command that it cannot run.
 fn error_of(exit: &Result<Exit, Failure>) -> Option<String> {
     match exit {
         Ok(Exit::Lost) => None,
@@ -312,7 +326,8 @@ impl Run {
         waiter: &mut Waiter<'_>,
     ) -> Result<Exit, Failure> {
         let lease = || Lease::of(&state(), ttl, client);
-        // The lock may arrive just after an outage, before the session has been renewed.
+        // The lock may arrive just after an outage, before the session has been renewed. Wait for
+        // that renewal, because the command would otherwise be terminated at once.
         waiter.poll(|| match state() {
             LeaseState::Held { .. } | LeaseState::Suspended => {
                 if lease().must_terminate() {
@@ -325,10 +340,14 @@ impl Run {
         })?;
         let job = Job::start(&self.command, token.as_u64(), lease(), self.grace, waiter.signals)
             .map_err(|error| {
-                Failure::not_run(125, format!("cannot start the supervisor: {error}"))
+                Failure::not_run(
+                    SUPERVISION_FAILED,
+                    format!("cannot start the supervisor: {error}"),
+                )
             })?;
-        job.wait(lease, waiter.signals)
-            .map_err(|error| Failure::not_run(125, format!("the command was killed: {error}")))
+        job.wait(lease, waiter.signals).map_err(|error| {
+            Failure::not_run(SUPERVISION_FAILED, format!("the command was killed: {error}"))
+        })
     }
 }
 
@@ -336,6 +355,7 @@ impl Run {
 struct Waiter<'a> {
     path: &'a Path,
     start: Instant,
+    /// The value of `--wait`, counted from `start`.
     limit: Option<Duration>,
     /// The time that each step gets, however short `limit` is.
     response_time: Duration,
@@ -385,9 +405,11 @@ impl<'a> Waiter<'a> {
             }
             None => None,
             Some(Ok(_)) => Some(Ok(())),
+            // A linearizable read times out if no leader can confirm it, so report that cause.
             Some(Err(Error::Request(RequestError::TimedOut))) => {
                 Some(Err(Error::from(RequestError::NoLeader).into()))
             }
+            // A denial by an ACL also shows that a quorum has answered.
             Some(Err(error)) if error.op().is_some() => Some(Ok(())),
             Some(Err(error)) => Some(Err(error.into())),
         })?;
@@ -432,7 +454,8 @@ impl<'a> Waiter<'a> {
     ) -> Result<T, Failure> {
         let mut step_start: Option<Instant> = None;
         loop {
-            // Read the clock first, so that `step` is the first to see an expired limit.
+            // Read the clock before `step` runs. If the lock's own timeout has expired too, `step`
+            // then reports a lock that is taken, instead of a cluster that is unreachable.
             let is_late = allowed
                 .zip(step_start)
                 .is_some_and(|(allowed, start)| start.elapsed() >= allowed.max(self.response_time));
@@ -465,6 +488,8 @@ impl Wake for Unpark {
     }
 }
 
+/// Starts the client and the handling of signals. Output no longer blocks afterwards, because a
+/// stalled reader must not keep this process from ending its job.
 fn start(cluster: &Cluster) -> Result<(Client, Signals), Failure> {
     let (signals, client) = Signals::install(|| cluster.client()).map_err(Failure::failed)?;
     let client = client?;
@@ -499,7 +524,8 @@ const TTL_MIN: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Covers a connection with TLS and a secret and then a read, at round trips of 300 ms.
 const FIRST_RESPONSE_TIME_MIN: Duration = Duration::from_secs(4);
-/// A later step can consist of several writes, each of three round trips and two commits.
+/// The time for each step after the first. It can consist of several writes, each of three round
+/// trips and two commits.
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The delay between terms, so that a command that fails immediately does not overload the cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::{cluster::Cluster, ended::Failure};
+use crate::{cluster::Cluster, failure::Failure};
 
 /// The commands that run another program.
 #[derive(Subcommand)]
@@ -20,6 +20,7 @@ pub(crate) enum JobCommand {
     Lock(lock::Lock),
     /// Join a leader election, and run a command while this process is the leader
     Lead(lock::Lead),
+    // `lock` and `lead` start this program again with the hidden commands. See `job/mod.rs`.
     #[command(hide = true)]
     Supervise(job::Supervise),
     #[command(hide = true)]

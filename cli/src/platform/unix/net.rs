@@ -10,6 +10,7 @@ use std::{
 /// The address `[::]` includes IPv4, unless the system is configured otherwise.
 pub(crate) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
+    // The standard library has no option for the backlog, but listening again changes it.
     rustix::net::listen(&listener, backlog)?;
     Ok(listener)
 }

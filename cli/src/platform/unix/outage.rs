@@ -1,4 +1,5 @@
-//! Tells a cluster that is down from one that is slow to respond.
+//! Tells a cluster that is down from one that is slow to respond, so that `quorate lock --wait` can
+//! give up on time in the first case.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ impl<'a> OutageProbe<'a> {
         Self { cluster: Some(cluster), request: None }
     }
 
-    /// Returns whether every address has refused the client, or a member has no leader.
+    /// Returns whether an outage is certain: every address has refused the client, or a member has
+    /// no leader. It never blocks, so call it repeatedly.
     pub(super) fn is_certain(&mut self) -> bool {
         if let Some(cluster) = self.cluster.take() {
             let connect = cluster.connector(&cluster.addresses()).ok();
@@ -31,6 +33,7 @@ impl<'a> OutageProbe<'a> {
         }
         let Some((client, request)) = &mut self.request else { return false };
         let Some(response) = request.try_take() else { return false };
+        // The state may change, so the next call needs a new answer.
         *request = client.status();
         match response {
             Ok(status) => status.leader.is_none(),
@@ -39,5 +42,6 @@ impl<'a> OutageProbe<'a> {
     }
 }
 
-/// A client reports refused connections only when a request times out.
+/// The timeout of the probe's requests. It is short, because a client reports refused connections
+/// only when a request times out.
 const TIMEOUT: Duration = Duration::from_millis(200);

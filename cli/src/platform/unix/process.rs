@@ -18,7 +18,8 @@ pub(crate) fn handle_signals(stop: &Arc<AtomicBool>, on_reload: fn()) -> io::Res
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register(signal, Arc::clone(stop))?;
     }
-    // With a handler, a write to a log that has reached `ulimit -f` only fails.
+    // SIGXFSZ would kill the process when a file reaches `ulimit -f`. With a handler, the write
+    // only fails.
     signal_hook::flag::register(SIGXFSZ, Arc::default())?;
     let mut hangups = Signals::new([SIGHUP])?;
     let wait = move || {
@@ -35,7 +36,8 @@ pub(crate) fn file_limit() -> usize {
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// Raises the soft limit to the hard one. The soft limit is low only for the sake of `select`.
+/// Raises the soft limit of open files to the hard one. The soft limit is low by default only for
+/// programs that use `select`, which this one does not.
 pub(crate) fn raise_file_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });

@@ -1,4 +1,6 @@
 //! Locks of files. A new file inherits the ACL of its directory, so permissions need no change.
+//!
+//! `../unix/file.rs` documents what each function must do.
 
 use std::{
     fs::{self, File},
@@ -16,6 +18,7 @@ pub(crate) fn lock_shared(file: &File) -> io::Result<()> {
 /// Windows cannot lock a directory, so this holds a file that disappears when it is closed.
 pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
     let mut options = File::options();
+    // The share mode 0 makes any second open fail, which is the lock.
     options.write(true).create(true).share_mode(0).custom_flags(FILE_FLAG_DELETE_ON_CLOSE);
     options.open(dir.join(LOCK_NAME)).map_err(|error| match error.raw_os_error() {
         Some(ERROR_SHARING_VIOLATION) => io::ErrorKind::WouldBlock.into(),
@@ -23,6 +26,8 @@ pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
     })
 }
 
+/// Runs an operation on files, and repeats it while another program, such as a virus scanner,
+/// blocks it by having one open.
 pub(crate) fn when_unused<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let is_in_use =
         |error: &io::Error| error.raw_os_error().is_some_and(|code| IN_USE.contains(&code));
@@ -52,6 +57,7 @@ pub(crate) fn other_owner(_: &Path) -> Option<(u32, u32)> {
 pub(crate) const DIRECTORY_LOCK: Option<&str> = Some(LOCK_NAME);
 
 const LOCK_NAME: &str = "restore.lock";
+/// The time after which an error counts as permanent. A missing permission has the same code.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const FILE_FLAG_DELETE_ON_CLOSE: u32 = 0x0400_0000;

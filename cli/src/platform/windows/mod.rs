@@ -1,4 +1,4 @@
-//! Windows.
+//! Windows. The items of `../unix` document what those here must do.
 
 pub(crate) mod file;
 pub(crate) mod net;
@@ -8,7 +8,10 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::{Args, Subcommand};
 
-use crate::{cluster::Cluster, ended::Failure};
+use crate::{
+    cluster::Cluster,
+    failure::{Failure, SUPERVISION_FAILED},
+};
 
 /// The commands that run another program (docs/design/platforms.md, "Processes on Windows").
 #[derive(Subcommand)]
@@ -37,6 +40,6 @@ impl JobCommand {
              command has ended before the lock passes on: run it on Linux or macOS, or call \
              `Service::{method}` in a program"
         );
-        Err(Failure::not_run(125, message))
+        Err(Failure::not_run(SUPERVISION_FAILED, message))
     }
 }

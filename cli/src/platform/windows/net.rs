@@ -1,4 +1,6 @@
 //! The blocking sockets of the HTTP port.
+//!
+//! `../unix/net.rs` documents what each item must do.
 
 use std::{
     io::{self, Read as _},
@@ -11,16 +13,19 @@ use socket2::{Domain, Socket, Type};
 
 pub(crate) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    // Unlike on Unix, `[::]` excludes IPv4 by default.
     if address.is_ipv6() && address.ip().is_unspecified() {
         socket.set_only_v6(false)?;
     }
     socket.bind(&address.into())?;
-    // `SOMAXCONN_HINT` negates its argument. A positive one is cut to 200.
+    // Windows cuts a positive backlog to 200. It takes a negative one, which its macro
+    // `SOMAXCONN_HINT` produces, for the exact length.
     socket.listen(-backlog)?;
     Ok(socket.into())
 }
 
-/// It polls, because a shutdown does not wake a blocked read, and discards what has arrived.
+/// A socket whose reads another thread can end. It polls, because on Windows a shutdown does not
+/// wake a blocked read, and discards the data that has arrived.
 pub(crate) struct Connection {
     pub(crate) socket: TcpStream,
     has_ended: Mutex<bool>,
@@ -38,6 +43,7 @@ impl Connection {
         while Instant::now() < deadline {
             match (&self.socket).read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // The response is written with blocking calls.
                 result => return self.socket.set_nonblocking(false).and(result),
             }
             if *has_ended {

@@ -14,6 +14,7 @@ pub(crate) fn handle_signals(stop: &Arc<AtomicBool>, _on_reload: fn()) -> io::Re
     ctrlc::set_handler(move || stop.store(true, Ordering::Release)).map_err(io::Error::other)
 }
 
+/// Windows has no limit on open files that a server could reach or raise.
 pub(crate) fn file_limit() -> usize {
     usize::MAX
 }

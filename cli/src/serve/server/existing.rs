@@ -1,4 +1,7 @@
 //! Detection of data that a new, empty cluster would hide.
+//!
+//! A server that finds no store may bootstrap a cluster. If it replaces a ZooKeeper whose data was
+//! not imported, or if its store is merely in another directory, clients would see an empty tree.
 
 use std::{
     fmt, fs, io,
@@ -29,6 +32,7 @@ impl ZooKeeperData {
         let dirs = [settings.data_dir.as_deref(), settings.data_log_dir.as_deref()];
         let mut found = Vec::new();
         for dir in dirs.into_iter().flatten().chain([data]).chain(enclosing(data)) {
+            // ZooKeeper keeps its snapshots and logs in this subdirectory.
             let files = dir.join("version-2");
             let newest = newest(&files, is_zookeeper_data).map_err(|error| {
                 format!("cannot check {} for data of ZooKeeper: {error}", files.display())
@@ -60,6 +64,7 @@ impl ZooKeeperData {
     }
 }
 
+/// Explains why the server does not start a cluster, and what the operator can do.
 impl fmt::Display for ZooKeeperData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -98,7 +103,8 @@ fn enclosing(data: &Path) -> Option<&Path> {
     Some(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })
 }
 
-/// ZooKeeper writes `snapshot.0` on its first start, before there is any transaction.
+/// Returns whether the file `name` holds transactions. `snapshot.0` does not: ZooKeeper writes it
+/// on its first start.
 fn is_zookeeper_data(name: &str) -> bool {
     let mut parts = name.split('.');
     let kind = parts.next();

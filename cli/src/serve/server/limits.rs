@@ -21,7 +21,8 @@ impl Options {
         limits.session_ttl_max = TIMEOUT_MAX;
         limits.quotas_only_warn = self.enforce_quota == Some(false);
         limits.payload_bytes_max = self.jute_maxbuffer.unwrap_or(limits.payload_bytes_max);
-        limits.window_bytes_max = limits.payload_bytes_max.saturating_mul(RESULTS_OF_PACKET);
+        limits.window_bytes_max = limits.payload_bytes_max.saturating_mul(WINDOW_PER_PACKET);
+        // The queue of pending writes must have room for the largest one, with its paths and ACL.
         let pending = limits.payload_bytes_max.saturating_add(1 << 20);
         limits.pending_bytes_max = limits.pending_bytes_max.max(pending);
         limits
@@ -34,6 +35,7 @@ pub(super) struct LimitUpdater<'a> {
     options: &'a Options,
     /// The update in flight. A failed one is retried after the next status.
     update: Option<Completion<()>>,
+    /// The error of the last update, which is not printed twice in a row.
     last_error: String,
 }
 
@@ -44,24 +46,29 @@ impl<'a> LimitUpdater<'a> {
 
     /// Waits briefly for a raised size limit to take effect, so that the first clients get it.
     pub(super) fn wait_for_first_update(&mut self) {
+        // `jute.maxbuffer` is ZooKeeper's name for the limit on a packet and on a znode's data.
         if self.options.jute_maxbuffer.is_none() {
             return;
         }
-        let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_MAX) else { return };
+        let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_STEP_TIMEOUT) else {
+            return;
+        };
         // The local state may lag behind the log, so only a linearizable read shows the limits.
         if status.belongs && self.wanted(&status) != status.limits {
             let read = self.client.exists(&quorate::Path::root(), Consistency::Linearizable);
-            match { read }.wait_timeout(FIRST_UPDATE_MAX) {
+            match { read }.wait_timeout(FIRST_UPDATE_STEP_TIMEOUT) {
                 Some(Ok(_)) => {}
                 // A denial by an ACL is linearizable too.
                 Some(Err(error)) if error.op().is_some() => {}
                 _ => return,
             }
-            let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_MAX) else {
+            let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_STEP_TIMEOUT)
+            else {
                 return;
             };
             self.update(&status);
-            self.update.take_if(|update| update.wait_timeout(FIRST_UPDATE_MAX).is_some());
+            // An update that is still in flight is left to the main loop.
+            self.update.take_if(|update| update.wait_timeout(FIRST_UPDATE_STEP_TIMEOUT).is_some());
         }
     }
 
@@ -80,7 +87,8 @@ impl<'a> LimitUpdater<'a> {
             // `status` may predate the update.
             return;
         }
-        // Under load, a member with a slow disk has never applied all committed entries.
+        // A member that lags would compare stale limits. Readiness is the test, because under load
+        // a member with a slow disk has never applied all committed entries.
         let is_current = status.check_ready().is_ok();
         let wanted = self.wanted(status);
         if is_current && wanted != status.limits {
@@ -88,6 +96,8 @@ impl<'a> LimitUpdater<'a> {
         }
     }
 
+    /// Returns the cluster's limits with this server's options applied.
+    ///
     /// Any server raises the size limit, and none lowers it. Only the leader applies the other
     /// options, so that servers with different options do not undo each other's changes.
     fn wanted(&self, status: &Status) -> Limits {
@@ -110,12 +120,13 @@ impl<'a> LimitUpdater<'a> {
 /// The shortest session timeout that the cluster grants. It does not depend on `--tick-ms`, because
 /// it must be the same on all members, while `--tick-ms` may differ.
 pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The longest session timeout that the cluster grants.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The highest allowed value. ZooKeeper clients cannot delete a subtree, so this only limits the
 /// size of a subtree on which a quota is set.
 const SUBTREE_NODES_MAX: usize = 1 << 20;
 /// The ratio of a session's reply window to the packet size. A deletion takes 19 bytes in a packet
 /// and its result counts as 192, so all results of one packet fit in half of the window.
-const RESULTS_OF_PACKET: usize = 32;
+const WINDOW_PER_PACKET: usize = 32;
 /// The timeout of each step of the first update. Without a quorum, the server must still start.
-const FIRST_UPDATE_MAX: Duration = Duration::from_secs(1);
+const FIRST_UPDATE_STEP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -23,22 +23,23 @@ pub(crate) fn listen<T>(
     look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>>,
     bind: impl Fn(&[SocketAddr]) -> io::Result<T>,
 ) -> Result<T, String> {
+    // Only a name can come to mean this machine later. A wrong IP address fails at once.
     let is_name = address.parse::<SocketAddr>().is_err();
-    let mut told = String::new();
+    let mut last_message = String::new();
     while !stop.load(Ordering::Acquire) {
         let error = match look_up(address) {
             Ok(found) => match bind(&found) {
                 Err(error) if is_name && error.kind() == io::ErrorKind::AddrNotAvailable => error,
-                ended => return ended.map_err(|error| format!("{option} {address}: {error}")),
+                result => return result.map_err(|error| format!("{option} {address}: {error}")),
             },
             Err(error) => error,
         };
-        let waits = format!("{option} {address} is not available yet, retrying: {error}");
-        if waits != told {
-            console::log(&waits);
-            told = waits;
+        let message = format!("{option} {address} is not available yet, retrying: {error}");
+        if message != last_message {
+            console::log(&message);
+            last_message = message;
         }
-        thread::park_timeout(PAUSE);
+        thread::park_timeout(RETRY_DELAY);
     }
     Err(format!("stopped before {option} {address} became available"))
 }
@@ -55,4 +56,4 @@ pub(crate) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(address.to_socket_addrs()?.collect())
 }
 
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);

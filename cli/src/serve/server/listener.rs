@@ -9,8 +9,9 @@ use quorate::{
 use slog::Logger;
 
 use super::{
-    Failure, Options, Recorded, ids,
+    Failure, Options, Recorded,
     limits::{TIMEOUT_MAX, TIMEOUT_MIN},
+    numbered,
 };
 
 impl Options {
@@ -21,6 +22,7 @@ impl Options {
         let mut options = ListenerOptions::default();
         let connection = &mut options.connection;
         let tick = self.tick_ms.unwrap_or(TICK);
+        // As in ZooKeeper, a session timeout is between 2 and 20 of its ticks by default.
         let ticks = |count| tick.saturating_mul(count).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         connection.timeout_min = self.session_min_ms.unwrap_or(ticks(2));
         connection.timeout_max = self.session_max_ms.unwrap_or(ticks(20));
@@ -44,9 +46,10 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns the addresses to publish in `/zookeeper/config`.
+    /// Returns the addresses to publish in `/zookeeper/config`. `recorded` are those that it has
+    /// now.
     pub(super) fn published(&self, status: &Status, recorded: &Recorded) -> Recorded {
-        ids::published_addresses(status, &self.configured_addresses(), recorded)
+        numbered::published_addresses(status, &self.configured_addresses(), recorded)
     }
 
     fn configured_addresses(&self) -> Recorded {
@@ -60,6 +63,8 @@ impl Options {
     }
 }
 
+/// The usual `tickTime` of ZooKeeper. It is unrelated to the ticks of a node.
 const TICK: Duration = Duration::from_secs(2);
-/// Long enough for a slow disk, and within the stop timeout of service managers.
+/// The time for which a stopping server still answers the requests in flight. It is long enough for
+/// a slow disk, and within the stop timeout of service managers.
 const DRAIN_MAX: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 
 use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
-use super::ids;
+use super::numbered;
 use crate::console;
 
 /// Returns a logger that never blocks the member's event loop, once the console is detached.
@@ -22,10 +22,13 @@ impl Drain for ConsoleDrain {
         let level = match record.level() {
             Level::Critical | Level::Error => "error",
             Level::Warning => "warning",
-            _ if [ids::BOOTSTRAP_TAG, ids::ELECTION_TAG].contains(&record.tag()) => "note",
+            _ if [numbered::BOOTSTRAP_TAG, numbered::ELECTION_TAG].contains(&record.tag()) => {
+                "note"
+            }
             _ => return Ok(()),
         };
         let mut line = Line(format!("{level}: {}", record.msg()));
+        // Append the record's own fields and then the logger's. Writing to a string cannot fail.
         let _ = record.kv().serialize(record, &mut line);
         let _ = values.serialize(record, &mut line);
         console::log(line.0);
@@ -33,6 +36,7 @@ impl Drain for ConsoleDrain {
     }
 }
 
+/// A message to which `slog` appends each field as `key="value"`.
 struct Line(String);
 
 impl Serializer for Line {

@@ -1,4 +1,8 @@
 //! Starts the member that the supervisor of a server chooses.
+//!
+//! A server keeps its number for life, and its first member id is that number. After the loss of
+//! its store it takes a new member id. The [`Supervisor`] decides that, and whether the member
+//! bootstraps a cluster or joins one (docs/design/identity.md, "Servers that lose their store").
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -16,8 +20,8 @@ use slog::Logger;
 use super::{
     Failure, Options,
     existing::{self, ZooKeeperData},
-    ids::{self, Ensemble, OpenStore, Role, StoreAction, StoreFacts, Supervisor},
     listen::{listen, look_up},
+    numbered::{self, Ensemble, OpenStore, Role, StoreAction, StoreFacts, Supervisor},
     store, transport, waits,
 };
 use crate::console;
@@ -27,7 +31,8 @@ pub(super) struct Member {
     pub(super) driver: Driver,
     /// `None` for a server without a peer address.
     pub(super) transport: Option<TcpHandle>,
-    /// The data because of which the member waits to join instead of bootstrapping.
+    /// ZooKeeper's data that has not been imported, if the member waits to join a cluster because a
+    /// bootstrap would hide that data.
     pub(super) unimported: Option<ZooKeeperData>,
 }
 
@@ -61,12 +66,14 @@ impl Member {
         if options.peer.is_none() && !options.servers().is_empty() {
             return Err("--peer is missing: a server with peers must listen for them".into());
         }
-        let trust = options.peer.as_ref().map(|_| options.trust(logger, stop)).transpose()?;
+        let tcp_options =
+            options.peer.as_ref().map(|_| options.tcp_options(logger, stop)).transpose()?;
         let (store, role, unimported) = open_store(options, supervisor)?;
         let config = configure(options, supervisor.ensemble(), &store, role, logger)?;
         let OpenStore { id, log, restored } = store;
         let inbox = Inbox::new();
-        let Some((address, trust)) = options.peer.as_ref().zip(trust) else {
+        let Some((address, tcp_options)) = options.peer.as_ref().zip(tcp_options) else {
+            // A server without a peer address has no peers, so its transport leads nowhere.
             let transport = MemoryNetwork::new().connect(id, inbox.clone());
             let driver = Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?;
             return Ok(Self { driver, transport: None, unimported });
@@ -74,18 +81,22 @@ impl Member {
         let bind = |found: &[_]| {
             let cluster = config.cluster();
             let inbox = inbox.clone();
-            let trust = trust.clone();
-            TcpTransport::bind_with(id, cluster, found, inbox, trust).map_err(|error| match error {
-                TcpError::Listen { source } => source,
-                other => io::Error::other(other),
+            let tcp_options = tcp_options.clone();
+            // `listen` needs the system's own error, to retry if the address is not local yet.
+            TcpTransport::bind_with(id, cluster, found, inbox, tcp_options).map_err(|error| {
+                match error {
+                    TcpError::Listen { source } => source,
+                    other => io::Error::other(other),
+                }
             })
         };
         let tcp = listen(address.parts(), stop, look_up, bind)?;
         let handle = tcp.handle();
-        // An address that is only for listening leads to no other machine.
+        // Peers are told this server's entry in `--peers`, unless that is a wildcard, at which no
+        // other machine finds it.
         let own =
-            options.peers.iter().flatten().find(|(other, _)| ids::is_same_server(**other, id));
-        if let Some((_, own)) = own.filter(|(_, own)| !ids::is_wildcard(own)) {
+            options.peers.iter().flatten().find(|(other, _)| numbered::is_same_server(**other, id));
+        if let Some((_, own)) = own.filter(|(_, own)| !numbered::is_wildcard(own)) {
             handle.set_own_address(own.clone());
         }
         for action in supervisor.member_started(id) {
@@ -107,6 +118,7 @@ fn open_store(
         Some(true) => None,
         _ => ZooKeeperData::find(options)?,
     };
+    // With other servers, one of them may have imported the data, so this one waits to join it.
     let refuse_to_hide_data = || {
         existing::check_no_misplaced_store(data)?;
         match &zookeeper {
@@ -115,7 +127,7 @@ fn open_store(
         }
     };
     if !store::exists(data) {
-        // Checking first leaves nothing behind.
+        // Opening creates a store, so check first: a refused start then leaves nothing behind.
         refuse_to_hide_data()?;
     }
     if let Some(existing) = &zookeeper {
@@ -123,29 +135,32 @@ fn open_store(
     }
     let mut dir = store::directory(data, options.cluster());
     let store = store::open(&mut dir, server)?;
-    let old = store.id;
+    let stored_id = store.id;
     let has_state = store.restored.has_state();
     if !has_state {
         refuse_to_hide_data()?;
     }
-    let hides_data = zookeeper.is_some() && !has_state && old == server;
+    // A server that has already taken another id has met a cluster, and never bootstraps.
+    let hides_data = zookeeper.is_some() && !has_state && stored_id == server;
     let facts = StoreFacts { hides_data, ..dir.facts(&store, server) };
+    // The hash is a random number, from which the supervisor makes a new member id if it needs one.
     let opening = supervisor.open(facts, RandomState::new().hash_one(server));
     let opening = opening.map_err(|stop| waits::stopped(&stop, options))?;
     let store = dir.prepare(store, opening)?;
-    let new = store.id;
+    let chosen_id = store.id;
     if opening.store == StoreAction::SetAside {
         console::log(format_args!(
-            "member {old} has been removed, and its store is now in {}: waiting to be added \
-             again, as member {new}",
+            "member {stored_id} has been removed, and its store is now in {}: waiting to be \
+             added again, as member {chosen_id}",
             dir.removed_path().display()
         ));
-    } else if new != old {
+    } else if chosen_id != stored_id {
         console::log(format_args!(
-            "the cluster has known member {old} with other data: rejoining as member {new}"
+            "the cluster has known member {stored_id} with other data: rejoining as member \
+             {chosen_id}"
         ));
     }
-    let unimported = if hides_data && new == server { zookeeper } else { None };
+    let unimported = if hides_data && chosen_id == server { zookeeper } else { None };
     Ok((store, opening.role, unimported))
 }
 
@@ -163,7 +178,8 @@ fn configure(
              list all voting servers in --peers, or pass --join to join a running cluster",
         );
     }
-    // A server without a peer address cannot have had other members.
+    // A new server first listens for an existing cluster. One without a peer address cannot have
+    // had other members, so it skips that wait.
     let at_once = options.peer.is_none() || options.found_at_once == Some(true);
     let config = ensemble.member_config(options.cluster(), store.id, role, has_state);
     let config = config.never_found(options.never_found == Some(true)).logger(logger.clone());

@@ -2,6 +2,10 @@
 //!
 //! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line
 //! but `console` and `input`.
+//!
+//! A server keeps its number for life, but may run several members in turn: it takes a new member
+//! id after its store was lost or removed. The [`Supervisor`] decides that, and this module carries
+//! it out (docs/design/identity.md, "Servers that lose their store").
 
 pub(crate) mod existing;
 mod limits;
@@ -27,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use quorate::driver::numbered as ids;
+pub(crate) use quorate::driver::numbered;
 use quorate::{
     NodeId,
     driver::numbered::{Action, Controller, Supervisor},
@@ -44,11 +48,11 @@ pub(crate) use options::*;
 use waits::WaitReporter;
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
-/// The addresses in `/zookeeper/config`.
+/// The addresses of each member, as the znode `/zookeeper/config` records them.
 pub(crate) type Recorded = BTreeMap<NodeId, ServerAddress>;
 /// The state of a running member.
 #[derive(Clone, Copy)]
-#[allow(dead_code, reason = "the example observes nothing")]
+#[allow(dead_code, reason = "`tools/zookeeper_server` observes nothing")]
 pub(crate) struct Observation<'a> {
     pub(crate) status: &'a Status,
     pub(crate) recorded: &'a Recorded,
@@ -85,14 +89,16 @@ impl Server<'_> {
     /// Opens a member and serves. Returns whether another member follows it.
     fn run_member(&mut self) -> Result<bool, Failure> {
         let Self { options, stop, ref logger, .. } = *self;
-        let served = options.listener(logger)?;
+        let listener_options = options.listener(logger)?;
         let mut member = Member::start(options, &mut self.supervisor, logger, stop)?;
         let client = member.driver.client().clone();
         let mut limits = LimitUpdater::new(client.clone(), options);
         limits.wait_for_first_update();
-        let spawn = |found: &[_]| Listener::spawn_on(&client, found, served.clone());
+        // The listener binds `found` for plaintext, and the TLS port that its options name.
+        let spawn = |found: &[_]| Listener::spawn_on(&client, found, listener_options.clone());
         let listener = match (&options.client, &options.secure_client) {
             (Some(plain), Some(secure)) => {
+                // A failure to bind may concern either port, so the error names both.
                 let both = format!("{} {} or {}", secure.name, secure.value, plain.name);
                 listen((&both, &plain.value), stop, look_up, spawn)?
             }
@@ -101,10 +107,11 @@ impl Server<'_> {
             (None, None) => unreachable!("the listener's options require a port"),
         };
         announce(&listener);
-        process::check_file_limit(served.connections_max);
+        process::check_file_limit(listener_options.connections_max);
         let must_reopen = self.serve(&mut member, &listener, &mut limits);
         (self.observe)(None);
         listener.stop();
+        // If the member has ended by itself, the supervisor decides whether another may follow.
         let Some(ended) = member.driver.stop() else { return Ok(must_reopen) };
         self.supervisor.member_ended(ended).map_err(|stop| waits::stopped(&stop, options))?;
         Ok(true)
@@ -122,6 +129,8 @@ impl Server<'_> {
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
         let mut membership = Controller::new(client.clone());
         let monitor = listener.monitor();
+        // The request for a status is kept across turns, so that a member that hangs gets only one,
+        // and the loop still notices `stop`.
         let mut pending = None;
         while member.driver.is_running() && !self.stop.load(Ordering::Acquire) {
             thread::park_timeout(INTERVAL);
@@ -137,6 +146,7 @@ impl Server<'_> {
             }));
             waits.report(&status, client.now());
             limits.update(&status);
+            // A server without a peer address has no membership to manage.
             let Some(tcp) = &member.transport else { continue };
             listener.set_servers(self.options.published(&status, &recorded));
             let connections = transport::connections(tcp);

@@ -1,4 +1,7 @@
 //! The typed configuration of a server. Flags, environment variables and `zoo.cfg` all fill it.
+//!
+//! The options use ZooKeeper's words: an *ensemble* is a cluster, and an *observer* is a learner.
+//! Each parser below takes the name under which the value was given, for its error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +13,7 @@ use std::{
 use clap::{Arg, Args, Command, builder::TypedValueParser, error::ErrorKind, parser::ValueSource};
 use quorate::{ClusterId, DigestId, NodeId, tcp::parse_peers, zookeeper::Word};
 
-use super::{ids, values};
+use super::{numbered, values};
 
 /// The options of a server. `None` stands for the default.
 #[derive(Args, Default, Debug)]
@@ -158,7 +161,8 @@ pub(crate) struct Options {
 pub(crate) struct ZooCfgSettings {
     /// The path of `zoo.cfg`.
     pub(crate) file: Option<PathBuf>,
-    #[allow(dead_code, reason = "the example reads no `zoo.cfg`")]
+    /// The `dynamicConfigFile`, which has the `server.N` lines.
+    #[allow(dead_code, reason = "`tools/zookeeper_server` reads no `zoo.cfg`")]
     pub(crate) dynamic_file: Option<PathBuf>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) data_log_dir: Option<PathBuf>,
@@ -166,9 +170,9 @@ pub(crate) struct ZooCfgSettings {
     pub(crate) client_tls: TlsSettings,
     /// Whether `ssl.clientAuth` is `none`.
     pub(crate) ignores_client_certificates: bool,
-    /// Whether `client.portUnification` is set.
+    /// Whether `client.portUnification` is set, with which one port accepts both plaintext and TLS.
     pub(crate) unifies_client_port: bool,
-    /// Whether `skipACL` is set.
+    /// Whether `skipACL` is set, which turns off the ACL checks of ZooKeeper clients.
     pub(crate) skips_acls: bool,
     /// Whether the line of this server has a wildcard host, so that only others know its name.
     pub(crate) has_wildcard_host: bool,
@@ -237,7 +241,13 @@ impl Options {
     /// Returns the peer addresses of all configured servers.
     pub(crate) fn servers(&self) -> Addresses {
         let mut all = self.voters();
-        all.extend(self.observers.iter().chain(&self.join).flatten().map(|(a, b)| (*a, b.clone())));
+        all.extend(
+            self.observers
+                .iter()
+                .chain(&self.join)
+                .flatten()
+                .map(|(id, address)| (*id, address.clone())),
+        );
         all
     }
 
@@ -246,11 +256,12 @@ impl Options {
     }
 
     pub(crate) fn is_observer(&self, id: NodeId) -> bool {
-        self.observers.iter().flatten().any(|(observer, _)| ids::is_same_server(*observer, id))
+        self.observers.iter().flatten().any(|(observer, _)| numbered::is_same_server(*observer, id))
     }
 }
 
 impl ListenAddress {
+    /// Returns the name of the option and the address, as `listen` takes them.
     pub(crate) fn parts(&self) -> (&str, &str) {
         (&self.name, &self.value)
     }
@@ -272,6 +283,7 @@ impl<T: Clone + Send + Sync + 'static> TypedValueParser for Named<T> {
         self.parse_ref_(command, arg, value, ValueSource::CommandLine)
     }
 
+    /// clap calls this variant, which also tells where the value comes from.
     fn parse_ref_(
         &self,
         _: &Command,
@@ -346,6 +358,7 @@ fn words(name: &str, text: &str) -> Result<BTreeSet<Word>, String> {
 /// The highest value of `Limits::payload_bytes_max`.
 pub(crate) const PACKET_BYTES_MAX: usize = 64 << 20;
 
+// The headings under which `--help` lists the options.
 const SERVER: &str = "Server";
 const ENSEMBLE: &str = "Ensemble";
 const LIMITS: &str = "Sessions and limits";

@@ -14,6 +14,7 @@ use crate::{
 pub(crate) fn prepare() -> io::Result<Arc<AtomicBool>> {
     raise_file_limit();
     let stop = Arc::new(AtomicBool::new(false));
+    // A reader of the log that stalls must not block the member.
     console::detach()?;
     handle_signals(&stop, || {
         console::log("ignoring SIGHUP: restart the server to apply a new configuration");
@@ -24,6 +25,7 @@ pub(crate) fn prepare() -> io::Result<Arc<AtomicBool>> {
 /// Warns if the limit of open files allows fewer clients than the options do.
 pub(super) fn check_file_limit(connections_max: usize) {
     let limit = file_limit();
+    // The last quarter is reserved for the store and the connections between members.
     if limit / 4 * 3 < connections_max {
         console::log(format_args!(
             "warning: the limit of open files is {limit}, and clients may use at most three \

@@ -9,14 +9,16 @@ use quorate::{
 
 use super::{
     Failure,
-    ids::{OpenStore, StoreDir},
+    numbered::{OpenStore, StoreDir},
 };
 
+/// Returns the handle through which a server opens and replaces its store at `path`.
 pub(crate) fn directory(path: &Path, cluster: ClusterId) -> StoreDir {
     StoreDir::new(Arc::new(OsFs), path, cluster)
 }
 
-/// Opens the store of the server `id`, and names the options that a mismatch comes from.
+/// Opens the store of the server `id`. If it belongs to another cluster, the error names the
+/// options that set the cluster's name.
 pub(crate) fn open(dir: &mut StoreDir, id: NodeId) -> Result<OpenStore, Failure> {
     dir.open(id).map_err(|error| match error {
         WalError::OtherCluster { .. } => format!(
@@ -30,6 +32,7 @@ pub(crate) fn open(dir: &mut StoreDir, id: NodeId) -> Result<OpenStore, Failure>
 
 /// Returns `true` if `dir` contains files of a store.
 pub(crate) fn exists(dir: &Path) -> bool {
+    // A directory that cannot be read counts as empty. Opening the store then reports the error.
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.any(|entry| entry.file_name().to_str().is_some_and(is_store_file))
 }

@@ -1,4 +1,8 @@
 //! The certificates of the member port and of the TLS client port. Flags override `zoo.cfg`.
+//!
+//! In `zoo.cfg`, the keys `ssl.*` are for clients, and `ssl.quorum.*` for the connections between
+//! servers. A *key store* has a certificate with its key, and a *trust store* has the CAs. The
+//! *member name*, `member.CLUSTER`, marks the certificate of a member.
 
 use std::path::PathBuf;
 
@@ -14,9 +18,12 @@ use crate::console;
 impl Options {
     /// Returns the configuration of the TLS client port, if there is one.
     pub(super) fn secure_port(&self, logger: &Logger) -> Result<Option<SecurePort>, Failure> {
-        let takes_anybody = self.clients_without_certificate == Some(true);
-        let verifies = !(takes_anybody && self.zoo_cfg.ignores_client_certificates);
-        let load = |user: &str| self.load(user, "ssl.", &self.zoo_cfg.client_tls, verifies);
+        let allows_no_certificate = self.clients_without_certificate == Some(true);
+        // With `ssl.clientAuth=none`, no certificate of a client is checked, so no CA is needed.
+        let verifies = !(allows_no_certificate && self.zoo_cfg.ignores_client_certificates);
+        let load =
+            |needed_by: &str| self.load(needed_by, "ssl.", &self.zoo_cfg.client_tls, verifies);
+        // A unified port accepts both plaintext and TLS.
         let is_unified = self.zoo_cfg.unifies_client_port && self.client.is_some();
         let mut port = match &self.secure_client {
             Some(address) => {
@@ -26,7 +33,8 @@ impl Options {
                 SecurePort::new(addresses, load(name)?)
             }
             None if !is_unified => return Ok(None),
-            // Earlier releases start with such a file, and serve its plaintext clients.
+            // A failure is only a warning, because earlier releases start with such a file and
+            // serve its plaintext clients.
             None => match load("client.portUnification") {
                 Ok(certificates) => SecurePort::new([], certificates),
                 Err(why) => {
@@ -42,7 +50,7 @@ impl Options {
             );
         }
         port.shares_plain_ports = is_unified;
-        port.takes_anybody = takes_anybody;
+        port.takes_anybody = allows_no_certificate;
         port.logger = logger.clone();
         Ok(Some(port))
     }
@@ -59,10 +67,13 @@ impl Options {
                 .transpose()?);
         };
         let certificates = self.load("sslQuorum", "ssl.quorum.", settings, true)?;
-        // The CA of --authorities may also issue certificates for the same hosts to clients.
+        // The CA of --authorities may also issue certificates for the same hosts to clients, so a
+        // certificate that has the member name requires it of the peers too.
         let needs_member_name =
             self.certificate.is_some() && certificates.has_member_name(self.cluster_name());
         let members = MemberCertificates::new(certificates, self.cluster_name())?;
+        // Otherwise, as in ZooKeeper, a peer must be one of the hosts of the `server.N` lines,
+        // unless that check is turned off.
         Ok(Some(match &self.zoo_cfg.verified_hosts {
             _ if needs_member_name => members,
             Some(hosts) if self.zoo_cfg.has_wildcard_host => {
@@ -76,12 +87,13 @@ impl Options {
     /// Returns the certificates of the client port, if members use them too.
     fn shared_certificates(&self) -> Result<Option<Certificates>, Failure> {
         let TlsSettings { key_store, trust_store, .. } = &self.zoo_cfg.client_tls;
+        // Only the files are shared. The versions and cipher suites are meant for clients.
         let files = TlsSettings {
             key_store: key_store.clone(),
             trust_store: trust_store.clone(),
             ..TlsSettings::default()
         };
-        let load = |user| self.load(user, "ssl.", &files, true);
+        let load = |needed_by| self.load(needed_by, "ssl.", &files, true);
         if self.member_tls == Some(true) {
             return load("--member-tls").map(Some);
         }
@@ -110,14 +122,17 @@ impl Options {
         Ok(None)
     }
 
-    /// Loads the files that the setting `user` needs. The keys of `settings` start with `prefix`.
+    /// Loads the certificates for the setting `needed_by`, which errors name. The zoo.cfg keys of
+    /// `settings` start with `prefix`.
     fn load(
         &self,
-        user: &str,
+        needed_by: &str,
         prefix: &str,
         settings: &TlsSettings,
         verifies_peers: bool,
     ) -> Result<Certificates, Failure> {
+        // Returns the file from the flag or else from zoo.cfg, with the name of that setting for
+        // errors.
         let choose =
             |flag: &str, given: &Option<PathBuf>, store: &str, stored: &Option<PathBuf>| {
                 let key = format!("{prefix}{store}.location");
@@ -125,9 +140,9 @@ impl Options {
                     (Some(path), _) => Ok((flag.to_owned(), path.clone())),
                     (None, Some(path)) => Ok((key, path.clone())),
                     (None, None) if self.zoo_cfg.file.is_none() => {
-                        Err(format!("{user} requires {flag}"))
+                        Err(format!("{needed_by} requires {flag}"))
                     }
-                    (None, None) => Err(format!("{user} requires {key} or {flag}")),
+                    (None, None) => Err(format!("{needed_by} requires {key} or {flag}")),
                 }
             };
         let mut files = vec![
@@ -169,7 +184,7 @@ impl Options {
                 TlsError::NoCipherSuite { .. } => Some(format!("{prefix}ciphersuites")),
                 _ => None,
             };
-            format!("{}: {error}", name.as_deref().unwrap_or(user)).into()
+            format!("{}: {error}", name.as_deref().unwrap_or(needed_by)).into()
         })
     }
 }

@@ -1,8 +1,9 @@
-//! The TCP transport of a server, as its supervisor sees and directs it.
+//! Connects a server's TCP transport to its supervisor, the sans-IO policy in
+//! `quorate::driver::numbered` that decides which members to dial.
 
 use quorate::tcp::{PeerStatus, TcpHandle};
 
-use super::ids::{Action, Connection};
+use super::numbered::{Action, Connection};
 use crate::console;
 
 /// Returns the state of the connections to other members.
@@ -25,6 +26,7 @@ pub(super) fn carry_out(transport: &TcpHandle, action: &Action) {
             }
         }
         Action::Disconnect(id) => transport.disconnect(*id),
+        // The main loop carries out changes of the membership, and reopens the store.
         Action::Change(_) | Action::Reopen(_) => {}
     }
 }

@@ -1,4 +1,7 @@
 //! Authentication on the member port.
+//!
+//! That port serves other members, and remote clients such as the other `quorate` commands. A peer
+//! or client is *unproven* if it has shown neither a secret nor a certificate.
 
 use std::{
     io,
@@ -21,7 +24,11 @@ use crate::{console, input};
 
 impl Options {
     /// Returns the transport options that authenticate members and remote clients.
-    pub(super) fn trust(&self, logger: &Logger, stop: &AtomicBool) -> Result<TcpOptions, Failure> {
+    pub(super) fn tcp_options(
+        &self,
+        logger: &Logger,
+        stop: &AtomicBool,
+    ) -> Result<TcpOptions, Failure> {
         let mut options = TcpOptions::default();
         options.logger = logger.clone();
         options.secret = self.secret_file.as_deref().map(read_secret).transpose()?;
@@ -44,8 +51,9 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns the addresses at which the member port takes clients without credentials, or `None`
-    /// for all. They can read and write, so the restrictions of the client port apply to them.
+    /// Returns the local addresses at which the member port accepts unproven clients, or `None` for
+    /// all. Such clients can read and write, so they must not reach this server at an address where
+    /// ZooKeeper clients could not, or without the TLS that those must use.
     fn unproven_clients_at(&self, stop: &AtomicBool) -> Result<Option<Vec<IpAddr>>, String> {
         let refuse = |reason: &str| {
             console::log(format_args!(
@@ -57,6 +65,8 @@ impl Options {
             refuse(", because clients must use TLS");
             return Ok(Some(Vec::new()));
         };
+        // This binds no port. `listen` only waits until the client port's name leads to this
+        // machine.
         let allowed = listen(client.parts(), stop, look_up, ips_if_local)?;
         let own = self.peer.as_ref().and_then(|peer| look_up(&peer.value).ok()).unwrap_or_default();
         let own: Vec<IpAddr> = own.iter().map(SocketAddr::ip).collect();
@@ -97,6 +107,7 @@ impl Options {
 
 /// Returns the IP addresses, unless none is local: a name may still resolve to another machine.
 fn ips_if_local(addresses: &[SocketAddr]) -> io::Result<Vec<IpAddr>> {
+    // A socket can be bound only to an address of this machine.
     let is_local = |mut address: SocketAddr| {
         address.set_port(0);
         UdpSocket::bind(address).is_ok()

@@ -15,7 +15,8 @@ pub(crate) fn duration(option: &str, text: &str) -> Result<Duration, String> {
 /// Returns the milliseconds in a duration such as `1.5 s`, `1h30m` or `1 minute`. A number alone
 /// has a unit of `default_unit_ms`.
 ///
-/// `humantime` would take `5M` for months and `1 5s` for 15 s, and would refuse `.5s`.
+/// This does not use the crate `humantime`, which would take `5M` for months and `1 5s` for 15 s,
+/// and would refuse `.5s`.
 pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
     let count = |text: &str| text.trim().parse::<f64>().ok().filter(|count| *count >= 0.0);
     let text = text.replace('_', "").to_lowercase();
@@ -25,6 +26,7 @@ pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
     }
     let mut total_ms = 0.0;
     while !rest.is_empty() {
+        // Each turn takes one number, and the letters after it as its unit.
         let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
         rest = tail.trim_start_matches(char::is_alphabetic);
         let unit_ms = match tail.strip_suffix(rest)? {
@@ -75,6 +77,7 @@ pub(crate) fn yes(option: &str, text: &str) -> Result<bool, String> {
 /// Validates a listen address of the form `HOST:PORT`.
 pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String> {
     let address = text.trim();
+    // These characters suggest a list, an `ID=HOST:PORT` or a URL.
     let is_host = |host: &str| {
         !host.is_empty() && !host.contains(|c: char| ",;=/".contains(c) || c.is_whitespace())
     };

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use quorate::node::{DiskFault, Ended, Status, Waiting};
 
-use super::{Options, existing::ZooKeeperData, ids::Stop};
+use super::{Options, existing::ZooKeeperData, numbered::Stop};
 use crate::console;
 
 /// Prints the reason for a wait whenever it changes.
 pub(super) struct WaitReporter<'a> {
     options: &'a Options,
+    /// ZooKeeper's data that a bootstrap would hide, if that is why the member waits to join.
     unimported: Option<ZooKeeperData>,
     /// Short waits at the start are normal, and are not reported.
     quiet_until: Duration,
+    /// The last reason that was printed, while the wait lasts.
     reported: Option<String>,
 }
 
@@ -22,7 +24,7 @@ impl<'a> WaitReporter<'a> {
         unimported: Option<ZooKeeperData>,
         now: Duration,
     ) -> Self {
-        Self { options, unimported, quiet_until: now + QUIET, reported: None }
+        Self { options, unimported, quiet_until: now + QUIET_START, reported: None }
     }
 
     pub(super) fn report(&mut self, status: &Status, now: Duration) {
@@ -57,12 +59,16 @@ impl<'a> WaitReporter<'a> {
                  lists server {id}, unless that was removed. Otherwise, send ZooKeeper's \
                  `reconfig`, or run `quorate members add {id}` as a superuser"
             ),
+            // The member id differs from the server's number once the server has replaced its
+            // store.
             (Waiting::Admission, None) if Some(id) != self.options.id => format!(
                 "waiting for the leader to replace the previous member of this server. If another \
                  process has the same id, give this one its own. If that member was removed: \
                  {add}. {LOST_QUORUM}"
             ),
             (Waiting::Admission, None) => format!("{waiting}; {add}"),
+            // The other founders do not list this server. If their cluster is running, it can join
+            // them.
             (Waiting::Unlisted(_), _) => {
                 let mut others = self.options.voters();
                 others.remove(&id);
@@ -86,6 +92,7 @@ impl<'a> WaitReporter<'a> {
 
 /// Returns the error message for a server that stops.
 pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
+    // Otherwise the store waits for a cluster, but the server does not listen for peers.
     let Stop::Ended(why) = stop else {
         return format!(
             "the store in {} waits to join a cluster that it has met: configure that cluster's \
@@ -114,4 +121,4 @@ pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
 const LOST_QUORUM: &str = "If a majority of the voters have lost their data for good, run \
     `quorate backup FILE` against a remaining server, stop all servers, move their stores away, \
     run `quorate restore FILE --id N --data DIR` on one, and start them all";
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_START: Duration = Duration::from_secs(1);

@@ -1,4 +1,7 @@
 //! The id of the server, its ports, and the addresses of the others.
+//!
+//! An *ensemble* is ZooKeeper's word for a cluster. Its `zoo.cfg` has a line `server.N` for each
+//! server, and the file `myid` in `dataDir` says which N this one is.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -10,19 +13,20 @@ use super::{
 };
 use crate::{
     input, properties,
-    serve::server::{Addresses, ListenAddress, ids},
+    serve::server::{Addresses, ListenAddress, numbered},
 };
 
 type Servers = BTreeMap<NodeId, ServerLine>;
 
 impl ZooCfg {
-    /// Returns the hosts of all servers.
+    /// Reads the `server.N` lines and the client ports. Returns the hosts of all servers.
     pub(super) fn read_ensemble(&mut self, keys: &mut Keys) -> Result<Vec<String>, String> {
         let servers = read_servers(keys)?;
         for line in servers.values().filter(|line| line.has_more_addresses) {
             self.remarks.push(format!("{}: only the first address is used", line.key));
         }
         let standalone_enabled = keys.boolean("standaloneEnabled")?.unwrap_or(true);
+        // As in ZooKeeper, a single server is no ensemble unless `standaloneEnabled` is false.
         let is_standalone = servers.is_empty() || servers.len() == 1 && standalone_enabled;
         let id = self.own_id(&servers, is_standalone)?;
         fill(&mut self.options.id, Some(id));
@@ -34,7 +38,9 @@ impl ZooCfg {
         match own {
             Some(own) => self.set_peers(&servers, own, on_all_addresses, is_standalone)?,
             None if self.options.peer.is_some() => {}
-            None => self.remarks.push(format!("no server.{}: {NO_PEER_PORT}", ids::server(id))),
+            None => {
+                self.remarks.push(format!("no server.{}: {NO_PEER_PORT}", numbered::server(id)))
+            }
         }
         // A wildcard stands for this machine, which the others know by its name.
         let own_name = crate::platform::process::host_name();
@@ -44,8 +50,8 @@ impl ZooCfg {
         Ok(servers.into_values().map(host).collect())
     }
 
-    /// Returns the id that selects this server's line. A server that has joined under another
-    /// `--id` keeps the line of its `myid`.
+    /// Returns the id that selects this server's line: `--id` if a line has it, and otherwise
+    /// `myid`. A server that has joined under another `--id` thus keeps the line of its `myid`.
     fn own_id(&self, servers: &Servers, is_standalone: bool) -> Result<NodeId, String> {
         let flag = self.options.id;
         if let Some(id) = flag.filter(|id| servers.is_empty() || servers.contains_key(id)) {
@@ -54,10 +60,12 @@ impl ZooCfg {
         let file = self.options.zoo_cfg.data_dir.as_ref().map(|dir| dir.join("myid"));
         let myid = file.as_deref().map(read_myid).transpose()?.flatten();
         let place = self.place_of_servers();
-        let unlisted =
-            |name, id| format!("{name} is {0}, but there is no server.{0}{place}", ids::server(id));
+        let unlisted = |name, id| {
+            format!("{name} is {0}, but there is no server.{0}{place}", numbered::server(id))
+        };
         match (myid, servers.keys().next(), flag) {
             (Some(id), first, _) if first.is_none() || servers.contains_key(&id) => Ok(id),
+            // There is neither a `myid` nor a `server.N` line.
             (None, None, _) => Ok(NodeId::new(1).expect("it is not 0")),
             (_, _, Some(id)) => Err(unlisted("--id", id)),
             // A standalone ZooKeeper does not read the file.
@@ -93,7 +101,9 @@ impl ZooCfg {
         }
     }
 
-    /// Combines the keys for a port with the server's own line. A host in either one restricts it.
+    /// Combines the keys for a port, such as `clientPort` and `clientPortAddress`, with the port in
+    /// this server's own `server.N` line. The keys take precedence, and a host in either place
+    /// restricts the address.
     fn client_port(
         &mut self,
         keys: &mut Keys,
@@ -123,6 +133,8 @@ impl ZooCfg {
         Ok(Some(address))
     }
 
+    /// Fills in the address of the member port, and those of the voters, the observers and the
+    /// clients.
     fn set_peers(
         &mut self,
         servers: &Servers,
@@ -139,6 +151,7 @@ impl ZooCfg {
             return Err(format!("at least one server.N{place} must be a participant"));
         }
         let is_wildcard = on_all_addresses || server_line::is_wildcard(&own.host);
+        // A colon marks an IPv6 address, at which the peers must be able to reach this server too.
         let host: &str = if !is_wildcard {
             &own.host
         } else if servers.values().any(|server| server.host.contains(':')) {
@@ -154,8 +167,9 @@ impl ZooCfg {
             &mut options.observers,
             Some(list(&|server| server.is_observer.then(|| server.peer_address()))),
         );
-        // Curator would connect to the published address. That of a standalone server is often
-        // `localhost`, and ZooKeeper does not publish it.
+        // Clients such as Curator switch to the addresses in `/zookeeper/config`, so those are
+        // published only if all servers have one. That of a standalone server is often `localhost`,
+        // and ZooKeeper does not publish it either.
         let clients = list(&ServerLine::client_address);
         let is_complete = clients.len() == servers.len() && !is_standalone;
         fill(&mut options.clients, is_complete.then_some(clients));
@@ -185,10 +199,11 @@ pub(crate) fn read_myid(file: &Path) -> Result<Option<NodeId>, String> {
     }
 }
 
-/// Parses the number of a server, and returns its first member id. Raft has no id 0.
+/// Parses the number of a server, and returns its first member id. Raft has no id 0, so server 0
+/// gets the next id that is equal to 0 modulo `MODULUS`, and so belongs to the same server.
 fn member_id(text: &str) -> Option<NodeId> {
     match text.parse().ok()? {
-        0 => NodeId::new(ids::MODULUS.get()),
+        0 => NodeId::new(numbered::MODULUS.get()),
         number => NodeId::new(number),
     }
 }

@@ -16,6 +16,7 @@ pub(super) struct Keys {
     pub(super) repeated: BTreeSet<String>,
 }
 
+/// Takes the key, for its error, and the value.
 type Parser<T> = fn(&str, &str) -> Result<T, String>;
 
 impl Keys {
@@ -42,6 +43,7 @@ impl Keys {
         self.unread.contains_key(key)
     }
 
+    /// Reads a value as it is.
     pub(super) fn text(&mut self, key: &str) -> Option<String> {
         self.unread.remove(key)
     }
@@ -55,6 +57,7 @@ impl Keys {
         matching.into_iter().collect()
     }
 
+    /// Reads a value with `parser`. An empty one counts as absent.
     pub(super) fn parse<T>(&mut self, key: &str, parser: Parser<T>) -> Result<Option<T>, String> {
         self.text(key).filter(|text| !text.is_empty()).map(|text| parser(key, &text)).transpose()
     }
@@ -66,6 +69,7 @@ impl Keys {
         parser: Parser<T>,
     ) -> Result<Option<T>, String> {
         let Some(text) = self.text(key).filter(|text| !text.is_empty()) else { return Ok(None) };
+        // These are the prefixes of Java's `Integer.decode`.
         let prefixes = [("0x", 16), ("0X", 16), ("#", 16), ("0", 8)];
         let decode = |(prefix, radix)| u64::from_str_radix(text.strip_prefix(prefix)?, radix).ok();
         let decimal = prefixes.into_iter().find_map(decode).map(|number| number.to_string());
@@ -114,7 +118,7 @@ pub(super) fn port(key: &str, text: &str) -> Result<u16, String> {
 /// Parses a limit on connections. Zero or less means no limit.
 pub(super) fn connections(key: &str, text: &str) -> Result<usize, String> {
     match text.parse::<i64>() {
-        // The four-letter word `conf` reports the limit, and its readers expect an `int`.
+        // ZooKeeper's monitoring command `conf` reports the limit, and its readers expect an `int`.
         Ok(..=0) => Ok(i32::MAX as usize),
         _ => values::number(key, text),
     }

@@ -17,7 +17,7 @@ use std::path::{Component, Path, PathBuf};
 use quorate::zookeeper::Word;
 
 use super::server::{self, ListenAddress, Options, PACKET_BYTES_MAX, existing::STORE_DIR};
-use crate::{ended::Failure, properties};
+use crate::{failure::Failure, properties};
 pub(crate) use ensemble::read_myid;
 use keys::Keys;
 use security::Restriction;
@@ -63,11 +63,14 @@ impl ZooCfg {
         for key in ignored.iter().map(|key| key.trim()).filter(|key| keys.text(key).is_some()) {
             cfg.remarks.push(format!("{key}: ignored because of --ignore-setting"));
         }
+        // Reading removes the keys and fills the options, so the warnings at the end need copies of
+        // the values, and of what the flags had set.
         let mut values = keys.unread().clone();
         let overridden = unused::overridden_keys(&cfg.options);
         cfg.read_directories(&mut keys)?;
         let hosts = cfg.read_ensemble(&mut keys)?;
-        // ZooKeeper takes an unknown key for a system property, so it can still read the file.
+        // The keys `quorate.*` are quorate's own. ZooKeeper takes an unknown key for a system
+        // property, so it can still read the file.
         let name = keys.parse("quorate.clusterName", server::cluster_name)?;
         fill(&mut cfg.options.cluster_name, name);
         let secret_file = keys.text("quorate.secretFile");
@@ -146,6 +149,7 @@ impl ZooCfg {
         Ok(())
     }
 
+    /// Reads the list of the enabled four-letter words, which are ZooKeeper's monitoring commands.
     fn read_words(&mut self, keys: &mut Keys) {
         const KEY: &str = "4lw.commands.whitelist";
         let Some(list) = keys.text(KEY) else { return };
@@ -171,6 +175,8 @@ impl ZooCfg {
                 self.remarks.push(remark);
                 None
             }
+            // If only an HTTPS port is set, the default port must not expose the metrics without
+            // TLS.
             (Some(_), None) if !wants_https => Some(PROMETHEUS_PORT),
             (_, port) => port,
         };

@@ -1,4 +1,5 @@
-//! Remarks about the keys that have no effect. None of them restricts access.
+//! Remarks about the keys of a `zoo.cfg` that have no effect. None of them restricts access:
+//! `security.rs` has already read those.
 
 /// Returns the remarks about `keys`.
 pub(super) fn about(keys: impl Iterator<Item = String>) -> Vec<String> {
@@ -21,7 +22,8 @@ pub(super) fn about(keys: impl Iterator<Item = String>) -> Vec<String> {
     remarks
 }
 
-/// Keys whose absence an operator may notice.
+/// The keys of features that an operator may miss, each with its explanation. Here and in
+/// [`UNNEEDED`], a final `*` matches any rest.
 const EXPLAINED: &[(&str, &str)] = &[
     ("admin.*", "there is no AdminServer, so use the four-letter words or --http"),
     ("audit.*", "there is no audit log"),

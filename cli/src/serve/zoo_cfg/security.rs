@@ -1,4 +1,7 @@
 //! The keys that restrict access. Each is applied, or recorded as a reason not to start.
+//!
+//! The keys `ssl.*` are for clients, and `ssl.quorum.*` for the connections between servers. *Port
+//! unification* lets one port accept both plaintext and TLS.
 
 use super::{Keys, ZooCfg, fill};
 use crate::serve::server::{self, TlsSettings};
@@ -15,10 +18,13 @@ pub(super) struct Restriction {
 #[derive(Clone, Copy, Debug)]
 enum Scope {
     Always,
+    /// The server has a TLS port for clients.
     ClientTls,
+    /// The members use TLS with the `ssl.quorum.*` keys.
     QuorumTls,
     /// Members do not authenticate each other in another way.
     UnauthenticatedMembers,
+    /// The server has an HTTP port for metrics.
     Http,
 }
 
@@ -54,14 +60,15 @@ impl ZooCfg {
         Err(format!("{reasons}To start without this protection, pass --ignore-setting {keys}"))
     }
 
-    /// Returns a warning for each restriction, for a server that none of them keeps from starting.
+    /// Returns a warning for each restriction. Call it after
+    /// [`check_restrictions`](Self::check_restrictions) has found that none of them applies.
     pub(in crate::serve) fn unused_restrictions(&self) -> impl Iterator<Item = String> {
         let warning =
             |Restriction { key, why, .. }: &Restriction| format!("warning: {key}: ignored; {why}");
         self.restrictions.iter().map(warning)
     }
 
-    /// `hosts` are those of the `server.N` lines.
+    /// Reads all keys that concern access. `hosts` are those of the `server.N` lines.
     pub(super) fn read_security(
         &mut self,
         keys: &mut Keys,
@@ -108,8 +115,8 @@ impl ZooCfg {
         }
     }
 
-    /// The port stays without TLS if that would lack a restriction. With `secureClientPort`, the
-    /// restriction stops the start.
+    /// Lets the client port accept TLS too, unless a restriction on TLS clients cannot be enforced.
+    /// With `secureClientPort`, such a restriction stops the start instead.
     fn read_port_unification(&mut self, keys: &mut Keys) {
         const KEY: &str = "client.portUnification";
         if !keys.text(KEY).is_some_and(|text| text.eq_ignore_ascii_case("true")) {
@@ -129,7 +136,8 @@ impl ZooCfg {
         let is_required = keys.boolean("sslQuorum")?.unwrap_or(false);
         let is_unified = keys.boolean("portUnification")?.unwrap_or(false);
         let verifies_hosts = keys.boolean("ssl.quorum.hostnameVerification")?.unwrap_or(true);
-        // Members always present certificates, and their names are checked in both directions.
+        // These keys are read and dropped: members always present certificates, and their names are
+        // checked in both directions.
         keys.text("ssl.quorum.clientAuth");
         keys.text("ssl.quorum.clientHostnameVerification");
         let settings = self.read_tls(keys, "ssl.quorum.", Scope::QuorumTls)?;
@@ -137,7 +145,8 @@ impl ZooCfg {
         if is_required || is_unified && settings.key_store.is_some() {
             options.zoo_cfg.quorum_tls = Some(settings);
             options.zoo_cfg.verified_hosts = verifies_hosts.then_some(hosts);
-            // The permissive mode would also waive a secret, which the file knows nothing about.
+            // Port unification admits servers without TLS, as `--accept-unproven` does. But that
+            // would also admit servers without the secret, which the key does not ask for.
             let is_permissive = is_unified && options.secret_file.is_none();
             fill(&mut options.accept_unproven, is_permissive.then_some(true));
         }
@@ -158,7 +167,7 @@ impl ZooCfg {
         };
         fill(&mut self.options.clients_without_certificate, Some(is_optional));
         self.options.zoo_cfg.ignores_client_certificates = is_ignored;
-        // It concerns ZooKeeper's clients, not its servers.
+        // This key is read and dropped: it configures ZooKeeper's clients, not its servers.
         keys.text("ssl.hostnameVerification");
         self.options.zoo_cfg.client_tls = self.read_tls(keys, "ssl.", Scope::ClientTls)?;
         Ok(())
@@ -178,6 +187,7 @@ impl ZooCfg {
             cipher_suites: list(keys, &key("ciphersuites")),
             ..TlsSettings::default()
         };
+        // Either key may list the versions of TLS, and the first takes precedence.
         let [enabled, protocol] =
             ["enabledProtocols", "protocol"].map(|name| Some((key(name), list(keys, &key(name))?)));
         if let Some((key, names)) = enabled.or(protocol) {
@@ -203,6 +213,8 @@ impl ZooCfg {
                 self.restrict(&key(name), "certificates are not checked for revocation", scope);
             }
         }
+        // Any other key may restrict access, so it counts as a restriction unless it is known not
+        // to.
         for (key, value) in keys.with_prefix(prefix) {
             if !value.is_empty() && !HARMLESS_TLS_KEYS.contains(&&key[prefix.len()..]) {
                 self.restrict(&key, "this TLS setting is not supported", scope);
@@ -222,7 +234,8 @@ fn list(keys: &mut Keys, key: &str) -> Option<Vec<String>> {
     Some(text.split(',').map(|name| name.trim().to_owned()).collect())
 }
 
-/// Boolean keys, each with the value that restricts access.
+/// Boolean keys, each with the value that restricts access, the reason why that cannot be enforced,
+/// and the scope.
 const SWITCHES: [(&str, bool, &str, Scope); 6] = [
     ("sessionRequireClientSASLAuth", true, NO_SASL, Scope::Always),
     ("enforce.auth.enabled", true, NO_REQUIRED_AUTH, Scope::Always),
@@ -237,7 +250,8 @@ const SWITCHES: [(&str, bool, &str, Scope); 6] = [
     ),
 ];
 
-/// Keys that restrict access, each with the values that do not.
+/// Keys that restrict access, each with the values that do not, the reason why any other cannot be
+/// enforced, and the scope.
 const CHOICES: [(&str, &[&str], &str, Scope); 4] = [
     ("requireClientAuthScheme", &[], NO_REQUIRED_AUTH, Scope::Always),
     (

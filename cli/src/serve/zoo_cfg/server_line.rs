@@ -4,9 +4,13 @@ use std::net::IpAddr;
 
 use super::keys::port;
 
-/// `HOST:PORT:PORT[:ROLE][;[HOST:]PORT[;[HOST:]PORT]]`.
+/// A parsed `HOST:PORT:PORT[:ROLE][;[HOST:]PORT[;[HOST:]PORT]]`.
+///
+/// The ports are those for peers, for ZooKeeper's elections, for clients and for TLS clients. The
+/// role is `participant`, which votes, or `observer`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ServerLine {
+    /// The key of the line, such as `server.1`, for messages.
     pub(super) key: String,
     /// An IPv6 address has no brackets.
     pub(super) host: String,
@@ -41,6 +45,7 @@ impl ServerLine {
             let ports = if role == "observer" || role == "participant" { rest } else { address };
             let (rest, election_port) = ports.rsplit_once(':').ok_or_else(form)?;
             let (host, peer_port) = rest.rsplit_once(':').ok_or_else(form)?;
+            // quorate holds elections on the peer port, so this one is only checked.
             election_port.parse::<u16>().map_err(|_| form())?;
             first.get_or_insert((host_of(host).ok_or_else(form)?, port(key, peer_port)?));
         }
@@ -84,6 +89,7 @@ impl ServerLine {
 pub(super) fn host_of(text: &str) -> Option<String> {
     let host = without_brackets(text);
     let is_name = host.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    // An IPv6 address may have a zone after `%`.
     let is_address = host.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok());
     (!host.is_empty() && (is_name || is_address)).then(|| host.to_owned())
 }

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 use super::{ZooCfg, security::HARMLESS_TLS_KEYS};
 use crate::serve::server::{Options, values};
 
+/// The values of the keys that were read, by key.
 type Values = BTreeMap<String, String>;
 
 impl ZooCfg {
-    /// Adds one warning for each reason. Call it after all `values` have been applied.
+    /// Adds one warning for each reason. Call it after all `values` have been applied. `overridden`
+    /// has the keys that flags replace.
     pub(super) fn warn_of_unused(&mut self, values: &Values, overridden: &[&str]) {
         let mut keys_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (key, value) in values {
@@ -21,6 +23,7 @@ impl ZooCfg {
             let reason = if overridden.contains(&key.as_str()) {
                 Some("a flag or an environment variable takes precedence")
             } else if value.is_empty() && key != "4lw.commands.whitelist" {
+                // The whitelist is exempt: an empty one disables ZooKeeper's monitoring commands.
                 Some("the value is empty")
             } else if key.starts_with("ssl.") {
                 self.why_tls_key_is_unused(key, value, values)
@@ -32,12 +35,13 @@ impl ZooCfg {
             }
         }
         for (reason, keys) in keys_by_reason {
-            // Whether the member port uses such a store depends on the certificate in it.
+            // The member port may still use such a store, depending on the certificate in it.
             let scope = if reason == NO_CLIENT_USE { " for clients" } else { "" };
             self.remarks.push(format!("warning: {}: ignored{scope}; {reason}", keys.join(", ")));
         }
     }
 
+    /// Returns why a key other than `ssl.*` has no effect, or `None` if it has one.
     fn why_unused(&self, key: &str, value: &str, all: &Values) -> Option<&'static str> {
         let options = &self.options;
         let is = |word: &str| value.eq_ignore_ascii_case(word);
@@ -66,6 +70,8 @@ impl ZooCfg {
         })
     }
 
+    /// Returns why a key `ssl.*` (for clients) or `ssl.quorum.*` (between servers) has no effect,
+    /// or `None` if it has one.
     fn why_tls_key_is_unused(&self, key: &str, value: &str, all: &Values) -> Option<&'static str> {
         let settings = &self.options.zoo_cfg;
         let is_for_quorum = key.starts_with("ssl.quorum.");
@@ -95,6 +101,7 @@ impl ZooCfg {
             "keyStore.type" | "trustStore.type" if value.eq_ignore_ascii_case("PEM") => {
                 return None;
             }
+            // The remaining keys are applied, except for those that are known to be harmless.
             _ if !HARMLESS_TLS_KEYS.contains(&name) => return None,
             _ if name.contains("Store.") => "stores are read as unencrypted PEM files",
             _ => "only Java's TLS has this setting",

@@ -15,10 +15,12 @@ use crate::{
 pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Markup {
     let owners = job.holders_by_session();
     let is_stalled = |claims: &[&Claim]| claims.iter().any(|claim| claim.stalled.is_some());
+    // The index of each partition's owner, and its claim.
     let mut cells = BTreeMap::new();
     let mut classes = Vec::new();
     for (index, claims) in owners.values().enumerate() {
-        // The jobs of one call share a task, so one that blocks holds up the others.
+        // The classes `c0` and up are colours in style.css. An owner's partitions share a task, so
+        // one that blocks stalls them all.
         classes.push(format!(
             "c{}{}",
             index % COLOURS,
@@ -38,6 +40,7 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
         .grid.dense[!is_numbered] role="img" aria-label="The partitions by owner" {
             @for partition in 0..shown {
                 @let cell = cells.get(&partition);
+                // A large grid omits the owner's name from each cell, to keep the page small.
                 @let owner = if is_numbered { cell } else { None };
                 @let owner = owner.map(|(_, claim)| survey.instances.label_of(claim));
                 @let class = cell.map_or("vacant", |(index, _)| &classes[*index]);
@@ -66,15 +69,16 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
 /// Renders the recent runs, the present and the next due times, on one axis.
 pub(super) fn timeline(job: &Job, schedule: &ScheduleState, now_ms: u64) -> Markup {
     let running = job.holders.first().and_then(|claim| claim.running);
-    let running_ms = running.map(|age| now_ms.saturating_sub(format::millis(age)));
+    let run_started_ms = running.map(|age| now_ms.saturating_sub(format::millis(age)));
     let upcoming: Vec<u64> = schedule.upcoming.iter().copied().take(UPCOMING_SHOWN).collect();
-    let starts = schedule.runs.iter().map(|run| run.started_ms).chain(running_ms);
+    let starts = schedule.runs.iter().map(|run| run.started_ms).chain(run_started_ms);
     let times = starts.chain(upcoming.iter().copied());
+    // The axis includes the present, and at least the second before it.
     let first = times.clone().fold(now_ms.saturating_sub(1_000), u64::min);
     let last = times.fold(now_ms, u64::max);
-    let share = |span: u64| 96.0 * span as f64 / (last - first).max(1) as f64;
-    let position = |time: u64| format!("{:.2}%", 2.0 + share(time - first));
-    let width = |span: u64| format!("{:.2}%", share(span).clamp(1.2, 96.0));
+    let share = |span: u64| AXIS_PERCENT * span as f64 / (last - first).max(1) as f64;
+    let position = |time: u64| format!("{:.2}%", MARGIN_PERCENT + share(time - first));
+    let width = |span: u64| format!("{:.2}%", share(span).clamp(BAR_PERCENT_MIN, AXIS_PERCENT));
     html! {
         svg.timeline width="100%" height="58" role="img" aria-label="The recent and next runs" {
             line.axis x1="0" x2="100%" y1="22" y2="22" {}
@@ -86,7 +90,7 @@ pub(super) fn timeline(job: &Job, schedule: &ScheduleState, now_ms: u64) -> Mark
                     width=(width(format::millis(run.duration))) height="24"
                     { title { (describe(run)) } }
             }
-            @if let Some(started) = running_ms {
+            @if let Some(started) = run_started_ms {
                 rect.running x=(position(started)) y="10" rx="3"
                     width=(width(now_ms - started)) height="24" {
                     title { "running" }
@@ -105,6 +109,7 @@ pub(super) fn timeline(job: &Job, schedule: &ScheduleState, now_ms: u64) -> Mark
     }
 }
 
+/// Formats a count after a multiplication sign.
 fn times(count: usize) -> String {
     format!("\u{d7}{count}")
 }
@@ -117,12 +122,20 @@ fn outcome_class(outcome: RunOutcome) -> &'static str {
     }
 }
 
+/// Returns the tooltip of a run: its row in the table, without the due time.
 fn describe(run: &Run) -> String {
     crate::jobs::text::run_cells(run)[1..].join("  ")
 }
 
 /// The number of colours in style.css.
 const COLOURS: usize = 8;
+/// The number of partitions up to which the cells are large enough to show their numbers.
 const NUMBERED_MAX: u32 = 128;
+/// The number of owners that the legend lists.
 const LEGEND_MAX: usize = 24;
 const UPCOMING_SHOWN: usize = 3;
+/// The share of a timeline's width that is left free on each side, for the marks at its ends.
+const MARGIN_PERCENT: f64 = 2.0;
+const AXIS_PERCENT: f64 = 100.0 - 2.0 * MARGIN_PERCENT;
+/// The least width of a run, which keeps a short one visible.
+const BAR_PERCENT_MIN: f64 = 1.2;

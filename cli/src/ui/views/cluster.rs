@@ -62,9 +62,11 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
 
 fn row(member: NodeId, statuses: &Statuses) -> Vec<String> {
     let (role, state) = role_and_state(&statuses.asked, member);
+    // The page asks all members, so the one that it is connected to is not singled out.
     let state = if state == "asked" { "answers" } else { state };
     let address = format::text(statuses.names.address(member).unwrap_or_default(), 64);
     let mut cells = vec![member.to_string(), role.to_owned(), state.to_owned(), address];
+    // A member that lags may not know the latest commit, so the highest of all members counts.
     let commit = statuses.all().map(|status| status.commit).max().unwrap_or(0);
     if let Some(own) = statuses.all().find(|status| status.id == member) {
         cells.extend([
@@ -74,6 +76,7 @@ fn row(member: NodeId, statuses: &Statuses) -> Vec<String> {
             own.watches.to_string(),
         ]);
     }
+    // A member that has not answered has empty cells.
     cells.resize(HEADS.len(), String::new());
     cells
 }

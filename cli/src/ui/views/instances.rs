@@ -21,6 +21,7 @@ use crate::{
 struct Work<'a> {
     /// Each with its number of claims.
     held: Vec<(&'a Job, usize)>,
+    /// The number of queues in which it waits.
     waits: usize,
     is_stalled: bool,
 }
@@ -33,6 +34,7 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
             || work.held.iter().any(|(job, _)| job.path.as_str().contains(&query.filter))
     };
     let mut selected: Vec<_> = work(survey).into_iter().filter(is_selected).collect();
+    // The instances that hold something come first.
     selected.sort_by_cached_key(|(session, work)| {
         (work.held.is_empty(), instances.label(Some(*session)))
     });
@@ -45,6 +47,7 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
                 tbody { @for (session, work) in rows { (row(*session, work, survey)) } }
             } }
             (links)
+            // The commands are offered once the filter has selected a single instance.
             @if let [(session, _)] = rows {
                 ul.commands {
                     @if let Some(record) = instances.record(*session) {
@@ -70,6 +73,7 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
     }
 }
 
+/// Returns the jobs of each session that has published its name, or that holds or waits for one.
 fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
     let mut sessions: BTreeMap<SessionId, Work<'_>> =
         survey.instances.records().map(|(session, _)| (session, Work::default())).collect();
@@ -85,6 +89,7 @@ fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
         }
     }
     for work in sessions.values_mut() {
+        // Leaderships, schedules and partitions come before locks, because a row lists only a few.
         work.held.sort_by_key(|(job, _)| !job.can_move());
     }
     sessions
@@ -126,4 +131,5 @@ fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
 }
 
 const CLIENTS_MAX: usize = 20;
+/// The number of jobs that the row of an instance lists.
 const HELD_MAX: usize = 6;

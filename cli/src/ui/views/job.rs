@@ -33,6 +33,7 @@ pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
             Kind::Partitions { count } => {
                 section {
                     h2 { "Partitions" small { (count) } }
+                    // Unlike the overview, this page shows every partition.
                     (charts::grid(job, *count, survey, u32::MAX))
                 }
             }
@@ -61,8 +62,10 @@ pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
     }
 }
 
+/// Renders the commands that an operator may need for this job. The page itself changes nothing.
 fn commands(job: &Job) -> Markup {
     let path = job.path.as_str();
+    // Of several holders, a stalled one is the likely target of an eviction.
     let holder = job.holders.iter().find(|claim| claim.stalled.is_some()).or(job.holders.first());
     html! {
         @if let Kind::Schedule(schedule) = &job.kind {

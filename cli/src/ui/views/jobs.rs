@@ -1,4 +1,7 @@
 //! The first page: the problems, and then all jobs.
+//!
+//! A *problem* is a condition of a job, and a *trouble* is one that a member reports about the
+//! cluster. The page lists both, and the drained instances.
 
 use maud::{Markup, html};
 
@@ -18,6 +21,7 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
     let statuses = latest.statuses.iter().flat_map(|statuses| statuses.value.all());
     let names = latest.member_names();
     let mut troubles: Vec<String> = statuses.flat_map(|status| troubles(status, &names)).collect();
+    // Most troubles are reported by several members.
     troubles.sort();
     troubles.dedup();
     let survey = latest.survey.as_ref().map(|survey| &*survey.value);
@@ -53,6 +57,7 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
     }
 }
 
+/// Returns whether the text in the search box selects `job`, by its path, kind or an instance.
 fn matches(job: &Job, survey: &Survey, filter: &str) -> bool {
     job.path.as_str().contains(filter)
         || job.kind.name() == filter
@@ -65,6 +70,7 @@ fn matches(job: &Job, survey: &Survey, filter: &str) -> bool {
         })
 }
 
+/// Renders the list of problems. Without any, it says so only if the survey `is_fresh`.
 fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
     let found =
         survey.jobs.iter().flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
@@ -162,4 +168,5 @@ fn chart(job: &Job, survey: &Survey) -> Option<Markup> {
 
 const PROBLEMS_MAX: usize = 20;
 const CHARTS_MAX: usize = 12;
+/// The number of partitions in a chart. The page of the job shows them all.
 const CELLS_MAX: u32 = 1_024;

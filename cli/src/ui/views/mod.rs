@@ -57,6 +57,7 @@ fn job_link(path: &Path) -> Markup {
     html! { a.path href=(link) { (format::text(path.as_str(), 100)) } }
 }
 
+/// Renders the name of a claim's owner, as a link to the instances filtered by its session.
 fn holder_link(claim: &Claim, survey: &Survey) -> Markup {
     let session = claim.session.map(|session| session.to_string()).unwrap_or_default();
     let link = View::Instances.link(&[("q", &session)]);
@@ -64,6 +65,7 @@ fn holder_link(claim: &Claim, survey: &Survey) -> Markup {
 }
 
 fn badge(problem: &Problem) -> Markup {
+    // These are classes in style.css. A pause is an operator's own choice, so it is no alarm.
     let severity = if problem.kind == ProblemKind::Paused { "notice" } else { "bad" };
     html! { span.badge.(severity) { (problem.kind.name()) } }
 }

@@ -37,6 +37,7 @@ fn describe(acl: &Acl) -> String {
         Principal::Digest(digest) => format!("digest:{}:{rights}", digest.user()),
         Principal::Ip { addr, bits } => format!("ip:{addr}/{bits}:{rights}"),
         Principal::X509(subject) => format!("x509:{}:{rights}", subject.as_str()),
+        // The remaining principal is ZooKeeper's `auth`, which has no id.
         _ => format!("auth::{rights}"),
     };
     acl.grants().iter().map(entry).collect::<Vec<_>>().join(", ")
@@ -46,6 +47,7 @@ fn link(path: &Path) -> String {
     View::Tree.link(&[("path", path.as_str())])
 }
 
+/// Renders the path, with a link to each of its nearest ancestors.
 fn breadcrumbs(path: &Path) -> Markup {
     let ancestors: Vec<Path> =
         successors(Some(path.clone()), Path::parent).take(ANCESTORS_MAX).collect();
@@ -63,6 +65,7 @@ fn znode(state: &State, path: &Path, shows_value: bool) -> Result<Markup, Error>
     let usage = &sample.value;
     let (data, stat) = state.client.get(path, Consistency::Linearizable).wait()?;
     let acl = state.client.get_acl(path, Consistency::Local).wait();
+    // The rest of the page is still useful if the ACL cannot be read.
     let acl = acl.map_or_else(|error| error.to_string(), |(acl, _)| describe(&acl));
     let shown = String::from_utf8_lossy(&data[..data.len().min(VALUE_BYTES_MAX)]);
     let facts = [
@@ -123,4 +126,5 @@ fn znode(state: &State, path: &Path, shows_value: bool) -> Result<Markup, Error>
 }
 
 const ANCESTORS_MAX: usize = 32;
+/// The number of bytes of a value that the page shows.
 const VALUE_BYTES_MAX: usize = 16 << 10;

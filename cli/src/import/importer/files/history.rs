@@ -1,4 +1,9 @@
-//! Replays the logs after a snapshot, and checks that no transaction is missing or misread.
+//! Replays the logs after a snapshot, and checks that no transaction is missing or misread
+//! (docs/design/zookeeper.md, "Importing").
+//!
+//! A zxid has the leader's *epoch* in its upper half, and a counter in its lower half. A snapshot
+//! is *fuzzy*: it is named after the zxid at which it began, and may show later transactions. A
+//! *digest* is ZooKeeper's checksum of the tree after a transaction.
 //!
 //! Zxids show a gap only within an epoch. Other evidence of missing transactions is a snapshot with
 //! a zxid that the logs do not have, the name of an empty log, a write to a znode that does not
@@ -60,7 +65,7 @@ impl<'a> History<'a> {
             // A snapshot from the start of an epoch may have a digest of an earlier transaction.
             snapshot_end: snapshot.digest.filter(|(end, _)| *end >= zxid),
             skipped,
-            fuzzy_until: zxid | COUNTER,
+            fuzzy_until: zxid | COUNTER_MASK,
             comparison: Comparison::None,
         };
         history.advance(zxid, None);
@@ -70,12 +75,14 @@ impl<'a> History<'a> {
     /// Starts at the tree of a new server.
     pub(super) fn without_snapshot(skipped: BTreeMap<i64, PathBuf>, policy: &'a Policy) -> Self {
         let initial = Snapshot { tree: Tree::initial(), digest: None };
+        // This tree is exact, so every write to a missing znode is evidence.
         Self { fuzzy_until: 0, ..Self::new(initial, 0, skipped, policy) }
     }
 
     /// Replays the logs, which are sorted by their first zxid, and returns the tree.
     pub(super) fn replay(mut self, logs: &[(i64, PathBuf)]) -> Result<Tree, String> {
         let next = self.tree.zxid.saturating_add(1);
+        // Start with the log that contains the next transaction. Earlier ones may be long gone.
         let first = logs.iter().rposition(|(zxid, _)| *zxid <= next).unwrap_or(0);
         for (zxid, path) in &logs[first..] {
             self.replay_log(path)?;
@@ -97,6 +104,7 @@ impl<'a> History<'a> {
         };
         loop {
             let txn = match log.next().and_then(|bytes| bytes.map(Txn::decode).transpose()) {
+                // The tree already includes this transaction.
                 Ok(Some(txn)) if txn.zxid <= self.tree.zxid => continue,
                 Ok(Some(txn)) => txn,
                 Ok(None) => return Ok(()),
@@ -113,14 +121,16 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Reports a gap between the last replayed transaction and `zxid`, which is in the log `path`.
     fn check_follows(&self, zxid: i64, path: &Path) -> Result<(), String> {
-        // The counter restarts at 1 in each epoch. That of a standalone server overflows into it.
+        // The counter restarts at 1 in each epoch, so `zxid` may also be the first of a later one.
+        // A standalone server has no elections, and its counter overflows into the next epoch.
         let next = self.tree.zxid + 1;
-        let wanted = next.max((zxid & !COUNTER) + 1);
-        if zxid == next || zxid == wanted {
+        let expected = next.max((zxid & !COUNTER_MASK) + 1);
+        if zxid == next || zxid == expected {
             return Ok(());
         }
-        let first = wanted.min(zxid - 1);
+        let first = expected.min(zxid - 1);
         let path = path.display();
         self.report(&format!(
             "transactions {first:#x} to {:#x} are missing before {path}",
@@ -132,6 +142,7 @@ impl<'a> History<'a> {
     fn advance(&mut self, zxid: i64, logged: Option<u64>) {
         self.tree.zxid = zxid;
         self.skipped.remove(&zxid);
+        // The snapshot may already lack a znode that a later transaction deletes.
         if zxid <= self.fuzzy_until {
             self.tree.forget_missing();
         }
@@ -140,7 +151,7 @@ impl<'a> History<'a> {
             self.record(self.tree.digest().matches(digest));
             self.known_error.restart();
         } else if let Some(digest) = logged {
-            let epoch = zxid & !COUNTER;
+            let epoch = zxid & !COUNTER_MASK;
             let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at >= epoch);
             let is_equal = self.known_error.matches(&self.tree, digest, was_equal);
             self.record(is_equal);
@@ -163,6 +174,8 @@ impl<'a> History<'a> {
 
     fn finish(mut self) -> Result<Tree, String> {
         let last = self.tree.zxid;
+        // The logs have ended before the snapshot did. Its digest shows whether that has lost
+        // anything.
         if let Some((end, digest)) = self.snapshot_end {
             if self.tree.digest().matches(digest) {
                 self.advance(end.max(last), Some(digest));
@@ -214,4 +227,4 @@ impl<'a> History<'a> {
 }
 
 /// The bits of a zxid that count transactions within an epoch.
-pub(super) const COUNTER: i64 = 0xffff_ffff;
+pub(super) const COUNTER_MASK: i64 = 0xffff_ffff;

@@ -13,6 +13,7 @@ use super::super::{
 /// The amount by which the logged digests are off, and the evidence for a new amount.
 pub(super) struct KnownError {
     amount: Digest,
+    /// The root's stat after the previous transaction.
     root: Stat,
     /// The latest zxid at which the data or the ACL of the root may have been written.
     root_written: Option<i64>,
@@ -24,6 +25,7 @@ impl KnownError {
     /// Starts with the tree of a snapshot that began after `zxid`.
     pub(super) fn new(tree: &Tree, zxid: i64) -> Self {
         let root = tree.root();
+        // A root that was ever written may have been so just before the snapshot.
         let root_written = (versions(root) != (0, 0)).then_some(zxid);
         Self { amount: Digest::default(), root, root_written, may_change: false }
     }
@@ -37,7 +39,8 @@ impl KnownError {
         self.may_change |= before != self.root;
     }
 
-    /// Allows a new amount after the end of a snapshot, within which none could be observed.
+    /// Allows a new amount at the next digest. Call it at the end of a snapshot: until then, the
+    /// tree was ahead of the logged digests, so a new amount could not be observed.
     pub(super) fn restart(&mut self) {
         self.may_change = true;
     }
@@ -47,6 +50,8 @@ impl KnownError {
     pub(super) fn matches(&mut self, tree: &Tree, logged: u64, was_equal: bool) -> bool {
         let digest = tree.digest();
         let is_in_flight = self.root_written.is_some_and(|zxid| tree.zxid - zxid <= IN_FLIGHT_MAX);
+        // A new amount excuses any difference, so it is accepted only if the mistake was possible:
+        // the root has changed, a write to it may be in flight, and the tree was right until now.
         let has_changed = std::mem::take(&mut self.may_change) && is_in_flight && was_equal;
         if digest.matches(logged) {
             self.amount = Digest::default();
@@ -57,9 +62,12 @@ impl KnownError {
     }
 }
 
+/// Returns the counters that a write to the data or the ACL raises, but a change of children does
+/// not.
 fn versions(stat: Stat) -> (i32, i32) {
     (stat.version, stat.aversion)
 }
 
-/// Twice the default of ZooKeeper's `globalOutstandingLimit`.
+/// The most transactions that can be in flight together: twice the default of ZooKeeper's
+/// `globalOutstandingLimit`.
 const IN_FLIGHT_MAX: i64 = 2_000;

@@ -15,6 +15,7 @@ use adler2::{Adler32, adler32_slice};
 use super::super::progress::ReportingFile;
 use super::records::Records;
 
+/// A reader of the transactions in one log file.
 pub(super) struct Log<R> {
     from: R,
     /// The offset of the next record.
@@ -40,6 +41,7 @@ impl<R: BufRead> Log<R> {
     pub(super) fn next(&mut self) -> io::Result<Option<&[u8]>> {
         self.record.clear();
         (&mut self.from).take(PREFIX_BYTES as u64).read_to_end(&mut self.record)?;
+        // The end of the file then reads like padding.
         self.record.resize(PREFIX_BYTES, 0);
         let Some((checksum, length)) = parse_prefix(&self.record) else {
             return Err(self.damaged("the checksum or the length of a transaction is not valid"));
@@ -54,6 +56,7 @@ impl<R: BufRead> Log<R> {
             self.offset += self.record.len();
             return Ok(Some(&self.record[PREFIX_BYTES..end]));
         }
+        // This is padding or a torn write, unless there is evidence that the record was complete.
         let body = &self.record[PREFIX_BYTES..];
         if marker != 0 || ends_early(body, checksum) || hides_record(body) || !self.is_padding()? {
             return Err(self.damaged("the length or the end marker of a transaction is wrong"));
@@ -112,6 +115,7 @@ fn hides_record(body: &[u8]) -> bool {
     })
 }
 
+/// The size of the magic number, the version and the database id.
 const FILE_HEADER_BYTES: usize = 16;
 /// The size of the checksum and the length.
 const PREFIX_BYTES: usize = 12;
@@ -120,6 +124,7 @@ const END_MARKER: u8 = b'B';
 const TXN_BYTES_MAX: usize = 256 << 20;
 /// The most bytes that the search for a hidden record checksums.
 const SEARCH_BYTES_MAX: usize = 1 << 30;
+/// One block of padding. Comparing whole blocks is much faster than testing each byte.
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Reads ZooKeeper's data files: the newest intact snapshot, and the transaction log after it.
+//!
+//! A server keeps `snapshot.ZXID` in its `dataDir` and `log.ZXID` in its `dataLogDir`, each in the
+//! subdirectory `version-2`. A log is named after its first transaction. A snapshot is named after
+//! the zxid at which it began, and is *fuzzy*: it may show some later transactions.
 
 mod history;
 mod known_error;
@@ -20,7 +24,7 @@ use super::{
     tree::Tree,
 };
 use crate::console;
-use history::{COUNTER, History};
+use history::{COUNTER_MASK, History};
 use log::Log;
 use replay::Txn;
 
@@ -34,7 +38,7 @@ pub(crate) fn read(data: &Path, log: Option<&Path>, policy: &Policy) -> Result<T
     if data.is_file() {
         return read_single_snapshot(data, policy);
     }
-    if numbered(log.unwrap_or(data), "log.")?.is_empty() {
+    if list_by_zxid(log.unwrap_or(data), "log.")?.is_empty() {
         let folder = log.unwrap_or(data).display();
         return Err(format!(
             "{folder} has no log: name `dataLogDir` with --from-log, or a snapshot with --from-data"
@@ -46,7 +50,7 @@ pub(crate) fn read(data: &Path, log: Option<&Path>, policy: &Policy) -> Result<T
 /// Reads the tree from the `dataDir` and `dataLogDir` of a server. It has no log if there has been
 /// no transaction since it received a snapshot.
 pub(crate) fn read_server(data: &Path, log: &Path, policy: &Policy) -> Result<Tree, String> {
-    let logs = numbered(log, "log.")?;
+    let logs = list_by_zxid(log, "log.")?;
     // ZooKeeper creates this directory at its first start.
     if logs.is_empty() && log != data && !log.join("version-2").is_dir() {
         return Err(format!(
@@ -79,18 +83,21 @@ fn find_misplaced(
     if fs::canonicalize(files_dir(data)).ok() == fs::canonicalize(files_dir(log)).ok() {
         return Ok(None);
     }
-    for (first, file) in numbered(data, "log.")?.into_iter().rev() {
+    for (first, file) in list_by_zxid(data, "log.")?.into_iter().rev() {
+        // The replay has read a file of the same name up to `end`. Of any other, it has only the
+        // transactions that the snapshot includes.
         let is_copy = logs.iter().any(|(zxid, _)| *zxid == first);
         let covered = if is_copy { end } else { start };
         let has_more = has_transaction_after(&file, covered);
         if has_more.map_err(|error| format!("{}: {error}", file.display()))? {
             return Ok(Some(file));
         }
+        // The snapshot includes all older logs.
         if first <= start {
             break;
         }
     }
-    Ok(numbered(log, "snapshot.")?.pop().filter(|(zxid, _)| *zxid > end).map(|(_, file)| file))
+    Ok(list_by_zxid(log, "snapshot.")?.pop().filter(|(zxid, _)| *zxid > end).map(|(_, file)| file))
 }
 
 fn has_transaction_after(file: &Path, zxid: i64) -> io::Result<bool> {
@@ -110,7 +117,7 @@ fn open_history<'a>(
     policy: &'a Policy,
 ) -> Result<(i64, History<'a>), String> {
     let mut skipped = BTreeMap::new();
-    for (zxid, file) in numbered(data, "snapshot.")?.into_iter().rev() {
+    for (zxid, file) in list_by_zxid(data, "snapshot.")?.into_iter().rev() {
         match snapshot::read(&file) {
             Ok(snapshot) => return Ok((zxid, History::new(snapshot, zxid, skipped, policy))),
             // Fall back to the previous snapshot, as ZooKeeper does.
@@ -121,9 +128,10 @@ fn open_history<'a>(
     let problem = format!("{} has no intact snapshot", data.display());
     match logs.first().map(|(zxid, _)| *zxid) {
         // The log starts with the very first zxid of a standalone server or of an ensemble.
-        Some(1 | FIRST) => {}
+        Some(1 | FIRST_ENSEMBLE_ZXID) => {}
         Some(_) if policy.trust_empty_snapshot => {}
-        Some(zxid) if zxid & COUNTER == 1 => {
+        // The logs begin with a later epoch. Nothing shows whether earlier ones had transactions.
+        Some(zxid) if zxid & COUNTER_MASK == 1 => {
             return Err(format!(
                 "{problem}: if the logs have every transaction, as with a ZooKeeper 3.4 that has \
                  not written a snapshot yet, pass --trust-empty-snapshot"
@@ -139,6 +147,7 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
     let mut snapshot =
         snapshot::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let start = zxid_in_name(file, "snapshot.").unwrap_or(0);
+    // The digest is that of the tree at the snapshot's end. If it matches, nothing is missing.
     let is_fuzzy =
         |(end, digest): &mut (i64, u64)| *end > start && !snapshot.tree.digest().matches(*digest);
     if let Some((end, _)) = snapshot.digest.take_if(is_fuzzy) {
@@ -156,7 +165,7 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
 }
 
 /// Lists the files named `name` plus a zxid, in zxid order.
-fn numbered(folder: &Path, name: &str) -> Result<Vec<(i64, PathBuf)>, String> {
+fn list_by_zxid(folder: &Path, name: &str) -> Result<Vec<(i64, PathBuf)>, String> {
     let folder = &files_dir(folder);
     let failed = |error: io::Error| format!("{}: {error}", folder.display());
     let mut found = Vec::new();
@@ -179,7 +188,8 @@ fn zxid_in_name(path: &Path, prefix: &str) -> Option<i64> {
     i64::from_str_radix(rest.split('.').next()?, 16).ok().filter(|zxid| *zxid >= 0)
 }
 
-const FIRST: i64 = 0x1_0000_0001;
+/// The first transaction of epoch 1. A standalone server starts in epoch 0.
+const FIRST_ENSEMBLE_ZXID: i64 = 0x1_0000_0001;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,5 @@
-//! Reads the jute records in ZooKeeper's files.
+//! Reads the records in ZooKeeper's files. Their encoding, *jute*, has big-endian numbers, and a
+//! length before each buffer, string or list. A negative length stands for null.
 
 use std::io::{self, Read};
 
@@ -79,6 +80,7 @@ impl<R> Checksummed<R> {
         Self { from, sum: Adler32::default() }
     }
 
+    /// Returns the checksum as the `long` that ZooKeeper stores.
     pub(super) fn sum(&self) -> i64 {
         self.sum.checksum().into()
     }
@@ -92,4 +94,5 @@ impl<R: Read> Read for Checksummed<R> {
     }
 }
 
+/// The amount by which a buffer grows while it is read.
 const STEP_BYTES: usize = 1 << 20;

@@ -1,4 +1,7 @@
 //! Decodes ZooKeeper's transactions, and applies them to a tree.
+//!
+//! The layouts are those of the records in ZooKeeper's `zookeeper.jute`, in the order of their
+//! fields. Since 3.6, a transaction ends with the *digest*, a checksum of the resulting tree.
 
 use std::io;
 
@@ -16,6 +19,7 @@ pub(super) struct Txn<'a> {
     session: i64,
     pub(super) zxid: i64,
     time: i64,
+    /// One of the codes at the end of this file.
     kind: i32,
     body: &'a [u8],
 }
@@ -24,6 +28,7 @@ impl<'a> Txn<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> io::Result<Self> {
         let mut from = Records(bytes);
         let session = from.long()?;
+        // This is the client's number for the request.
         let _cxid = from.int()?;
         Ok(Self {
             session,
@@ -61,7 +66,9 @@ impl<'a> Txn<'a> {
             }
             MULTI => self.apply_parts(from, tree, acls)?,
             CLOSE_SESSION => self.close_session(from, tree)?,
+            // Their bodies are an error code and a timeout, which precede the digest.
             FAILED | CREATE_SESSION => drop(from.int()?),
+            // A check changes nothing, and as a part of a multi it has no digest.
             CHECK => return Ok(None),
             kind => return Err(io::Error::other(format!("unknown transaction type {kind}"))),
         }
@@ -82,8 +89,10 @@ impl<'a> Txn<'a> {
         let data = from.buffer()?;
         let acl = acls.share(from.acl()?);
         let is_ephemeral = matches!(self.kind, CREATE | CREATE_2) && from.array()? != [0];
-        // Servers before 3.4 did not log the parent's counter.
+        // This is the parent's new sequence counter. Servers before 3.4 did not log it, and -1 also
+        // stands for none.
         let children_made = from.int().ok().filter(|&count| count != -1);
+        // As in ZooKeeper's snapshots, the owner field also marks containers and TTL znodes.
         let owner = match self.kind {
             CREATE_CONTAINER => Kind::CONTAINER_OWNER,
             CREATE_TTL => Kind::TTL_OWNER | from.long()?,
@@ -119,6 +128,7 @@ impl<'a> Txn<'a> {
             return Ok(());
         }
         for (kind, body) in &parts {
+            // ZooKeeper writes no such transaction. Refusing it bounds the recursion.
             if *kind == MULTI {
                 return Err(io::Error::other("a multi contains another multi"));
             }
@@ -130,7 +140,9 @@ impl<'a> Txn<'a> {
     /// Deletes the znodes that the session owned. Servers log their paths since 3.6, because a
     /// fuzzy snapshot may show a later znode at such a path.
     fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
-        // Two paths would not fit in the size of a digest.
+        // The rest is a list of paths, a digest, both or neither. A digest starts with its version,
+        // and a list with its length. A list of two or more paths would not fit in the size of a
+        // digest.
         let is_digest = from.0.len() == DIGEST_BYTES && Records(from.0).int()? >= digest::VERSION;
         if !from.0.is_empty() && !is_digest {
             for _ in 0..from.int()? {
@@ -142,6 +154,7 @@ impl<'a> Txn<'a> {
     }
 }
 
+// The types of transactions, from ZooKeeper's `ZooDefs.OpCode`.
 const FAILED: i32 = -1;
 const CREATE: i32 = 1;
 const DELETE: i32 = 2;

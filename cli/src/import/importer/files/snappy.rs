@@ -4,11 +4,13 @@ use std::io::{self, Cursor, Read};
 
 pub(crate) struct Snappy<R> {
     from: R,
+    /// The current block, decompressed.
     block: Cursor<Vec<u8>>,
 }
 
 impl<R: Read> Snappy<R> {
     pub(crate) fn new(mut from: R) -> io::Result<Self> {
+        // The magic number is followed by two version numbers, which are not checked.
         let mut head = [0; 16];
         from.read_exact(&mut head)?;
         if !head.starts_with(MAGIC) {
@@ -20,6 +22,7 @@ impl<R: Read> Snappy<R> {
     /// Reads the next block. Returns an empty block at the end of the stream.
     fn next(&mut self) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];
+        // The stream may end before a length, but not within one.
         if self.from.read(&mut length[..1])? == 0 {
             return Ok(Vec::new());
         }
@@ -43,5 +46,5 @@ impl<R: Read> Read for Snappy<R> {
 }
 
 const MAGIC: &[u8] = b"\x82SNAPPY\0";
-/// ZooKeeper writes blocks of 32 KiB.
+/// This keeps a corrupt length from exhausting the memory. ZooKeeper writes blocks of 32 KiB.
 const BLOCK_BYTES_MAX: usize = 1 << 20;

@@ -2,6 +2,9 @@
 //!
 //! A snapshot is fuzzy: the server continues to apply transactions while it writes the sessions,
 //! the table of ACLs, the znodes and the digest, in this order.
+//!
+//! The znodes and the digest are each followed by a *seal*: the checksum of all preceding bytes,
+//! and then the string `/`.
 
 use std::{
     collections::HashMap,
@@ -62,15 +65,16 @@ fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
     let mut znodes = Vec::new();
     loop {
         let path = from.text()?;
+        // This marks the end of the znodes. The root itself is stored with an empty path.
         if path == "/" {
             break;
         }
         let data = from.buffer()?;
         // One read for all numbers is much faster than a checksum update for each.
-        let numbers = from.array::<68>()?;
+        let numbers = from.array::<ACL_ID_AND_STAT_BYTES>()?;
         let numbers = &mut Records(&numbers[..]);
         let id = numbers.long()?;
-        // An ACL that is newer than the table comes from the log.
+        // An ACL that is newer than the table gets a placeholder, until the log sets it.
         let acl = acls.entry(id).or_insert_with(|| table.share(vec![AclItem::unknown(id)])).clone();
         znodes.push((path, Box::new(Znode { data, acl, stat: read_stat(numbers)? })));
     }
@@ -97,11 +101,12 @@ fn read_stat(from: &mut Records<&[u8]>) -> io::Result<Stat> {
 }
 
 fn read_digest<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Option<(i64, u64)>> {
-    let _end_of_seal = from.array::<5>()?;
+    let _end_of_seal = from.array::<SEAL_END_BYTES>()?;
     let zxid = from.long()?;
     let version = from.int()?;
     let value = from.long()? as u64;
     check_seal(from)?;
+    // A server that has not computed a digest yet writes zeros.
     Ok((zxid > 0 && version == digest::VERSION).then_some((zxid, value)))
 }
 
@@ -114,4 +119,9 @@ fn check_seal<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<()> {
     Ok(())
 }
 
+/// The size of the numbers after a znode's data: seven longs and three ints.
+const ACL_ID_AND_STAT_BYTES: usize = 68;
+/// The size of the string `/` with its length.
+const SEAL_END_BYTES: usize = 5;
+/// The id of the ACL that allows everything, which is not in the table.
 const OPEN_ACL_ID: i64 = -1;

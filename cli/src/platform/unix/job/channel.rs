@@ -2,6 +2,9 @@
 //!
 //! The socket is the supervisor's standard input. The first byte on it carries the holder's own
 //! standard input, for the command.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
+//! runs the user's command (see `mod.rs`).
 
 use std::{
     io::{self, BufRead as _, BufReader, IoSlice, IoSliceMut, Write as _},
@@ -81,6 +84,7 @@ impl Channel {
     /// Sends this process's standard input. It must precede all messages.
     pub(super) fn send_stdin(&self) -> io::Result<()> {
         let stdin = io::stdin();
+        // `SCM_RIGHTS` passes a descriptor to another process, but only together with some data.
         let descriptors = [stdin.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -100,6 +104,7 @@ impl Channel {
             _ => None,
         });
         let stdin = stdin.ok_or_else(|| io::Error::other("received no standard input"))?;
+        // The command gets it as its standard input, and no process must inherit a second copy.
         fcntl_setfd(&stdin, FdFlags::CLOEXEC)?;
         Ok(stdin)
     }
@@ -119,6 +124,7 @@ impl Channel {
             read => read?,
         };
         let line = String::from_utf8(mem::take(&mut self.line)).unwrap_or_default();
+        // Without `WouldBlock`, a line is incomplete only at the end of the stream.
         Message::decode(&line).map(Some).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }
@@ -150,6 +156,7 @@ impl Message {
             ["resume", has_stopped] => Self::Resume { has_stopped: has_stopped.parse().ok()? },
             ["terminal"] => Self::TerminalWanted,
             ["started", group] => {
+                // The holder may kill this group, and killing group 1 would mean all processes.
                 Self::Started(Pid::from_raw(group.parse().ok().filter(|id| *id > 1)?)?)
             }
             ["exited", status] => Self::Exited(ExitStatus::from_raw(status.parse().ok()?)),

@@ -27,6 +27,7 @@ impl Descendants {
         let mut children = children();
         let mut found = children.remove(&getpid()).unwrap_or_default();
         found.retain(|pid| !self.unrelated.contains(pid));
+        // This is a breadth-first search, with `found` as its queue.
         let mut next = 0;
         while let Some(parent) = found.get(next) {
             found.extend(children.remove(parent).unwrap_or_default());
@@ -44,6 +45,8 @@ impl Descendants {
             }
             for pid in left {
                 let _ = kill_process(pid, Signal::KILL);
+                // A zombie stays in the list until it is reaped. Each becomes a child of this
+                // process once its own parent is dead.
                 let _ = waitpid(Some(pid), WaitOptions::NOHANG);
             }
             thread::sleep(POLL_INTERVAL);
@@ -64,6 +67,7 @@ fn adopt_orphans() -> bool {
 /// Returns the children of every process.
 fn children() -> HashMap<Pid, Vec<Pid>> {
     let mut children: HashMap<Pid, Vec<Pid>> = HashMap::new();
+    // Entries that cannot be read are skipped, and so are those that are not processes.
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(parse_pid) else { continue };
         // The process may have exited since the directory was read.

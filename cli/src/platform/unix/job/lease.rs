@@ -10,11 +10,14 @@ use rustix::time::{ClockId, clock_gettime};
 /// They are absolute, so they stay correct however long a message to the supervisor is delayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Lease {
+    /// The time for SIGTERM, on the clock of [`now`].
     pub(super) terminate_at: Duration,
+    /// The time for SIGKILL.
     pub(super) kill_at: Duration,
 }
 
 impl Lease {
+    /// Deadlines that have already passed.
     pub(super) const LOST: Self = Self { terminate_at: Duration::ZERO, kill_at: Duration::ZERO };
 
     /// Returns the deadlines for a lock in `state`, whose session has the timeout `ttl`.
@@ -25,6 +28,8 @@ impl Lease {
         Self::ending_at(start + until.saturating_sub(client.now()), ttl)
     }
 
+    /// Returns the deadlines for a lease that ends at `end`. The job gets 15% of the TTL to clean
+    /// up, and the last 10% are for its processes to die before another holder can start.
     fn ending_at(end: Duration, ttl: Duration) -> Self {
         Self { terminate_at: end.saturating_sub(ttl / 4), kill_at: end.saturating_sub(ttl / 10) }
     }
@@ -54,6 +59,8 @@ pub(super) fn now() -> Duration {
 const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
+/// Each conversion reads two clocks at slightly different times, so the same lease never gives
+/// exactly the same deadlines.
 const NOISE_MAX: Duration = Duration::from_millis(1);
 
 #[cfg(test)]

@@ -54,7 +54,9 @@ pub(crate) enum Exit {
 pub(crate) struct Job {
     supervisor: Child,
     channel: Channel,
+    /// `None` if the system cannot track them. Only the command's process group can then be killed.
     descendants: Option<Descendants>,
+    /// The thread that passes Ctrl-Z on to the job.
     suspension: Suspension,
     /// The process group of the command, once the supervisor's report has been read.
     group: Option<Pid>,
@@ -81,6 +83,7 @@ impl Job {
         channel.send(Message::Lease(lease))?;
         let mut supervisor = internal_command("supervise")?;
         supervisor.arg(format!("--grace-ms={}", grace.as_millis().min(u64::MAX.into())));
+        // In a process group of its own, the supervisor gets no signals from the keyboard.
         supervisor.arg("--report-group").process_group(0);
         supervisor.arg("--").args(command).env("QUORATE_TOKEN", token.to_string());
         let sender = channel.sender()?;
@@ -96,12 +99,14 @@ impl Job {
         lease: impl Fn() -> Lease,
         signals: &mut Signals,
     ) -> io::Result<Exit> {
+        // This differs from any live lease, so the first iteration sends one.
         let mut sent = Lease::LOST;
         loop {
             if let Some(status) = self.supervisor.try_wait()? {
                 return self.outcome(status);
             }
             let lease = lease();
+            // The supervisor may be stopped. Returning drops the job, which kills its processes.
             if lease.must_kill() {
                 return Ok(Exit::Lost);
             }
@@ -126,7 +131,8 @@ impl Job {
         Ok(exit)
     }
 
-    /// Returns the supervisor's last message, if that has arrived.
+    /// Returns the supervisor's final message, if that has arrived. Notes the process group on the
+    /// way.
     fn receive(&mut self) -> Option<Message> {
         loop {
             match self.channel.receive().ok()?? {
@@ -145,6 +151,7 @@ impl Drop for Job {
             // These include the supervisor.
             Some(descendants) => descendants.kill(),
             None => {
+                // This makes a running supervisor kill the job.
                 let _ = self.channel.send(Message::Lease(Lease::LOST));
                 // The supervisor may have been stopped or killed.
                 let has_ended = self.receive().is_some();
@@ -153,6 +160,7 @@ impl Drop for Job {
                         let _ = kill_process_group(group, Signal::KILL);
                     }
                 }
+                // A stopped supervisor would never exit, and the wait below would hang.
                 if self.supervisor.try_wait().is_ok_and(|status| status.is_none()) {
                     let _ = kill_process(Pid::from_child(&self.supervisor), Signal::CONT);
                 }
@@ -168,8 +176,8 @@ fn internal_command(name: &str) -> io::Result<Command> {
     let mut command = match own_executable()? {
         Some(program) => {
             let mut command = Command::new(program);
-            // `pkill quorate` must not reach the supervisor, which would take the signal for one
-            // that the job has received too.
+            // The name hides the supervisor from `pkill quorate`. It takes a signal that both it
+            // and the holder get for one to all processes, and would not forward it.
             command.arg0("job-supervisor");
             command
         }

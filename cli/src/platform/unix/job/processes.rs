@@ -1,4 +1,8 @@
 //! The processes of a job, as its supervisor sees them.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
+//! runs the user's command (see `mod.rs`). The *sentinel* is an idle process in the command's
+//! group, whose stops and death show which signals the terminal has sent to that group.
 
 use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 
@@ -19,13 +23,16 @@ use super::{
 pub(super) struct Processes {
     /// The id of the command, and of its process group.
     pid: Pid,
+    /// `None` if the system cannot track them. Signals then reach only the command's process group.
     descendants: Option<Descendants>,
     terminal: Option<Terminal>,
     /// Runs beside the command if there is a terminal.
     sentinel: Option<Sentinel>,
     /// The exit status of the command, once it has been reaped.
     status: Option<ExitStatus>,
-    /// The signals from the keyboard that were passed on to the holder, which will report them.
+    /// The signals from the keyboard that the job has received, and that were passed on to the
+    /// holder. The holder will report them back, and they must not be sent to the job a second
+    /// time.
     echoes: Vec<Signal>,
 }
 
@@ -48,7 +55,7 @@ impl Processes {
         self.status.is_none()
     }
 
-    /// Returns whether the job has received this signal of the holder from the keyboard.
+    /// Returns whether a signal that the holder reports is one of the `echoes`, and removes it.
     pub(super) fn take_echo(&mut self, signal: Signal) -> bool {
         let Some(at) = self.echoes.iter().position(|echo| *echo == signal) else { return false };
         self.echoes.remove(at);
@@ -61,12 +68,13 @@ impl Processes {
         let mut stops = Vec::new();
         let has_children = loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
-                Ok(Some((pid, status))) => stops.extend(self.changed(pid, status)),
+                Ok(Some((pid, status))) => stops.extend(self.handle_wait_status(pid, status)),
                 Err(Errno::CHILD) => break false,
                 Ok(None) | Err(_) => break true,
             }
         };
-        // A program's own SIGSTOP says least about the reason.
+        // Prefer a signal from the terminal, which says why the job has stopped. Some programs
+        // catch that signal and then stop themselves with SIGSTOP.
         let stop = stops.into_iter().min_by_key(|signal| *signal == Signal::STOP);
         if let (Some(signal), Some(terminal)) = (stop, &mut self.terminal) {
             if self.status.is_none() && terminal.job_stopped(signal) {
@@ -88,8 +96,9 @@ impl Processes {
         self.descendants.is_none() && test_kill_process_group(self.pid).is_ok()
     }
 
-    /// Returns the signal, if the command or the sentinel has stopped.
-    fn changed(&mut self, pid: Pid, status: WaitStatus) -> Option<Signal> {
+    /// Handles a child that has exited or stopped. Returns the signal if the command or the
+    /// sentinel has stopped.
+    fn handle_wait_status(&mut self, pid: Pid, status: WaitStatus) -> Option<Signal> {
         // An adopted process may reuse the command's id.
         let is_command = pid == self.pid && self.status.is_none();
         let is_sentinel = self.sentinel.as_ref().is_some_and(|sentinel| sentinel.pid == pid);
@@ -101,7 +110,7 @@ impl Processes {
             self.interrupt_holder(keyboard_signal(status));
         } else if is_command {
             self.status = Some(ExitStatus::from_raw(status.as_raw()));
-            // Ctrl-C may have ended the command.
+            // If Ctrl-C has ended the command, the sentinel has received it too.
             let signal = self.sentinel.take().and_then(Sentinel::finish);
             self.interrupt_holder(signal);
             if let Some(terminal) = &mut self.terminal {
@@ -111,6 +120,8 @@ impl Processes {
         None
     }
 
+    /// Passes a signal from the keyboard on to the holder, which gets none while the job has the
+    /// terminal.
     fn interrupt_holder(&mut self, signal: Option<Signal>) {
         let Some((signal, terminal)) = signal.zip(self.terminal.as_ref()) else { return };
         if terminal.interrupt_holder(signal) {
@@ -118,6 +129,8 @@ impl Processes {
         }
     }
 
+    /// Starts a sentinel if the command runs on a terminal without one. Each Ctrl-C ends a
+    /// sentinel.
     fn keep_sentinel(&mut self) {
         if self.terminal.is_some() && self.sentinel.is_none() && self.status.is_none() {
             // A failure is tolerable: the stops of the command itself are still reported.
@@ -125,6 +138,7 @@ impl Processes {
         }
     }
 
+    /// Stops the job, because the holder is about to stop.
     pub(super) fn suspend(&mut self) {
         if let Some(terminal) = &mut self.terminal {
             terminal.holder_suspends();
@@ -132,6 +146,7 @@ impl Processes {
         self.signal_group(Signal::TSTP);
     }
 
+    /// Continues the job, because the holder runs again.
     pub(super) fn resume(&mut self, has_holder_stopped: bool) {
         let terminal = self.terminal.as_mut();
         if terminal.is_some_and(|terminal| !terminal.holder_resumes(has_holder_stopped)) {
@@ -141,12 +156,15 @@ impl Processes {
         self.signal_group(Signal::CONT);
     }
 
+    /// Returns the terminal to the holder's group, in which another process wants to use it.
     pub(super) fn serve_holder_group(&mut self) {
         if let Some(terminal) = &mut self.terminal {
             terminal.serve_holder_group();
         }
     }
 
+    /// Sends a signal to the command alone. Once that is reaped, its id may belong to another
+    /// process.
     pub(super) fn signal_command(&self, signal: Signal) {
         if self.status.is_none() {
             let _ = kill_process(self.pid, signal);

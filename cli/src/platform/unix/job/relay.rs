@@ -3,6 +3,9 @@
 //! A service manager signals every process of a service, so the job has then received the signal
 //! already, and many programs abandon their cleanup on a second one. The supervisor recognizes this
 //! case because it receives the signal too, at about the same time as the holder.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
+//! runs the user's command (see `mod.rs`).
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -10,7 +13,8 @@ use rustix::process::Signal;
 
 use super::signals::is_stop_request;
 
-/// The signals that have reached only the holder or only the supervisor so far, oldest first.
+/// The signals that have reached only the holder or only the supervisor so far, oldest first. Each
+/// has the time at which the supervisor learned of it.
 #[derive(Default)]
 pub(super) struct Relay {
     at_holder: VecDeque<(Signal, Duration)>,
@@ -36,6 +40,7 @@ impl Relay {
 
     /// Returns the decision on the holder's oldest signal, once it can be made.
     pub(super) fn decide(&mut self, now: Duration) -> Option<Decision> {
+        // A signal that was sent to the supervisor alone must not match a later one to the holder.
         self.at_supervisor.retain(|&(_, at)| now.saturating_sub(at) < HOLDER_DELAY_MAX);
         let &(signal, at) = self.at_holder.front()?;
         let decision = match self.at_supervisor.iter().position(|&(own, _)| own == signal) {

@@ -2,6 +2,8 @@
 //!
 //! The command may ignore or translate them, as `timeout` and `su` do. The supervisor cannot be in
 //! the group itself, because a job may stop or kill its whole group.
+//!
+//! The *supervisor* is the parent of the user's command and of this process (see `mod.rs`).
 
 use std::{
     io::{self, Read as _},
@@ -13,7 +15,7 @@ use std::{
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, waitpid};
 
 use super::{internal_command, suspension};
-use crate::ended::Failure;
+use crate::failure::{Failure, SUPERVISION_FAILED};
 
 /// The supervisor's handle to the process.
 pub(super) struct Sentinel {
@@ -34,8 +36,10 @@ impl Sentinel {
     /// Lets the process exit. Returns the signal from the keyboard that it had received, if any.
     pub(super) fn finish(mut self) -> Option<Signal> {
         self.input = None;
+        // It may have been stopped with its group, and then could not exit.
         let _ = kill_process(self.pid, Signal::CONT);
         let (_, status) = waitpid(Some(self.pid), WaitOptions::UNTRACED).ok()??;
+        // It was stopped again before it could exit.
         if status.stopped() {
             self.kill();
         }
@@ -50,18 +54,19 @@ impl Sentinel {
 
 /// Returns the signal if Ctrl-C or Ctrl-\ has ended the process.
 pub(super) fn keyboard_signal(status: WaitStatus) -> Option<Signal> {
+    // SIGINT kills the process, while SIGQUIT makes it exit with the signal's number. See `run`.
     let number = status.terminating_signal().or(status.exit_status())?;
     [Signal::INT, Signal::QUIT].into_iter().find(|signal| signal.as_raw() == number)
 }
 
-/// The hidden `sentinel` command.
+/// Runs the hidden `sentinel` command, which waits until its standard input is closed.
 pub(crate) fn run() -> Result<(), Failure> {
     let wait = || {
-        // The default action would dump core.
+        // On SIGQUIT, exit with the signal's number. The default action would dump core.
         let quit = Signal::QUIT.as_raw();
         signal_hook::flag::register_conditional_shutdown(quit, quit, Arc::new(true.into()))?;
         suspension::unblock()?;
         io::stdin().read_to_end(&mut Vec::new()).map(drop)
     };
-    wait().map_err(|error: io::Error| Failure::not_run(125, error))
+    wait().map_err(|error: io::Error| Failure::not_run(SUPERVISION_FAILED, error))
 }

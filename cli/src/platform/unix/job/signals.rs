@@ -1,4 +1,7 @@
 //! The signals that the holder forwards to its job.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, and the *job* is the user's command
+//! with its descendants (see `mod.rs`).
 
 use std::{
     fs, io,
@@ -24,7 +27,9 @@ pub(crate) struct Signals {
     pub(super) suspension: Suspension,
     /// Whether SIGHUP means that the terminal was closed. Otherwise it requests a reload.
     has_terminal: bool,
+    /// Whether any signal has asked this process to stop.
     stopping: bool,
+    /// Whether SIGINT has arrived.
     interrupted: bool,
 }
 
@@ -47,8 +52,10 @@ impl Handlers {
 }
 
 impl Signals {
-    /// Calls `prepare`, which may start the first threads of the process and can still be
-    /// interrupted, and installs the handlers.
+    /// Calls `prepare`, and then installs the handlers.
+    ///
+    /// The signals for job control are blocked before `prepare`, so that its threads inherit the
+    /// mask. The handlers come after it, so that Ctrl-C still ends the process if `prepare` hangs.
     pub(crate) fn install<T>(prepare: impl FnOnce() -> T) -> io::Result<(Self, T)> {
         let suspension = Suspension::start()?;
         let prepared = prepare();
@@ -108,6 +115,7 @@ pub(super) fn is_stop_request(signal: Signal) -> bool {
 fn ignored_by_proc() -> Option<Vec<Signal>> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    // The mask is hexadecimal, and its lowest bit stands for signal 1.
     let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
     let forwarded = FORWARDED.into_iter().map(|(signal, _)| signal);
     Some(forwarded.filter(|signal| mask & (1 << (signal.as_raw() - 1)) != 0).collect())
@@ -116,6 +124,7 @@ fn ignored_by_proc() -> Option<Vec<Signal>> {
 /// Returns the forwarded signals that are ignored. Reading a disposition needs unsafe code, but
 /// POSIX lets no script trap a signal that was ignored when its shell started.
 fn ignored_by_shell() -> Vec<Signal> {
+    // The shell sends itself each signal, and prints the names of those that it could trap.
     const SCRIPT: &str = r#"for name; do trap "echo $name" $name; kill -s $name $$; done"#;
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", SCRIPT, "sh"]).args(FORWARDED.map(|(_, name)| name)).env_clear();

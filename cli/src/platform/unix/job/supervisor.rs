@@ -1,5 +1,8 @@
 //! The hidden `supervise` command: the parent of a job, which ends it when its lease runs out or
 //! the holder exits.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, which has the session and starts this
+//! one (see `mod.rs`).
 
 use std::{
     env,
@@ -21,7 +24,7 @@ use super::{
     signals::{Handlers, is_stop_request},
     suspension,
 };
-use crate::ended::Failure;
+use crate::failure::{Failure, SUPERVISION_FAILED};
 
 #[derive(Args)]
 pub(crate) struct Supervise {
@@ -41,16 +44,19 @@ pub(crate) struct Supervise {
 
 impl Supervise {
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        self.supervise().map_err(|error| Failure::not_run(125, format!("supervisor: {error}")))
+        self.supervise()
+            .map_err(|error| Failure::not_run(SUPERVISION_FAILED, format!("supervisor: {error}")))
     }
 
     fn supervise(&self) -> io::Result<()> {
-        // Survive signals that are sent to all processes of a service. See `Relay`.
+        // The supervisor must never be stopped from the terminal, and must survive a signal that is
+        // sent to all processes of a service. See `Relay`.
         suspension::block()?;
         setpgid(None, None)?;
         let mut signals = Handlers::install()?;
         let mut channel = Channel::from_stdin()?;
         let stdin = channel.receive_stdin()?;
+        // The holder has sent the first lease before it started this process.
         let lease = match channel.receive()? {
             Some(Message::Lease(lease)) if !lease.must_terminate() => lease,
             _ => return channel.send(Message::Expired),
@@ -69,7 +75,8 @@ impl Supervise {
         }
         // Close this copy of the job's input, so that a writer notices when the job closes it.
         drop(command);
-        // These may have been sent before the command existed.
+        // Discard the signals so far. They may have been sent before the command existed, so they
+        // do not show that the job has received them too.
         signals.take();
         let mut supervisor = Supervisor {
             signals,
@@ -93,11 +100,14 @@ impl Supervise {
 struct Supervisor {
     signals: Handlers,
     relay: Relay,
-    /// A request to stop that the job is assumed to have received directly, and its time.
+    /// A request to stop that was not forwarded, because the job has probably received it directly,
+    /// and its time. It is sent after all if the command outlasts the grace period or the lease.
     withheld: Option<(Signal, Duration)>,
+    /// Whether `INVOCATION_ID` is set, as systemd does for each service.
     is_under_systemd: bool,
     processes: Processes,
     lease: Lease,
+    /// The time that the remaining processes get after `grace_start`, before they are killed.
     grace: Duration,
     /// The time at which the command or the holder exited.
     grace_start: Option<Duration>,
@@ -154,6 +164,7 @@ impl Supervisor {
                 Decision::Forward(signal) => self.processes.signal_command(signal),
                 Decision::Broadcast(signal) if is_stop_request(signal) => {
                     self.record_stop(signal);
+                    // A stopped process handles the signal only when it continues.
                     self.processes.signal_all(&[Signal::CONT]);
                     // A tool such as `killall` can reach both of our processes without the job.
                     // systemd does not, and has its own timeout.
@@ -161,17 +172,21 @@ impl Supervisor {
                         self.withheld.get_or_insert((signal, now));
                     }
                 }
+                // The command has received this signal itself.
                 Decision::Broadcast(_) => {}
             }
         }
     }
 
+    /// Sends SIGTERM and then SIGKILL, as the lease or the grace period runs out.
     fn enforce_deadlines(&mut self) {
         let has_passed = |start: Duration, time| now().saturating_sub(start) >= time;
-        let is_past = |time| self.grace_start.is_some_and(|start| has_passed(start, time));
-        // SIGTERM could abort the cleanup that SIGINT has started. It is still needed, because a
-        // shell makes its background jobs ignore SIGINT. And the command may have exited because of
-        // a signal to all processes, which has yet to reach this one.
+        let has_grace_lasted = |time| self.grace_start.is_some_and(|start| has_passed(start, time));
+        // The time after which the processes that outlive the command get SIGTERM. After SIGINT, or
+        // while a request to stop awaits its decision, they get half the grace period, because
+        // SIGTERM could abort their cleanup. It is still needed, because a shell makes its
+        // background jobs ignore SIGINT. Otherwise there is only a short delay, because the command
+        // may have exited on a signal to all processes that has yet to reach this one.
         let terminate_after = if self.interrupted || self.relay.is_stop_pending() {
             self.grace / 2
         } else {
@@ -183,9 +198,9 @@ impl Supervisor {
         let overdue = self
             .withheld
             .filter(|&(_, since)| is_running && (is_expiring || has_passed(since, self.grace)));
-        if self.lease.must_kill() || is_past(self.grace) {
+        if self.lease.must_kill() || has_grace_lasted(self.grace) {
             self.processes.signal_all(&[Signal::KILL]);
-        } else if !self.terminated && (is_expiring || is_past(terminate_after)) {
+        } else if !self.terminated && (is_expiring || has_grace_lasted(terminate_after)) {
             self.stop(Signal::TERM);
         } else if let Some((signal, _)) = overdue {
             self.stop(signal);

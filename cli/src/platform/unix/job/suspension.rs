@@ -2,6 +2,9 @@
 //!
 //! They are blocked and taken by a thread. A handler could stop the holder only with SIGSTOP, even
 //! where no shell would ever continue it. The supervisor inherits the mask, and so never stops.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
+//! runs the user's command (see `mod.rs`).
 
 use std::{
     io,
@@ -47,6 +50,8 @@ impl Suspension {
         *self.job.lock().unwrap_or_else(PoisonError::into_inner) = job;
     }
 
+    /// Stops the job and this process, and continues the job afterwards. The handler of SIGCONT
+    /// sets `continued`.
     fn handle(&self, signal: Signal, continued: &AtomicBool) {
         // Another process of the holder's group has touched the terminal, which the job may have.
         if signal != Signal::SIGTSTP && self.send(Message::TerminalWanted) {
@@ -55,7 +60,8 @@ impl Suspension {
         self.send(Message::Suspend);
         continued.store(false, Ordering::Release);
         let only = SigSet::from(signal);
-        // This returns when the process continues, or at once if its group is orphaned.
+        // Raising the unblocked signal stops the process, until a shell continues it. The kernel
+        // discards the signal if the process group is orphaned, which means that it has no shell.
         let _ = only.thread_unblock().and_then(|()| raise(signal));
         let _ = only.thread_block();
         if !continued.load(Ordering::Acquire) {
@@ -65,7 +71,7 @@ impl Suspension {
         self.send(Message::Resume { has_stopped: continued.load(Ordering::Acquire) });
     }
 
-    /// Returns whether a job runs.
+    /// Sends a message to the supervisor. Returns `false` if no job runs, or the send fails.
     fn send(&self, message: Message) -> bool {
         let job = self.job.lock().unwrap_or_else(PoisonError::into_inner);
         job.as_ref().is_some_and(|sender| sender.send(message).is_ok())

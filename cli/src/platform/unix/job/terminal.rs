@@ -2,6 +2,11 @@
 //!
 //! Until then it stays with the holder's process group, where a pager in the same pipeline may need
 //! it.
+//!
+//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
+//! runs the user's command (see `mod.rs`). To *lend* the terminal is to make the job's group its
+//! foreground group. A process outside that group is stopped with SIGTTIN or SIGTTOU when it uses
+//! the terminal, which is how the supervisor learns that the job needs it.
 
 use std::{fs::File, io, time::Duration};
 
@@ -16,7 +21,9 @@ use super::lease::now;
 /// The supervisor's view of the terminal. The signals for job control must be blocked.
 pub(super) struct Terminal {
     file: File,
+    /// The holder's process group.
     holder: Pid,
+    /// The command's process group.
     job: Pid,
     /// The time at which the job has got the terminal, while it has it.
     lent_at: Option<Duration>,
@@ -26,7 +33,8 @@ pub(super) struct Terminal {
 /// The state of a job that is stopped together with its holder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Suspended {
-    Plainly,
+    WithoutTerminal,
+    /// It had the terminal, and gets it back when it continues.
     WithTerminal,
     /// It has tried to use the terminal in the background.
     ForTerminal,
@@ -52,24 +60,35 @@ impl Terminal {
     /// Handles the stop of a process in the job's group. Returns whether the group must continue.
     pub(super) fn job_stopped(&mut self, signal: Signal) -> bool {
         match (signal, self.lent_at) {
+            // The job was stopped together with the holder, and waits for it.
             _ if self.suspension.is_some() => false,
+            // This is a late reaction to the signal for which the job has just got the terminal.
             (Signal::STOP, Some(at)) if now().saturating_sub(at) < OWN_STOP_DELAY_MAX => true,
+            // SIGSTOP does not come from the terminal, so the job was stopped on purpose.
             (Signal::STOP, None) => false,
+            // This is Ctrl-Z, which has reached only the job's group.
             (Signal::STOP | Signal::TSTP, Some(_)) => self.suspend_holder(Suspended::WithTerminal),
-            // A nested `quorate lock` asks with SIGTSTP.
+            // The job asks for the terminal, with SIGTTIN or SIGTTOU or, if it is a nested `quorate
+            // lock`, with SIGTSTP. In the background, it must wait for the user's `fg`.
             _ => self.lend() || self.suspend_holder(Suspended::ForTerminal),
         }
     }
 
-    /// Passes on a signal that the job's group has received, if the keyboard may have sent it,
-    /// because a script or `lead` must end too. Returns whether it has.
+    /// Passes a signal that the job's group has received on to the holder's group, if the keyboard
+    /// may have sent it. A calling script, or the loop of `lead`, must end on Ctrl-C too. Returns
+    /// whether it was passed on.
     pub(super) fn interrupt_holder(&self, signal: Signal) -> bool {
         self.lent_at.is_some() && kill_process_group(self.holder, signal).is_ok()
     }
 
+    /// Notes that the holder is about to stop, and returns the terminal so that the shell can take
+    /// it.
     pub(super) fn holder_suspends(&mut self) {
-        let state =
-            if self.lent_at.is_some() { Suspended::WithTerminal } else { Suspended::Plainly };
+        let state = if self.lent_at.is_some() {
+            Suspended::WithTerminal
+        } else {
+            Suspended::WithoutTerminal
+        };
         self.suspension.get_or_insert(state);
         self.take_back();
     }
@@ -78,6 +97,7 @@ impl Terminal {
     pub(super) fn holder_resumes(&mut self, has_stopped: bool) -> bool {
         match self.suspension.take() {
             Some(Suspended::WithTerminal | Suspended::ForTerminal) if self.lend() => true,
+            // The holder is still in the background. If it has not really stopped, it has no shell.
             Some(Suspended::ForTerminal) => has_stopped,
             _ => true,
         }
@@ -86,6 +106,7 @@ impl Terminal {
     /// Handles a process of the holder's group that has stopped for the terminal.
     pub(super) fn serve_holder_group(&mut self) {
         self.take_back();
+        // In the background, the whole group must stop, so that the shell reports it.
         let is_in_foreground = tcgetpgrp(&self.file) == Ok(self.holder);
         let signal = if is_in_foreground { Signal::CONT } else { Signal::TSTP };
         let _ = kill_process_group(self.holder, signal);
@@ -98,7 +119,8 @@ impl Terminal {
         }
     }
 
-    /// Returns `false` if the holder is in the background.
+    /// Makes the job's group the foreground group. Returns `false` if the holder is in the
+    /// background.
     fn lend(&mut self) -> bool {
         let may_lend =
             tcgetpgrp(&self.file).is_ok_and(|owner| [self.holder, self.job].contains(&owner));
@@ -107,7 +129,8 @@ impl Terminal {
         is_lent
     }
 
-    /// Stops the holder's group, so that the shell notices. The job stays stopped.
+    /// Stops the holder's group, so that the shell notices. Returns `false`, because the job must
+    /// stay stopped.
     fn suspend_holder(&mut self, state: Suspended) -> bool {
         self.suspension = Some(state);
         self.take_back();

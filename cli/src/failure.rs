@@ -1,4 +1,4 @@
-//! Command failures and their exit codes.
+//! Command failures and their exit codes, which cli/README.md lists under "Exit codes".
 
 use std::{fmt, io, path::Path, process::ExitCode};
 
@@ -12,12 +12,14 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// Creates the error for a rejected request, or any other failure without a code of its own.
     pub(crate) fn failed(why: impl fmt::Display) -> Self {
-        Self { code: 1, why: why.to_string() }
+        Self { code: FAILED, why: why.to_string() }
     }
 
+    /// Creates the error for invalid arguments.
     pub(crate) fn usage(why: impl fmt::Display) -> Self {
-        Self { code: 2, why: why.to_string() }
+        Self { code: USAGE, why: why.to_string() }
     }
 
     /// Creates the error for an invalid file of options or credentials. `why` may quote from it.
@@ -32,7 +34,10 @@ impl Failure {
 
     /// Creates the error for a path at which no recipe is in use.
     pub(crate) fn no_job(path: &quorate::Path) -> Self {
-        Self { code: 3, why: format!("there is no job at {path}: `quorate jobs` lists them") }
+        Self {
+            code: NOT_FOUND,
+            why: format!("there is no job at {path}: `quorate jobs` lists them"),
+        }
     }
 
     /// Creates the error for a search for jobs at a path that does not exist.
@@ -41,12 +46,13 @@ impl Failure {
             "{path} does not exist: check its spelling with `quorate jobs`. An idle lock or an \
              election without candidates has no path"
         );
-        Self { code: 3, why }
+        Self { code: NOT_FOUND, why }
     }
 
     /// Creates the verdict of `jobs --check` on `count` jobs with problems.
     pub(crate) fn problems(count: usize) -> Self {
-        Self { code: 6, why: format!("found problems in {}", crate::format::count(count, "job")) }
+        let why = format!("found problems in {}", crate::format::count(count, "job"));
+        Self { code: PROBLEMS_FOUND, why }
     }
 
     /// Creates the error for a search that an ACL has kept from looking at `path`.
@@ -60,7 +66,7 @@ impl Failure {
 
     /// Creates the error for a cluster that did not respond.
     pub(crate) fn unreachable(why: impl fmt::Display) -> Self {
-        Self { code: 5, why: why.to_string() }
+        Self { code: UNREACHABLE, why: why.to_string() }
     }
 
     /// Converts the error of a request that only a superuser may make. `what` names the request.
@@ -77,7 +83,7 @@ impl Failure {
     /// Creates the error for a lock that was lost, or was not acquired in time.
     #[allow(dead_code, reason = "only `lock` and `lead` use it, which some platforms lack")]
     pub(crate) fn not_held(why: impl fmt::Display) -> Self {
-        Self { code: 124, why: why.to_string() }
+        Self { code: NOT_HELD, why: why.to_string() }
     }
 
     /// Creates the error for a command that cannot be executed. `code` follows shell conventions.
@@ -99,10 +105,10 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match &error {
-            error if error.outcome_unknown() => 4,
-            Error::Submit(SubmitError::Unreachable { .. }) => 5,
-            error if matches!(error.op(), Some(OpError::NoNode { .. })) => 3,
-            _ => 1,
+            error if error.outcome_unknown() => OUTCOME_UNKNOWN,
+            Error::Submit(SubmitError::Unreachable { .. }) => UNREACHABLE,
+            error if matches!(error.op(), Some(OpError::NoNode { .. })) => NOT_FOUND,
+            _ => FAILED,
         };
         Self { code, why: error.to_string() }
     }
@@ -113,3 +119,14 @@ impl fmt::Display for Failure {
         f.write_str(&crate::print::plain(&self.why))
     }
 }
+
+const FAILED: u8 = 1;
+const USAGE: u8 = 2;
+const NOT_FOUND: u8 = 3;
+const OUTCOME_UNKNOWN: u8 = 4;
+const UNREACHABLE: u8 = 5;
+const PROBLEMS_FOUND: u8 = 6;
+/// As in `timeout`. The exit codes of the program that `lock` runs are usually far lower.
+const NOT_HELD: u8 = 124;
+/// The exit code if the processes that run the command of `lock` or `lead` fail, as in `timeout`.
+pub(crate) const SUPERVISION_FAILED: u8 = 125;
