@@ -1,4 +1,7 @@
-//! ACL enforcement. All permission checks are in this module.
+//! ACL enforcement. All permission checks are in this module (docs/design/access.md).
+//!
+//! An *open* ACL grants everything to everybody. It is not stored, so `None` stands for it. Any
+//! other ACL is *restrictive*. `who` is always the set of identities whose permissions are checked.
 
 use std::cell::OnceCell;
 use std::{collections::BTreeMap, mem, sync::Arc};
@@ -20,6 +23,7 @@ use crate::{
 
 /// The session and identities on whose behalf a transaction runs.
 pub(super) struct Actor {
+    /// `None` for a transaction outside any session, which cannot own znodes.
     pub(super) session: Option<SessionId>,
     pub(super) who: Identities,
 }
@@ -37,11 +41,13 @@ pub(crate) struct TxnAcls<'a> {
 }
 
 /// The part of a watcher's identities that decides which events it gets of one transaction.
+/// Watchers with equal keys can share one copy of those events.
 #[derive(PartialEq, Debug)]
 pub(crate) enum VisibilityKey {
     /// One bit for each distinct ACL of the transaction, which is set if the watcher may read.
     Readable { acls: u64, is_super: bool },
-    /// All identities, and the zxid of the last change to any ACL.
+    /// All identities, and the zxid of the last change to any ACL. This key is always sufficient,
+    /// but fewer watchers have the same one.
     Exact(Identities, Zxid),
 }
 
@@ -50,6 +56,7 @@ impl<'a> TxnAcls<'a> {
     pub(crate) fn new(changes: impl IntoIterator<Item = &'a Change> + Clone) -> Self {
         let mut by_path = BTreeMap::new();
         let has_several = changes.clone().into_iter().nth(1).is_some();
+        // Otherwise each change can be judged by itself, and the usual write needs no index.
         if has_several && changes.clone().into_iter().any(Change::involves_acl) {
             for change in changes {
                 by_path.entry(change.path.as_str()).or_insert_with(Vec::new).push(change);
@@ -106,13 +113,16 @@ impl<'a> TxnAcls<'a> {
         if Mutant::RightsOfToday.active() {
             return Some(Detail::BeforeAndAfter);
         }
-        let one = [change];
-        let same = self.by_path.get(change.path.as_str()).map_or(&one[..], |changes| &changes[..]);
-        if !same.iter().all(|change| change.values().next().is_none_or(may_read)) {
+        let alone = [change];
+        let of_znode =
+            self.by_path.get(change.path.as_str()).map_or(&alone[..], |changes| &changes[..]);
+        // The first value is the one after a change, or the one before a deletion.
+        if !of_znode.iter().all(|change| change.values().next().is_none_or(may_read)) {
             return None;
         }
-        let may_read_before = same.iter().all(|change| change.before.as_ref().is_none_or(may_read));
-        let is_last = same.last().is_none_or(|last| std::ptr::eq(*last, change));
+        let may_read_before =
+            of_znode.iter().all(|change| change.before.as_ref().is_none_or(may_read));
+        let is_last = of_znode.last().is_none_or(|last| std::ptr::eq(*last, change));
         Some(match (may_read_before, is_last) {
             (true, _) => Detail::BeforeAndAfter,
             (false, true) => Detail::After,
@@ -170,8 +180,8 @@ impl KeptAcl {
 
     /// Like `new`, but shares the parent's ACL if it is equal.
     fn shared_with_parent(acl: Acl, parent: &Znode) -> Option<Self> {
-        let above = parent.kept_acl().filter(|above| above.acl == acl).cloned();
-        above.or_else(|| Self::new(acl))
+        let shared = parent.kept_acl().filter(|parents| parents.acl == acl).cloned();
+        shared.or_else(|| Self::new(acl))
     }
 
     /// Returns the ACL's contribution to the digest.
@@ -187,6 +197,7 @@ impl KeptAcl {
 
 impl PartialEq for KeptAcl {
     fn eq(&self, other: &Self) -> bool {
+        // Comparing the hashes and the addresses usually saves comparing the grants.
         let shared = || std::ptr::eq(self.acl.grants(), other.acl.grants());
         self.hash == other.hash && (shared() || self.acl == other.acl)
     }
@@ -197,7 +208,8 @@ impl Znode {
         self.acl().is_none_or(|acl| acl.allows(who, right))
     }
 
-    /// Returns `number` for use in an error, or `None` if `who` may not read the znode.
+    /// Returns `number`, such as the znode's version, for use in an error. Returns `None` if `who`
+    /// may not read the znode, so that the error does not reveal its stat.
     pub(super) fn shown(&self, number: u64, who: &Identities) -> Option<u64> {
         self.allows(who, Rights::READ).then_some(number)
     }
@@ -236,8 +248,9 @@ impl Tree {
     /// Returns whether `who` may currently read the changed znode, or it no longer exists.
     pub(super) fn allows_reading_now(&self, change: &Change, who: &Identities) -> bool {
         let value = change.after.as_ref();
-        let same = |znode: &&Znode| value.is_some_and(|value| value.czxid == znode.czxid);
-        let now = self.get(change.path.as_str()).filter(same);
+        // The ACL of a later znode at the same path does not apply.
+        let is_same_znode = |znode: &&Znode| value.is_some_and(|value| value.czxid == znode.czxid);
+        let now = self.get(change.path.as_str()).filter(is_same_znode);
         now.is_none_or(|znode| znode.allows(who, Rights::READ))
     }
 
@@ -248,8 +261,9 @@ impl Tree {
 
     /// Fails unless `who` has the delete permission on the parent of `path`.
     pub(super) fn require_delete(&self, path: &str, who: &Identities) -> Result<(), OpError> {
-        let above = super::tree::parent(path).unwrap_or("/");
-        self.get(above).map_or(Ok(()), |znode| znode.require(above, who, Rights::DELETE))
+        let parent = super::tree::parent(path).unwrap_or("/");
+        // Without a parent the znode is missing too, which the caller reports.
+        self.get(parent).map_or(Ok(()), |znode| znode.require(parent, who, Rights::DELETE))
     }
 
     /// Like `require_delete`, for a znode in the subtree at `top`. The path in the error is
@@ -263,8 +277,8 @@ impl Tree {
         self.require_delete(path, who).map_err(|error| match error {
             OpError::NoAuth { path, right } => {
                 let known = self.discoverable_prefix(top.as_str(), path.as_str(), who);
-                // The space reserved for a reply only fits paths of this length or from the
-                // request.
+                // A session reserves space for each reply (`room_bytes`). That space only fits a
+                // path of this length, or one from the request.
                 let is_long = known.len() > Release::FIRST_PATH_BYTES_MAX;
                 let known = if is_long { top.as_str() } else { known };
                 OpError::NoAuth { path: Path::from_shared_checked(Arc::from(known)), right }
@@ -277,17 +291,19 @@ impl Tree {
     fn discoverable_prefix<'a>(&self, top: &str, path: &'a str, who: &Identities) -> &'a str {
         let mut end = top.len();
         while end < path.len() {
-            let reads = |znode: &Znode| znode.allows(who, Rights::READ);
-            if !self.get(&path[..end]).is_some_and(reads) {
+            let may_read = |znode: &Znode| znode.allows(who, Rights::READ);
+            if !self.get(&path[..end]).is_some_and(may_read) {
                 break;
             }
-            let next = path.as_bytes()[end + 1..].iter().position(|&byte| byte == b'/');
-            end = next.map_or(path.len(), |next| end + 1 + next);
+            // Listing this znode reveals the next name of the path.
+            let slash = path.as_bytes()[end + 1..].iter().position(|&byte| byte == b'/');
+            end = slash.map_or(path.len(), |offset| end + 1 + offset);
         }
         &path[..end]
     }
 
-    /// Replaces a znode's ACL.
+    /// Replaces a znode's ACL. If `version` is given, it must equal the znode's `aversion`, which
+    /// counts the changes of its ACL.
     pub(super) fn set_acl(
         &mut self,
         path: &Path,
@@ -305,6 +321,7 @@ impl Tree {
             let actual = znode.shown(actual, who);
             return Err(OpError::BadVersion { path, expected, actual });
         }
+        // `Principal::Auth` stands for the caller's authenticated identities, and needs one.
         let Some(acl) = acl.resolve(who) else {
             return Err(OpError::InvalidAcl { path });
         };
@@ -330,18 +347,19 @@ impl Tree {
             metered: None,
             hash: 0,
         };
+        // The data has not changed, so its hash is left out as 0.
         Ok((Outcome::AclSet { stat }, change.hashed(hash, [znode_hash, 0])))
     }
 
     /// Returns a znode's ACL, with password hashes masked unless `who` has the admin permission.
     pub(super) fn acl(&self, path: &Path, who: &Identities) -> Result<(Acl, Stat), OpError> {
         let znode = self.existing(path)?;
-        let admin = znode.allows(who, Rights::ADMIN);
-        if !admin {
+        let is_admin = znode.allows(who, Rights::ADMIN);
+        if !is_admin {
             znode.require(path.as_str(), who, Rights::READ)?;
         }
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
-        let acl = if admin { acl } else { acl.masked() };
+        let acl = if is_admin { acl } else { acl.masked() };
         Ok((acl, znode.stat()))
     }
 }
@@ -363,17 +381,20 @@ pub(super) fn special_of(
             KeptAcl::shared_with_parent(acl, parent)
         }
     };
+    // A transient container is removed together with its last child, so its lifetime does not start
+    // here. 0 stands for that.
     let since_us = if new.is_transient { 0 } else { at.clock_us };
     let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };
     Ok(Some(shared(Special { is_transient: new.is_transient, ..special }, parent)))
 }
 
-/// Shares the attributes or the ACL with the parent if they are equal, as they usually are.
+/// Allocates `special`, or shares all of it or its ACL with the parent if they are equal. They
+/// usually are, so this saves memory for most znodes with an ACL.
 pub(super) fn shared(special: Special, parent: &Znode) -> Arc<Special> {
     match &parent.special {
-        Some(above) if **above == special => Arc::clone(above),
-        Some(above) if above.acl == special.acl => {
-            Arc::new(Special { acl: above.acl.clone(), ..special })
+        Some(of_parent) if **of_parent == special => Arc::clone(of_parent),
+        Some(of_parent) if of_parent.acl == special.acl => {
+            Arc::new(Special { acl: of_parent.acl.clone(), ..special })
         }
         _ => Arc::new(special),
     }

@@ -1,5 +1,13 @@
-//! The initial state of a cluster with an anchor, its setting for automatic recovery, and its
+//! The initial state of a cluster with an anchor, its cluster wait for automatic recovery, and its
 //! limits on TTLs (docs/design/anchor.md).
+//!
+//! Such a cluster may replace a lost one, its *predecessor*. It starts with an empty tree, or with
+//! the tree of a *survivor*, which is a remaining member of the predecessor.
+//!
+//! A schedule keeps its progress in znodes, its *records*. So that this progress outlives the tree,
+//! the anchor has a short form of it, the schedule's *position*. A position is *exact* if the
+//! schedule cannot have moved since. The *downtime* is the period between the two clusters, whose
+//! runs a schedule without a position reports as unknown (docs/design/schedules.md, "A lost tree").
 
 use super::{
     Ancestry, Frozen, Namespace, access::Actor, history::History, sessions::Sessions,
@@ -26,6 +34,7 @@ impl Namespace {
     pub(crate) fn into_anchored(mut self, start: &AnchoredStart) -> Result<Self, OpError> {
         let state = &mut self.state;
         assert!(state.sessions.after(None).is_none(), "a new cluster has no sessions");
+        // A survivor's state has gone through `into_restored`.
         let has_survivor = state.ancestry.is_restored();
         let origin = if has_survivor { "survivor" } else { "empty" };
         state.lineage = start.lineage;
@@ -37,29 +46,34 @@ impl Namespace {
             inherited: if start.recovery.is_some() { Some(start.inherited) } else { None },
             recovery: None,
         };
-        // A rescue does not finish an upgrade. But members of 0.6 would serve without a permit, so
-        // a cluster with automatic recovery must exclude them.
+        // A survivor keeps its rules, so that an unfinished upgrade can still be rolled back. But
+        // an anchor needs those of 0.6, and automatic recovery those of 0.7: a member of 0.6 would
+        // go on serving while a recovery replaces its cluster.
         let rules = match (has_survivor, start.recovery) {
             (false, _) => Release::NEWEST_RULES,
             (true, Some(_)) => Release::V0_7,
             (true, None) => Release::V0_6,
         };
         state.release = state.release.max(rules);
+        // Fencing tokens are zxids, and must exceed those of every predecessor.
         state.zxid = state.zxid.max(start.zxid);
-        // A client that follows the successor must not find its session id in use.
+        // A client that comes from a predecessor must not find its session id in use. The ids
+        // therefore start from the zxid, scaled to their smaller range.
         state.sessions = Sessions::starting_at(1 + start.zxid.as_u64() / ZXIDS_PER_LEASE_ID);
         self.limit_ttls();
         self.state.store_recovery(start.recovery);
         let data = format!("{} {origin}", start.lineage).into();
         self.change_initial_state(Op::Put { path: founded(), data })?;
-        // In a survivor's tree, any other schedule has its own record of where it has stopped.
+        // The downtime is only needed if a schedule may lack its records. Those that remain in a
+        // survivor's tree show where their schedules have stopped.
         let lacks_records = self.delete_superseded_records(&start.positions) || !has_survivor;
         if let (true, Some(period)) = (lacks_records, start.downtime) {
             let put = Op::Put { path: downtime(), data: period.encode().into() };
             // Limits that leave no room for this znode must not prevent the founding.
             let _ = self.change_initial_state(put);
         }
-        // The positions in a survivor's tree may have been used since, and the record's are newer.
+        // A survivor's tree may have the positions that the predecessor has inherited. Those in the
+        // anchor are newer.
         self.delete_positions()?;
         for position in &start.positions {
             let path = StoredPosition::path(position.key);
@@ -70,7 +84,8 @@ impl Namespace {
     }
 
     /// Deletes the records of the schedules that have an exact position, and returns whether there
-    /// were any. The survivor may be the loser of a tie, which lacks all runs and commands since.
+    /// were any. The records may be older than the position: a survivor that has lost a tie-break
+    /// lacks all runs and commands since.
     fn delete_superseded_records(&mut self, positions: &[StoredPosition]) -> bool {
         let mut has_deleted = false;
         for schedule in self.state.tree.schedules.clone() {
@@ -90,7 +105,8 @@ impl Namespace {
         has_deleted
     }
 
-    /// Deletes the positions that a predecessor has inherited, one by one because of the limits.
+    /// Deletes the positions that a predecessor has inherited. They are deleted one by one,
+    /// children first, because the deletion of a subtree could exceed `subtree_nodes_max`.
     fn delete_positions(&mut self) -> Result<(), OpError> {
         let view = self.view();
         let Some(parent) = view.tree().get(StoredPosition::PARENT) else { return Ok(()) };
@@ -109,13 +125,14 @@ impl Namespace {
     pub(super) fn set_recovery(&mut self, wait: Option<RecoveryWait>) {
         let state = &mut self.state;
         if state.ancestry.is_anchored && state.release >= Release::V0_7 {
-            // The zxid in the anchor's record then shows a deposed leader that it is out of date.
+            // The change takes a zxid, which is then written to the anchor. A deposed leader that
+            // reads it there learns that its own cluster wait is out of date.
             state.zxid = state.zxid.next();
             state.store_recovery(wait);
         }
     }
 
-    /// Returns the setting for automatic recovery.
+    /// Returns the cluster wait, or `None` if automatic recovery is off.
     pub(crate) fn recovery(&self) -> Option<ClusterWait> {
         self.state.ancestry.recovery
     }
@@ -158,6 +175,7 @@ impl Namespace {
             self.execute(&Txn::new(op), &Actor { session: None, who: Identities::superuser() });
         self.state.parameters = enforced;
         self.state.tree.set_limits(&enforced);
+        // No watch exists yet, and none can resume from before the initial state.
         self.changes.clear();
         self.state.history = History::new(self.state.zxid);
         result.map(drop)
@@ -177,6 +195,7 @@ impl super::View {
         let Some(parent) = self.tree().get(StoredPosition::PARENT) else { return positions };
         let mut walk = Walk::below(parent);
         while let Some(znode) = walk.next(self.tree()) {
+            // The name of each znode is its key in hexadecimal, a hash of the schedule's path.
             let Ok(key) = u64::from_str_radix(checked(znode.path()).name(), 16) else { continue };
             if let Some(position) = StoredPosition::from_znode(key, znode.data()) {
                 positions.insert(key, position);
@@ -187,20 +206,25 @@ impl super::View {
 }
 
 impl Frozen {
-    /// Returns the parameters for a new session or lease. The stored ones do not include the limit
-    /// of automatic recovery, so that they apply again once that is turned off.
+    /// Returns the parameters for a new session or lease.
+    ///
+    /// Automatic recovery lowers the limits on TTLs, because all leases must have ended when a
+    /// successor starts. The stored parameters stay as they are, so that they apply again once
+    /// recovery is turned off.
     pub(super) fn lease_parameters(&self) -> Parameters {
         let mut parameters = self.parameters;
         if Mutant::TtlOutlastsRecovery.active() {
             return parameters;
         }
-        if let Some(setting) = self.ancestry.recovery {
-            parameters.ttl_us_max = parameters.ttl_us_max.min(as_micros(setting.wait.ttl_max()));
+        if let Some(cluster_wait) = self.ancestry.recovery {
+            parameters.ttl_us_max =
+                parameters.ttl_us_max.min(as_micros(cluster_wait.wait.ttl_max()));
             parameters.ttl_us_min = parameters.ttl_us_min.min(parameters.ttl_us_max);
         }
         parameters
     }
 
+    /// Sets the cluster wait as of the current zxid.
     fn store_recovery(&mut self, wait: Option<RecoveryWait>) {
         self.ancestry.recovery = wait.map(|wait| ClusterWait { wait, zxid: self.zxid });
         if let Some(wait) = wait {

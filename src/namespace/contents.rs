@@ -11,7 +11,9 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Contents {
     view: View,
+    /// The path of the filter, until its znode has been visited.
     top: Option<Path>,
+    /// The walk over that znode's descendants, unless the filter selects only the znode itself.
     below: Option<Walk>,
 }
 

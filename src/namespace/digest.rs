@@ -4,6 +4,9 @@
 //! old hash and adds the new one. The hash function is defined here because it must stay stable: it
 //! is covered by [`Digest::VERSION`]. It detects bugs and memory corruption, and is not
 //! cryptographic.
+//!
+//! Members of different releases compare their digests. A field that a later release has added is
+//! therefore hashed only if it is in use, which it never is while an earlier member may run.
 
 use std::num::NonZeroU64;
 
@@ -52,7 +55,8 @@ impl Fingerprint {
     /// Returns the same value before and after `txn` has been encoded for the log.
     pub(super) fn of(txn: &Txn) -> Self {
         let hash = of_simple_write(txn).unwrap_or_else(|| {
-            // Earlier rules remove this option, so a retry may have it and its original not.
+            // Before the rules of 0.6, a member removes this option at submission. A retry after an
+            // upgrade may thus have it although its original did not.
             let record = TxnRecord { creates_parents: false, ..txn_to_record(txn) };
             let mut hash = Hash::new(Kind::EncodedTxn);
             hash.bytes(&record.encode_to_vec());
@@ -83,6 +87,7 @@ impl Sum {
 /// The scalar fields of the state, as stored in the head of a snapshot.
 pub(super) struct Head<'a> {
     pub(super) parameters: &'a Parameters,
+    /// The most permissive value that each limit has had.
     pub(super) widest: &'a Parameters,
     pub(super) release: Release,
     pub(super) lineage: Lineage,
@@ -92,10 +97,12 @@ pub(super) struct Head<'a> {
     pub(super) clock_us: u64,
     pub(super) wall_ms: u64,
     pub(super) next_session: u64,
+    /// The latest zxid whose changes are not in the history.
     pub(super) floor: Zxid,
 }
 
-/// Returns the digest of a state with this head and these partial sums.
+/// Returns the digest of a state with this head, and with the sums of its tree, its sessions and
+/// its history as `parts`.
 pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     let mut hash = Hash::new(Kind::Head);
     hash.bytes(head.lineage.as_bytes());
@@ -117,6 +124,7 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
         }
         hash.word(head.ancestry.awaited_voters.map_or(u64::MAX, u64::from));
     }
+    // The numbers 1 to 3 are tags, which tell these optional fields apart.
     if head.allows_short_sessions {
         hash.word(1);
     }
@@ -127,17 +135,17 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
         hash.word(3);
         hash.word(inherited.into());
     }
-    if let Some(setting) = head.ancestry.recovery {
-        hash.word(setting.wait.encode().into());
-        hash.word(setting.zxid.as_u64());
+    if let Some(cluster_wait) = head.ancestry.recovery {
+        hash.word(cluster_wait.wait.encode().into());
+        hash.word(cluster_wait.zxid.as_u64());
     }
     let parts = parts.into_iter().map(Sum::value);
     let value = parts.fold(hash.end(), u64::wrapping_add);
     Digest { version: Digest::VERSION, value }
 }
 
-/// Returns a digest of only the frequently changing state. It is compared between running members,
-/// and is never stored.
+/// Returns a *mark*: a digest of only the frequently changing state, which is cheap enough for
+/// every transaction. It is compared between running members, and is never stored.
 pub(super) fn mark(numbers: [u64; 4], parts: [Sum; 3]) -> u64 {
     let mut hash = Hash::new(Kind::Mark);
     for word in numbers {
@@ -260,6 +268,7 @@ fn of_simple_write(txn: &Txn) -> Option<u64> {
         [Guard { path, check: Check::Czxid(czxid) }] => Some((path, czxid)),
         _ => return None,
     };
+    // `kind` is an arbitrary tag of the operation, and `number` its mode or expected version.
     let (kind, path, data, number) = match &step.op {
         Op::Create { path, data, mode, acl: None }
             if mode.lifetime() == Lifetime::Unlimited && mode.lease().is_none() =>
@@ -298,6 +307,8 @@ pub(super) fn of_reply(seq: u64, reply: &Reply, fingerprint: Option<Fingerprint>
     }
     hash.word(seq);
     hash.word(reply.zxid.as_u64());
+    // The usual replies are hashed without the allocation that encoding them would take. The first
+    // word is a tag.
     match &reply.result {
         Ok(Outcome::Set { stat }) => {
             hash.word(1);
@@ -316,8 +327,9 @@ pub(super) fn of_reply(seq: u64, reply: &Reply, fingerprint: Option<Fingerprint>
     hash.end()
 }
 
-/// Hashes a change, reusing the hashes of the path and of the previous znode and data. The new
-/// value is covered by the tree or by a later change.
+/// Hashes a change. `path` is the hash of its path. `before` has the hashes of the previous znode
+/// and of its data, or 0 for a part that the change has not replaced. The new value is covered by
+/// the tree or by a later change.
 pub(super) fn of_change(path: u64, before: [u64; 2], change: &Change) -> u64 {
     let mut hash = Hash::new(Kind::Change);
     let kind = match change.kind {
@@ -379,6 +391,8 @@ impl Hash {
     }
 
     fn word(&mut self, word: u64) {
+        // The rotation brings the well-mixed high bits down. The 1 keeps words of 0 from leaving a
+        // state of 0 unchanged.
         self.0 = (self.0.rotate_left(29) ^ word).wrapping_mul(MULTIPLIER).wrapping_add(1);
     }
 
@@ -463,5 +477,5 @@ fn word_of(chunk: &[u8]) -> u64 {
     }
 }
 
-/// Odd, so that the multiplication is reversible.
+/// 2^64 divided by the golden ratio. It is odd, so that the multiplication is reversible.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;

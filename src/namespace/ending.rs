@@ -1,5 +1,9 @@
 //! Closing and expiry of sessions and leases, and reaping of containers and TTL znodes. Each of
 //! these is one transaction, which includes deleting the affected znodes.
+//!
+//! To *reap* a znode is to delete it because its TTL, or the grace period of an empty container,
+//! has ended. The leader proposes each expiry and reaping, and applying the command checks it again
+//! (docs/design/sessions.md, "Expiry").
 
 use std::sync::Arc;
 
@@ -16,6 +20,7 @@ impl Namespace {
     /// Closes a session. The flag is `true` if this command ended it.
     pub(super) fn close_session(&mut self, id: SessionId, epoch: u64, seq: u64) -> (Reply, bool) {
         let state = &mut self.state;
+        // A close needs no room in the reply window, because its reply is not cached.
         let admission = state.sessions.admit(id, epoch, seq, None, &state.parameters);
         match admission {
             Admission::Refuse(error) => (self.reply(Err(error)), false),
@@ -32,6 +37,7 @@ impl Namespace {
         let clock_us = self.state.clock_us;
         // A keep-alive may have extended the deadline since the leader proposed this command.
         let is_due = |deadline_us| clock_us >= deadline_us || Mutant::ExpiryUnchecked.active();
+        // Sessions and leases share one sequence of ids, so the id names one or the other.
         let id = lease.session();
         if let Some(session) = self.session(id).filter(|session| is_due(session.deadline_us)) {
             self.end_session(id);
@@ -43,7 +49,7 @@ impl Namespace {
             return Applied::NotExpired { lease };
         };
         let ended = self.state.sessions.remove_lease(lease);
-        self.remove(ended.into_iter().flat_map(|(_, ephemerals)| ephemerals));
+        self.remove_znodes(ended.into_iter().flat_map(|(_, ephemerals)| ephemerals));
         Applied::LeaseExpired { lease, session }
     }
 
@@ -53,13 +59,14 @@ impl Namespace {
         let Some(end_us) = state.tree.lifetime_end(&path, czxid) else {
             return Applied::NotReaped { path };
         };
-        // Earlier releases apply this command without the margin, and all members must agree.
+        // The margin makes up for the lag of the replicated clock, so that no TTL ends early.
+        // Earlier releases apply this command without it, and all members must agree.
         let has_margin = state.release >= Release::V0_6;
         let deadline_us = if has_margin { state.parameters.with_margin(end_us) } else { end_us };
         if state.clock_us < deadline_us {
             return Applied::NotReaped { path };
         }
-        self.remove([Arc::clone(path.shared())]);
+        self.remove_znodes([Arc::clone(path.shared())]);
         Applied::Reaped { path }
     }
 
@@ -69,11 +76,11 @@ impl Namespace {
         if Mutant::OwnedStays.active() {
             ephemerals.clear();
         }
-        self.remove(ephemerals);
+        self.remove_znodes(ephemerals);
     }
 
-    /// Deletes childless znodes in one transaction.
-    fn remove(&mut self, paths: impl IntoIterator<Item = Arc<str>>) {
+    /// Deletes childless znodes in one transaction, which takes a zxid even if there are none.
+    fn remove_znodes(&mut self, paths: impl IntoIterator<Item = Arc<str>>) {
         let at = self.stamp();
         for path in paths {
             let change = self.state.tree.remove_leaf(path, at);

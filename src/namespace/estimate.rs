@@ -17,24 +17,28 @@ use crate::{
 };
 
 impl Namespace {
-    /// Returns about the most work that `txn` can cause beyond that for its bytes. The tree may
-    /// gain `unapplied` znodes before it.
+    /// Returns about the most work that `txn` can cause beyond that for its bytes. Commands that
+    /// are still in flight may create up to `unapplied` znodes before `txn` is applied.
     pub(crate) fn work_of(&self, txn: &Txn, unapplied: u64) -> Duration {
+        // A transaction fails once it has visited this many znodes, which bounds its work.
         let max = self.state.parameters.subtree_nodes_max;
-        let size = |path: &Path, bounds: NameBounds<'_>| {
-            self.count_few(path.as_str(), bounds, FEW).map_or(max, |count| count + unapplied)
+        let subtree_nodes = |path: &Path, bounds: NameBounds<'_>| {
+            self.count_up_to(path.as_str(), bounds, COUNTED_MAX)
+                .map_or(max, |count| count + unapplied)
         };
+        // The znodes in the subtrees that are deleted or counted, those that lists examine, and
+        // those that revoked leases own.
         let mut nodes = 0;
         let mut looks = 0;
         let mut revoked = 0;
         for op in txn.ops() {
             match op {
                 Op::DeleteTree { path } | Op::SetQuota { path, .. } if nodes < max => {
-                    nodes += size(path, NameBounds::default());
+                    nodes += subtree_nodes(path, NameBounds::default());
                 }
                 Op::DeleteRange(range) if nodes < max => {
                     let limit = range.limit.map_or(max, u64::from);
-                    nodes += limit.min(size(&range.path, range.bounds()));
+                    nodes += limit.min(subtree_nodes(&range.path, range.bounds()));
                 }
                 Op::List(list) => looks += self.looks_of(list, unapplied),
                 Op::Revoke { lease } => {
@@ -44,9 +48,11 @@ impl Namespace {
                 _ => {}
             }
         }
-        // A deletion may be undone, if a later operation fails.
-        Unit::Change.time(2 * (nodes.min(max) + revoked))
-            + Unit::Visit.time(looks.min(max.min(SKIPPED_NODES_MAX) * SKIPS_PER_NODE))
+        // Each deletion counts twice, because it is undone if a later operation fails.
+        let changes = 2 * (nodes.min(max) + revoked);
+        // The transaction fails once its lists have skipped this many znodes.
+        let looks_max = max.min(SKIPPED_NODES_MAX) * SKIPS_PER_NODE;
+        Unit::Change.time(changes) + Unit::Visit.time(looks.min(looks_max))
     }
 
     /// Returns the work of closing `session`.
@@ -54,7 +60,9 @@ impl Namespace {
         Unit::Change.time(self.state.sessions.get(session).map_or(0, |session| session.owned))
     }
 
+    /// Returns the most znodes that one page of `list` examines.
     fn looks_of(&self, list: &List, unapplied: u64) -> u64 {
+        // A filter skips children, which do not count against the page's limit.
         let most = if list.only == Children::All { list.limit_in_force() } else { LOOKS_MAX };
         let children = self.state.tree.get(list.path.as_str()).map_or(0, |znode| znode.children());
         let present = if list.is_recursive { u64::MAX } else { children + unapplied };
@@ -63,17 +71,17 @@ impl Namespace {
 
     /// Returns the number of znodes in and below the selected children of `path`, unless there are
     /// more than `max`.
-    fn count_few(&self, path: &str, bounds: NameBounds<'_>, max: u64) -> Option<u64> {
+    fn count_up_to(&self, path: &str, bounds: NameBounds<'_>, max: u64) -> Option<u64> {
         let mut count = 0;
         for name in self.state.tree.get(path).into_iter().flat_map(|znode| znode.names_in(bounds)) {
             let left = max.checked_sub(count + 1)?;
             let child = [path.trim_end_matches('/'), "/", name].concat();
-            count += 1 + self.count_few(&child, NameBounds::default(), left)?;
+            count += 1 + self.count_up_to(&child, NameBounds::default(), left)?;
         }
         Some(count)
     }
 }
 
-/// The most znodes that are counted for one operation. A larger subtree is assumed to have
-/// `subtree_nodes_max` znodes.
-const FEW: u64 = 128;
+/// The most znodes that are counted for one operation, so that the estimate stays cheap. A larger
+/// subtree is assumed to have `subtree_nodes_max` znodes.
+const COUNTED_MAX: u64 = 128;

@@ -1,4 +1,12 @@
 //! Transaction execution: checks the guards, then applies the operations atomically at one zxid.
+//!
+//! See docs/design/tree.md, "One transaction". A *move* gives a znode another owner, by deleting it
+//! and creating it again. A *transient* container is one that is removed together with its last
+//! child.
+//!
+//! Each comparison with a `Release` keeps the behaviour of earlier releases while their members may
+//! still run, because all members must reach the same state (docs/design/releases.md, "Rules in
+//! force").
 
 use std::time::Duration;
 
@@ -41,6 +49,7 @@ impl Namespace {
                 }
                 let run = |namespace: &mut Self| Run::new(namespace, actor, txn).one(step);
                 return match &step.op {
+                    // A move can fail after it has deleted the znode.
                     Op::PutLeased { .. } | Op::PutWithTtl { .. } => self.atomically(run),
                     // A create can fail after it has made parents, but not after it has changed its
                     // session. Saving the sessions would make each new lock copy its own.
@@ -50,11 +59,13 @@ impl Namespace {
                     {
                         self.atomically_in_tree(run)
                     }
+                    // Any other operation makes all its checks before it changes anything.
                     _ => run(self),
                 };
             }
             Body::Many { then, otherwise } => (then, otherwise),
         };
+        // Whether the guards are satisfied, which the outcome reports.
         let held = failed.is_none();
         let steps = match (failed, otherwise) {
             (None, _) => then,
@@ -117,11 +128,14 @@ enum Creation {
 struct Run<'a> {
     state: &'a mut Frozen,
     changes: &'a mut Vec<Change>,
+    /// The zxid after which no ACL was replaced, which saves watches their checks.
     acls_replaced: &'a mut Zxid,
     actor: &'a Actor,
     /// Whether counters are 32 bits wide, as for ZooKeeper clients.
     zookeeper: bool,
+    /// Whether each create first creates its missing parents, as containers. Recipes ask for that.
     creates_parents: bool,
+    /// The zxid and the times that all changes of the transaction get.
     at: Stamp,
     /// Znodes that the remaining operations may remove as subtrees or ranges, count for a new quota
     /// or a list, or create as missing parents.
@@ -167,20 +181,21 @@ impl<'a> Run<'a> {
         Ok(outcome)
     }
 
-    /// Executes all operations. After an error, the caller must undo the earlier ones.
+    /// Executes all operations of one branch. `held` is whether the guards were satisfied. After an
+    /// error, the caller must undo the earlier operations.
     fn all(mut self, steps: &[Step], held: bool) -> Result<Outcome, OpError> {
         self.is_one_of_many = steps.len() > 1;
         let mut results = Vec::with_capacity(steps.len());
-        let mut value = 0;
+        let mut bytes = 0;
         let max = results_bytes_max(&self.state.parameters);
         for (index, step) in (0..).zip(steps) {
             let result = self.step(step);
             let result =
                 result.map_err(|cause| OpError::InTxn { index, cause: Box::new(cause) })?;
             // Check after each operation: a page for every operation could exhaust memory.
-            value += in_txn_bytes(&result);
-            if value > max {
-                return Err(OpError::Limit { limit: LimitName::ResultBytes, value, max });
+            bytes += in_txn_bytes(&result);
+            if bytes > max {
+                return Err(OpError::Limit { limit: LimitName::ResultBytes, value: bytes, max });
             }
             results.push(result);
         }
@@ -213,6 +228,7 @@ impl<'a> Run<'a> {
             }
             Op::Put { path, data } => self.put(path, data, CreateMode::Persistent),
             Op::PutLeased { path, data, lease } => self.put_leased(path, data, *lease),
+            // The TTL would delete the root.
             Op::PutWithTtl { path, .. } if path.is_root() => Err(OpError::Root),
             Op::PutWithTtl { path, data, ttl } => {
                 self.put_or_move(path, data, CreateMode::Ttl(*ttl))
@@ -282,6 +298,8 @@ impl<'a> Run<'a> {
         let (page, skipped) = tree.list_counting(parent, list, &may_read);
 
         let counts_skips = self.state.release >= Release::V0_5 && self.is_one_of_many;
+        // A list with a filter can skip many znodes and return none. Without this charge, a short
+        // transaction of such lists could stall every member.
         let skipped = if counts_skips { skipped / SKIPS_PER_NODE } else { 0 };
         let left = self.nodes_left.checked_sub(page.count.unwrap_or(0) + skipped);
         self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
@@ -323,6 +341,7 @@ impl<'a> Run<'a> {
         OpError::Limit { limit: LimitName::SubtreeNodes, value: max.saturating_add(1), max }
     }
 
+    /// Creates one znode, and adds an ephemeral one to its lease.
     fn create(
         &mut self,
         prefix: &PathPrefix,
@@ -346,7 +365,7 @@ impl<'a> Run<'a> {
         let numbering = if self.zookeeper { Numbering::Signed } else { Numbering::Free };
         let numbering = mode.is_sequential().then_some(numbering);
         let lifetime = mode.lifetime();
-        // A quota on the root must not block the members' own writes.
+        // A quota on the root must not block the znodes that the members keep for themselves.
         let is_reserved = self.actor.who.is_super()
             && self.state.release >= Release::V0_3
             && !mode.is_sequential()
@@ -359,7 +378,8 @@ impl<'a> Run<'a> {
             Creation::Addition | Creation::ForRecipe => 0,
             Creation::Move { version } => version,
         };
-        // In ZooKeeper, this znode exists from the start, and the root's first number is 0.
+        // Every child advances the sequence counter of its parent, except `/zookeeper`. In
+        // ZooKeeper, that znode exists from the start, and the root's first number is 0.
         let takes_number = self.state.release < Release::V0_5
             || mode.is_sequential()
             || prefix.as_str() != reserved::ZOOKEEPER[0];
@@ -466,8 +486,10 @@ impl<'a> Run<'a> {
         znode.require(path.as_str(), who, Rights::WRITE)?;
         let growth = data.len().saturating_sub(znode.data().len());
         tree.check_quotas(path.as_str(), quota::data(growth), who)?;
+        // The ACL and the quota are carried over, so that a move cannot lift a restriction.
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
+        // If the version started again, several puts that expect the same one could succeed.
         let keeps_version =
             self.state.release >= Release::V0_5 && !Mutant::MoveResetsVersion.active();
         let creation =
@@ -475,6 +497,8 @@ impl<'a> Run<'a> {
         self.delete(path, None)?;
         let created = self.create(&path.clone().into(), Some(data), mode, Some(&acl), creation)?;
         if quota.is_some() {
+            // The caller needs no permission for a quota that was already set. The new znode has no
+            // children, so there is only 1 znode to count.
             let restorer = (&Identities::superuser(), self.at);
             self.changes.extend(self.state.tree.set_quota(path, quota, 1, restorer)?);
         }
@@ -490,6 +514,7 @@ impl<'a> Run<'a> {
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {
         let session = self.actor.session.ok_or(OpError::LeaseWithoutSession)?;
         let parameters = self.state.lease_parameters();
+        // The TTL counts from this time, because the replicated clock may lag.
         let base_us = parameters.with_margin(self.at.clock_us);
         let at = (base_us, self.at.zxid);
         let (lease, ttl_us) =
@@ -534,10 +559,13 @@ impl<'a> Run<'a> {
     fn delete_range(&mut self, range: &ChildRange) -> Result<Outcome, OpError> {
         let max = range.limit.map_or(u64::MAX, u64::from).min(self.nodes_left);
         let plan = self.state.tree.plan_range(range, max, &self.actor.who)?;
+        // A range without a limit is deleted completely or not at all.
         if plan.more && range.limit.is_none() {
             return Err(self.too_many_nodes());
         }
         let nodes = plan.paths.len() as u64;
+        // The ancestors that the plan has passed are charged only now, so that a deletion in steps
+        // removes at least one znode however deep the tree is.
         self.nodes_left = self.nodes_left.saturating_sub(nodes + plan.ancestors);
         for path in plan.paths {
             let change = self.state.tree.remove_leaf(path, self.at);
@@ -630,11 +658,13 @@ fn results_bytes_max(parameters: &Parameters) -> u64 {
 fn check_results(parameters: &Parameters, outcome: &Outcome) -> Result<(), OpError> {
     let value = outcome_bytes(outcome);
     let max = results_bytes_max(parameters);
-    let verbose = !matches!(
+    // A write has already taken effect, so its outcome must not fail it. Room for that outcome was
+    // reserved when the command was admitted.
+    let is_verbose = !matches!(
         outcome,
         Outcome::Created { .. } | Outcome::Set { .. } | Outcome::Deleted | Outcome::Closed
     );
-    if verbose && value > max {
+    if is_verbose && value > max {
         return Err(OpError::Limit { limit: LimitName::ResultBytes, value, max });
     }
     Ok(())

@@ -1,4 +1,7 @@
 //! The whole state of a replica as a persistent value.
+//!
+//! A clone shares its memory with the original and does not see later changes, so it is *frozen*.
+//! Snapshots are encoded from such a clone while further commands are applied.
 
 use std::fmt;
 
@@ -18,18 +21,25 @@ use crate::{
 /// The whole state at one point in time. Cloning is O(1); dropping the last clone can be slow.
 #[derive(Clone)]
 pub(crate) struct Frozen {
+    /// The cluster's limits and intervals.
     pub(super) parameters: Parameters,
-    /// The most permissive value that each limit has had. Existing state may exceed current limits.
+    /// The most permissive value that each limit has had. Existing state may exceed the current
+    /// limits, so the decoder of a snapshot checks it against these.
     pub(super) widest: Parameters,
     /// The release whose rules are active.
     pub(super) release: Release,
-    /// Set by the first entry that names a store, which is the first one with commands.
+    /// Tells this cluster's zxids from those of any other. It is the random id of the first store
+    /// that the log names, in its first entry with commands.
     pub(super) lineage: Lineage,
+    /// The clusters that this one was restored from, or has replaced.
     pub(super) ancestry: Ancestry,
     /// Whether a keep-alive can lower the TTL of its session below the minimum.
     pub(super) allows_short_sessions: bool,
+    /// The zxid of the latest transaction.
     pub(super) zxid: Zxid,
+    /// The replicated clock: the sum of the advances of all entries. Deadlines are times on it.
     pub(super) clock_us: u64,
+    /// The leader's wall clock in the latest entry, which is the source of the times in stats.
     pub(super) wall_ms: u64,
     pub(super) tree: Tree,
     pub(super) sessions: Sessions,
@@ -55,12 +65,13 @@ impl Frozen {
         digest::digest(&head, self.sums())
     }
 
-    /// Returns a digest that omits the parameters.
+    /// Returns a digest that omits the parameters, and is cheap enough for every transaction.
     pub(super) fn mark(&self) -> u64 {
         let numbers = [self.zxid.as_u64(), self.clock_us, self.wall_ms, self.sessions.next_id()];
         digest::mark(numbers, self.sums())
     }
 
+    /// Returns the parts of the digest that are updated with each change.
     fn sums(&self) -> [Sum; 3] {
         [self.tree.sum, self.sessions.sum(), self.history.sum()]
     }

@@ -2,7 +2,8 @@
 //! (docs/design/watches.md, "The history").
 //!
 //! The history is replicated state. It is trimmed during apply, by count and size only, so every
-//! replica can resume the same watches.
+//! replica can resume the same watches. Its *floor* is the latest zxid whose changes are not
+//! retained.
 //!
 //! Invariants:
 //! - Changes are in the order in which they were applied, and all are after the floor.
@@ -54,7 +55,9 @@ pub(crate) struct Change {
 /// The fields of a parent that creating or deleting a child changes, apart from the child names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Parent {
+    /// The parent's pzxid, cversion and sequence counter.
     pub(super) listing: Listing,
+    /// The start of the parent's lifetime. Deleting the last child restarts that of a container.
     pub(super) since_us: u64,
 }
 
@@ -79,6 +82,7 @@ impl Change {
             czxid: value.czxid,
             before: before.map(content),
             after: after.map(content),
+            // The node adds the ACLs for the watches that ask for them.
             acl: None,
             acl_above: None,
         })
@@ -91,13 +95,14 @@ impl Change {
             && !self.before.as_ref().is_some_and(is_reapable)
     }
 
-    /// Sets the hash, from the hash of the path and the previous hashes of the znode and its data.
+    /// Sets the hash. `path` is the hash of the path. `before` has the previous hashes of the znode
+    /// and of its data, or 0 for a part that the change has not replaced.
     pub(super) fn hashed(self, path: u64, before: [u64; 2]) -> Self {
         Self { hash: digest::of_change(path, before, &self), ..self }
     }
 
     /// Returns the size that counts against `history_bytes_max`: the change and the old value.
-    pub(super) fn weight(&self) -> u64 {
+    pub(super) fn size_bytes(&self) -> u64 {
         CHANGE_BYTES + self.path.as_str().len() as u64 + self.replaced_bytes()
     }
 
@@ -114,8 +119,10 @@ impl Change {
 #[derive(Clone)]
 pub(super) struct History {
     changes: Vector<Change>,
+    /// The total size of `changes`.
     bytes: u64,
     floor: Zxid,
+    /// The sum of their hashes.
     sum: Sum,
 }
 
@@ -128,14 +135,14 @@ impl History {
     /// Appends a change. Call [`trim`](Self::trim) once its transaction is complete.
     pub(super) fn push(&mut self, change: Change) {
         cost::count(Unit::Change, 1);
-        self.bytes += change.weight();
+        self.bytes += change.size_bytes();
         self.sum.add(change.hash);
         self.changes.push_back(change);
     }
 
     /// Prepends an older change, when decoding a snapshot.
     pub(super) fn push_front(&mut self, change: Change) {
-        self.bytes += change.weight();
+        self.bytes += change.size_bytes();
         self.sum.add(change.hash);
         self.changes.push_front(change);
     }
@@ -149,6 +156,7 @@ impl History {
             };
             self.floor = oldest.zxid;
             trimmed(self.forget(oldest));
+            // A watch must never get a part of a transaction, so the rest of it goes too.
             while self.changes.front().is_some_and(|change| change.zxid == self.floor) {
                 let Some(change) = self.changes.pop_front() else {
                     return;
@@ -160,21 +168,25 @@ impl History {
 
     /// Subtracts a removed change from the size and the digest, and returns it.
     fn forget(&mut self, change: Change) -> Change {
-        self.bytes -= change.weight();
+        self.bytes -= change.size_bytes();
         self.sum.remove(change.hash);
         change
     }
 
-    /// Prefetches the oldest changes, which the next commands will evict and whose memory they
-    /// reuse.
+    /// Prefetches the `count` oldest changes, which the next commands will evict and whose memory
+    /// they reuse.
+    ///
+    /// Safe Rust has no instruction for that, so this reads the memory. The result is meaningless,
+    /// and `black_box` only keeps the compiler from removing the reads.
     pub(super) fn look_ahead(&self, count: usize) {
         let oldest = || self.changes.leaves().flatten().take(count);
-        let counts = |change: &Change| {
-            let count = |value: &Option<Value>| value.as_ref().map_or(0, Value::look_at_count);
+        let ref_counts = |change: &Change| {
+            let of_value =
+                |value: &Option<Value>| value.as_ref().map_or(0, Value::prefetch_ref_count);
             let path = Arc::strong_count(change.path.shared()) as u64;
-            count(&change.before) ^ count(&change.after) ^ path
+            of_value(&change.before) ^ of_value(&change.after) ^ path
         };
-        black_box(oldest().fold(0, |all, change| all ^ counts(change)));
+        black_box(oldest().fold(0, |all, change| all ^ ref_counts(change)));
         let freed = oldest().filter_map(|change| change.before.as_ref());
         black_box(freed.fold(0, |all, value| all ^ value.look_ahead()));
     }
@@ -205,7 +217,7 @@ impl History {
     }
 
     /// Returns the change at `index`, counting back from the newest at 0.
-    pub(super) fn get_back(&self, index: usize) -> Option<&Change> {
+    pub(super) fn nth_newest(&self, index: usize) -> Option<&Change> {
         let index = self.changes.len().checked_sub(index + 1)?;
         self.changes.get(index)
     }

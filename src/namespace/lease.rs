@@ -4,6 +4,10 @@
 //! moves with the session's attachment, and ends no later than the session. Sessions and leases
 //! share one id sequence, so a single id identifies a znode's owner.
 //!
+//! An *ephemeral* znode is deleted when its lease ends. `base_us` is always the time on the
+//! replicated clock from which a TTL counts. Each change of a lease subtracts its old hash from
+//! `sum`, the sessions' part of the state digest, and adds the new one.
+//!
 //! Invariants:
 //! - A session lists exactly the leases that refer to it, and all of them are newer than it.
 //! - A lease's `ephemerals` are exactly the znodes that have it as their owner. A session's `owned`
@@ -31,17 +35,19 @@ pub(super) struct Lease {
     pub(super) epoch: u64,
     /// The number of the newest keep-alive in that epoch.
     pub(super) keep_alive: u64,
+    /// The zxid of the transaction that granted the lease.
     pub(super) granted: Zxid,
     pub(super) ephemerals: OrdSet<Arc<str>>,
 }
 
 impl Sessions {
-    /// Grants a lease to a live session. Returns its id and the granted TTL.
+    /// Grants a lease to a live session, in the transaction `zxid`. Returns its id and the granted
+    /// TTL, which is the requested one within the cluster's limits.
     pub(super) fn grant(
         &mut self,
         id: SessionId,
         ttl_us: u64,
-        (base_us, granted): (u64, Zxid),
+        (base_us, zxid): (u64, Zxid),
         parameters: &Parameters,
     ) -> Result<(LeaseId, u64), OpError> {
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
@@ -54,6 +60,7 @@ impl Sessions {
                 return Err(OpError::Limit { limit, value, max });
             }
         }
+        // Exhausted ids have no error of their own.
         let lease = self.take_id().ok_or(OpError::Limit {
             limit: LimitName::Leases,
             value: self.leases.len() as u64 + 1,
@@ -66,7 +73,7 @@ impl Sessions {
             deadline_us: base_us.saturating_add(ttl_us),
             epoch: self.get(id).map_or(0, |session| session.epoch),
             keep_alive: 0,
-            granted,
+            granted: zxid,
             ephemerals: OrdSet::new(),
         };
         if let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) {
@@ -103,13 +110,14 @@ impl Sessions {
 
     /// Renews a lease if the keep-alive is the newest of the current attachment.
     pub(super) fn keep_lease_alive(&mut self, id: LeaseId, item: &KeepAlive, base_us: u64) -> bool {
-        let attached = self.get(item.session).is_some_and(|session| session.epoch == item.epoch);
-        let newest = self.lease(id).is_some_and(|lease| {
+        let is_attached = self.get(item.session).is_some_and(|session| session.epoch == item.epoch);
+        // A delayed or repeated keep-alive must not extend the lease again.
+        let is_newest = self.lease(id).is_some_and(|lease| {
             let last_applied = (lease.epoch, lease.keep_alive);
             lease.session == item.session && last_applied < (item.epoch, item.number)
         });
         let lease = match self.leases.get_mut(&id) {
-            Some(lease) if attached && newest => lease,
+            Some(lease) if is_attached && is_newest => lease,
             _ => return false,
         };
         let lease = Arc::make_mut(lease);
@@ -153,7 +161,7 @@ impl Sessions {
     /// Adds an ephemeral znode to its lease.
     pub(super) fn own(&mut self, id: LeaseId, path: &Arc<str>) {
         // No digest update is needed: the znode's own hash covers its owner.
-        self.change_owner(id, |ephemerals, owned| {
+        self.change_ephemerals(id, |ephemerals, owned| {
             ephemerals.insert(Arc::clone(path));
             *owned += 1;
         });
@@ -161,7 +169,7 @@ impl Sessions {
 
     /// Removes an ephemeral znode from its lease.
     pub(super) fn disown(&mut self, id: LeaseId, path: &str) {
-        self.change_owner(id, |ephemerals, owned| {
+        self.change_ephemerals(id, |ephemerals, owned| {
             ephemerals.remove(path);
             *owned -= 1;
         });
@@ -169,7 +177,11 @@ impl Sessions {
 
     /// Passes the ephemeral znodes of the lease `id`, and its session's total count, to `change`.
     /// The lease may be a session's own or an additional one.
-    fn change_owner(&mut self, id: LeaseId, change: impl FnOnce(&mut OrdSet<Arc<str>>, &mut u64)) {
+    fn change_ephemerals(
+        &mut self,
+        id: LeaseId,
+        change: impl FnOnce(&mut OrdSet<Arc<str>>, &mut u64),
+    ) {
         let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
             if let Some(owner) = self.by_id.get_mut(&id.session()).map(triomphe::Arc::make_mut) {
                 change(&mut owner.ephemerals, &mut owner.owned);
@@ -215,13 +227,15 @@ impl Sessions {
     /// Returns the ids of all leases after `after`, in order, including the sessions' own.
     pub(super) fn leases_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let first = after.map_or(Bound::Unbounded, |lease| Bound::Excluded(lease.session()));
-        let mut own = self.by_id.range((first, Bound::Unbounded)).map(|(id, _)| id.lease());
+        let session_start =
+            after.map_or(Bound::Unbounded, |lease| Bound::Excluded(lease.session()));
+        let mut own = self.by_id.range((session_start, Bound::Unbounded)).map(|(id, _)| id.lease());
         let mut granted = self.leases.range((start, Bound::Unbounded)).map(|(id, _)| *id);
         let mut next_own = own.next();
         let mut next_granted = granted.next();
+        // Merges the two sorted sequences.
         iter::from_fn(move || match (next_own, next_granted) {
-            (Some(one), other) if other.is_none_or(|other| one < other) => {
+            (Some(own_id), granted_id) if granted_id.is_none_or(|id| own_id < id) => {
                 mem::replace(&mut next_own, own.next())
             }
             (_, _) => mem::replace(&mut next_granted, granted.next()),
@@ -235,7 +249,7 @@ impl Sessions {
 
     /// Returns the sessions and leases whose deadline is at or before `clock_us`, earliest first.
     /// Stops at `max`, or when together they would own more than `nodes_max` znodes, but always
-    /// includes the first.
+    /// includes the first. That bounds the time needed to apply the expiries.
     pub(super) fn due(&self, clock_us: u64, max: usize, nodes_max: u64) -> Vec<LeaseId> {
         let mut nodes = 0;
         let mut due = Vec::new();

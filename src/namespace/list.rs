@@ -1,4 +1,9 @@
 //! Paged listing of children and descendants.
+//!
+//! A *look* is the examination of one znode, whether or not the list's filter lets it into the
+//! page. The looks of a page are bounded, so that a filter that matches little cannot stall the
+//! member. A scan reads a page in parts: the page then *pauses* after some looks, and is continued
+//! later.
 
 use std::{array, collections::VecDeque};
 
@@ -60,6 +65,7 @@ impl Tree {
             None
         };
         let mut cursor = Cursor::new(self, parent, list, may_read);
+        // The next page resumes after the last znode that was examined, even if it was skipped.
         let mut last = list.after.clone().unwrap_or_default();
         let has_next = loop {
             let is_full = progress.added == list.limit_in_force() || progress.looks == LOOKS_MAX;
@@ -68,11 +74,13 @@ impl Tree {
                 break true;
             }
             cost::count(Unit::Visit, 1);
+            // A full page advances once more, to learn whether another page follows.
             let has_next = cursor.advance();
             if is_full || !has_next {
                 break has_next;
             }
             if let Some(child) = cursor.visit() {
+                // The first child is added whatever its size, or the list would never get past it.
                 if progress.added > 0 && progress.bytes + child.bytes() > List::BYTES_MAX {
                     break true;
                 }
@@ -141,14 +149,15 @@ struct Cursor<'a> {
     path: String,
     /// The current znode, unless the list needs only its name.
     znode: Option<&'a Znode>,
-    /// The offset in `path` of the name of the listed znode's child.
-    top: usize,
+    /// The offset in `path` at which the part below the listed znode starts.
+    relative_start: usize,
     /// The znodes whose children are being listed, from the top down.
     levels: Vec<Level<'a>>,
     /// A buffer for the paths that are looked up together.
     paths: String,
 }
 
+/// The position among the children of one znode.
 struct Level<'a> {
     /// The next children, which are looked up together so that their cache misses overlap.
     ahead: VecDeque<(&'a str, Option<&'a Znode>)>,
@@ -167,14 +176,14 @@ impl<'a> Cursor<'a> {
         may_read: &'a dyn Fn(&str, &Znode) -> bool,
     ) -> Self {
         let path = list.path.as_str().trim_end_matches('/').to_owned();
-        let top = path.len() + 1;
+        let relative_start = path.len() + 1;
         let mut cursor = Self {
             tree,
             list,
             may_read,
             path,
             znode: None,
-            top,
+            relative_start,
             levels: Vec::new(),
             paths: String::new(),
         };
@@ -188,9 +197,11 @@ impl<'a> Cursor<'a> {
     }
 
     /// Enters the znodes along the relative path `after`, as far as they exist and are readable.
+    /// That restores the levels at which the previous page of a recursive list has ended.
     fn descend_to(&mut self, after: &'a str) {
         let mut names = after.split('/').peekable();
         let selected = NameBounds { after: None, ..self.list.bounds() };
+        // The list's bounds apply to the first name. Nothing below an excluded child is listed.
         if !names.peek().is_some_and(|name| selected.contains(name)) {
             return;
         }
@@ -216,6 +227,8 @@ impl<'a> Cursor<'a> {
         while let Some(level) = self.levels.last_mut() {
             self.path.truncate(level.base);
             if level.ahead.is_empty() {
+                // A short page needs only its children, and one more to tell whether it is the
+                // last.
                 let count = PATHS_AHEAD.min(self.list.limit_in_force() + 1);
                 level.ahead.extend(level.names.by_ref().take(count).map(|name| (name, None)));
                 if needs_znodes(self.list) {
@@ -235,21 +248,23 @@ impl<'a> Cursor<'a> {
     /// Returns the path of the current znode, relative to the listed one.
     fn name(&self) -> &str {
         // Entering the znode has appended a slash.
-        self.path[self.top..].trim_end_matches('/')
+        self.path[self.relative_start..].trim_end_matches('/')
     }
 
     /// Returns the current znode if the list wants it. A recursive list then enters it.
     fn visit(&mut self) -> Option<ChildRef<'_>> {
         let list = self.list;
+        // The list needs only the names, so the znode was not looked up.
         let Some(znode) = self.znode else {
             return Some(ChildRef { name: self.name(), stat: None, value: None });
         };
         let readable = (self.may_read)(&self.path, znode);
-        let owned = znode.owner.is_some();
+        let is_ephemeral = znode.owner.is_some();
+        // Being ephemeral is a part of the stat, which the filter must not reveal.
         let wanted = match list.only {
             Children::All => true,
-            Children::Persistent => readable && !owned,
-            Children::Ephemeral => readable && owned,
+            Children::Persistent => readable && !is_ephemeral,
+            Children::Ephemeral => readable && is_ephemeral,
         };
         if list.is_recursive && readable && znode.children() > 0 {
             self.enter(znode, NameBounds::default());
@@ -273,6 +288,7 @@ impl<'a> Level<'a> {
             return;
         }
         buffer.clear();
+        // The paths are concatenated in `buffer`, which saves an allocation for each.
         let mut ends = [0; PATHS_AHEAD + 1];
         for ((name, _), end) in self.ahead.iter().zip(&mut ends[1..]) {
             buffer.extend([base, name]);
@@ -299,6 +315,7 @@ pub(crate) fn page_work(list: &List, page: &Page) -> usize {
         _ if list.is_recursive => LOOKS_MAX,
         _ => LOOKS_MAX.min(page.stat.children as usize),
     };
+    // Counting a child reads only its name, and is charged as one byte.
     page_bytes(page) + skipped_max * CHILD_BYTES + page.count.unwrap_or(0) as usize
 }
 
@@ -320,7 +337,8 @@ fn listed_bytes(name: &str, has_stat: bool, data: Option<&[u8]>) -> usize {
 const CHILD_BYTES: usize = 64;
 /// The approximate memory use of a stat.
 const STAT_BYTES: usize = 128;
-/// The maximum number of children that are examined for one page.
+/// The maximum number of children that are examined for one page. A filter that matches one child
+/// in eight can still fill the largest page.
 pub(super) const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;
 /// The number of skipped znodes that a list in a transaction is charged as one znode. Skipping that
 /// many takes about as long as deleting one.

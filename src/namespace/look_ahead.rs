@@ -1,4 +1,7 @@
 //! Prefetches the znodes that the next commands will touch.
+//!
+//! In a large tree, most of the time of a write goes to cache misses. Prefetching only affects the
+//! speed, and never the state.
 
 use crate::{command::Command, namespace::Namespace, op::Op};
 
@@ -19,12 +22,14 @@ impl Namespace {
         // More would be evicted from the CPU cache before they are used.
         let mut ahead = [""; PATHS_AHEAD];
         let mut count = 0;
-        for (place, path) in ahead.iter_mut().zip(paths) {
-            *place = path;
+        for (slot, path) in ahead.iter_mut().zip(paths) {
+            *slot = path;
             count += 1;
         }
+        // A single lookup has nothing to overlap with.
         if count > 1 {
             self.state.tree.look_ahead(&ahead[..count]);
+            // Each new change pushes about one old change out of the history.
             self.state.history.look_ahead(count);
         }
     }

@@ -4,6 +4,16 @@
 //! It has no clock (each entry carries the time), no randomness and no I/O, and never iterates over
 //! a map in hash order. It is independent of Raft and of the cluster's membership.
 //!
+//! Terms of this module:
+//! - The *rules* of a release are its behaviour of the state machine. Members of different releases
+//!   must reach the same state, so a change of behaviour is guarded by a comparison with the
+//!   replicated `release` (docs/design/releases.md, "Rules in force").
+//! - The *replicated clock*, `clock_us`, is the sum of the advances of all entries. Every deadline
+//!   is a time on that clock.
+//! - A *container* is a znode that the cluster deletes, or *reaps*, once it has been empty for a
+//!   grace period. A znode with a TTL is reaped too.
+//! - A session has its own lease, and can be granted *additional* leases.
+//!
 //! Invariants, in addition to those of the submodules:
 //! - A failed command changes neither the tree nor the set of sessions, and consumes no zxid.
 //! - All changes of one command have the same zxid.
@@ -167,8 +177,8 @@ impl Namespace {
         let state = &mut self.state;
         let advance_us = advance_us.min(state.parameters.advance_us_max);
         state.clock_us = state.clock_us.saturating_add(advance_us);
-        let least_ms = if state.release == Release::FIRST { state.wall_ms } else { 0 };
-        state.wall_ms = wall_ms.max(least_ms);
+        let wall_ms_min = if state.release == Release::FIRST { state.wall_ms } else { 0 };
+        state.wall_ms = wall_ms.max(wall_ms_min);
     }
 
     /// Applies a command and records its changes for tests.
@@ -197,9 +207,11 @@ impl Namespace {
         applied
     }
 
+    /// Runs the handler of `command`, which leaves its changes in `self.changes`.
     fn dispatch(&mut self, command: &Command) -> Applied {
         if matches!(command, Command::PlainTxn { .. } | Command::OpenSession { .. }) {
-            // A restored cluster that has served a client is in service.
+            // A restored cluster waits for its voters before it serves clients. This command shows
+            // that it has served one, so the wait is over.
             self.state.ancestry.awaited_voters = None;
         }
         match *command {
@@ -217,15 +229,19 @@ impl Namespace {
             }
             Command::OpenSession { origin, secret, ttl_us, ref identities } => {
                 match self.open_session(&origin, secret, identities.clone(), ttl_us) {
-                    Ok((opened, old)) => self.session_applied(origin, Ok(opened), old),
+                    Ok((opened, moved_from)) => {
+                        self.session_applied(origin, Ok(opened), moved_from)
+                    }
                     Err(error) => self.session_applied(origin, Err(error), None),
                 }
             }
             Command::AttachSession { origin, session, secret, epoch, ref identities } => {
-                let deadline_us = self.deadline_base();
+                let base_us = self.deadline_base();
                 let sessions = &mut self.state.sessions;
-                match sessions.attach(session, secret, (epoch, identities.clone()), deadline_us) {
-                    Ok((attached, old)) => self.session_applied(origin, Ok(attached), Some(old)),
+                match sessions.attach(session, secret, (epoch, identities.clone()), base_us) {
+                    Ok((attached, old_epoch)) => {
+                        self.session_applied(origin, Ok(attached), Some(old_epoch))
+                    }
                     Err(error) => self.session_applied(origin, Err(error), None),
                 }
             }
@@ -237,6 +253,8 @@ impl Namespace {
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { ref path, czxid } => self.reap_node(path.clone(), czxid),
             Command::PinStore { store, .. } => {
+                // The node records the store itself. Store ids are random, so the first one also
+                // serves as the lineage, which tells this cluster's zxids from those of any other.
                 if self.state.lineage == Lineage::NONE {
                     self.begin_lineage(store);
                 }
@@ -258,6 +276,7 @@ impl Namespace {
                 Applied::Nothing
             }
             Command::AllowShortSessions => {
+                // A member before 0.5 would ignore the shorter TTLs, and diverge.
                 self.state.allows_short_sessions |= self.state.release >= Release::V0_5;
                 Applied::Nothing
             }
@@ -265,6 +284,7 @@ impl Namespace {
                 self.set_recovery(wait);
                 Applied::Nothing
             }
+            // The node compares the digests, which does not change the state.
             Command::CompareStates { .. } => Applied::Nothing,
         }
     }
@@ -280,11 +300,11 @@ impl Namespace {
     /// under every ACL that it had in the transaction and, if the same znode still exists, now.
     pub(crate) fn visible_detail(
         &self,
-        lists: &TxnAcls<'_>,
+        txn_acls: &TxnAcls<'_>,
         change: &Change,
         who: &Identities,
     ) -> Option<Detail> {
-        let detail = lists.visible_detail(change, who)?;
+        let detail = txn_acls.visible_detail(change, who)?;
         // Most changes are delivered before any ACL is replaced, so the lookup can be skipped.
         if change.zxid <= self.acls_replaced && !self.state.tree.allows_reading_now(change, who) {
             return None;
@@ -296,20 +316,24 @@ impl Namespace {
     /// `zxid`, which has several changes.
     pub(crate) fn visibility_key(
         &self,
-        lists: &TxnAcls<'_>,
+        txn_acls: &TxnAcls<'_>,
         zxid: Zxid,
         who: &Identities,
     ) -> VisibilityKey {
-        lists.visibility_key(who, zxid, self.acls_replaced)
+        txn_acls.visibility_key(who, zxid, self.acls_replaced)
     }
 
     /// Returns the ACL of the changed znode's parent, or its last ACL if the same transaction
     /// deleted it. `None` means an open ACL.
-    pub(crate) fn acl_above<'a>(&'a self, lists: &TxnAcls<'a>, change: &Change) -> Option<&'a Acl> {
-        let above = change.path.parent_str()?;
-        match self.state.tree.get(above) {
+    pub(crate) fn acl_above<'a>(
+        &'a self,
+        txn_acls: &TxnAcls<'a>,
+        change: &Change,
+    ) -> Option<&'a Acl> {
+        let parent = change.path.parent_str()?;
+        match self.state.tree.get(parent) {
             Some(znode) => znode.acl(),
-            None => lists.last(above)?.acl(),
+            None => txn_acls.last(parent)?.acl(),
         }
     }
 
@@ -343,7 +367,9 @@ impl Namespace {
         self.state.digest()
     }
 
-    /// Returns a digest that omits the parameters, and is cheap enough for every transaction.
+    /// Returns the *mark*: a digest that omits the parameters, and is cheap enough for every
+    /// transaction. After a divergence, members compare their marks to find the first bad
+    /// transaction.
     pub(crate) fn mark(&self) -> u64 {
         self.state.mark()
     }
@@ -374,13 +400,15 @@ impl Namespace {
         self.state.clock_us
     }
 
-    /// Returns the voter that has permission to stop.
+    /// Returns the voter that has permission to stop, which it takes by creating a reserved znode
+    /// with its id. Voters stop one at a time, so that the cluster keeps its quorum.
     pub(crate) fn stopping_member(&self) -> Option<crate::id::NodeId> {
         let holder = self.state.tree.get(crate::op::reserved::STOPPING)?;
         crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
     }
 
-    /// Returns whether the parent znode of the session records exists, and has a restrictive ACL.
+    /// Returns whether the parent of the *session records* exists, and has a restrictive ACL. Those
+    /// are the reserved znodes in which services describe their sessions to an operator.
     pub(crate) fn protects_session_records(&self) -> bool {
         let parent = self.state.tree.get(crate::op::reserved::SESSIONS);
         parent.is_some_and(|znode| znode.acl().is_some())
@@ -395,16 +423,20 @@ impl Namespace {
         &self.state.parameters
     }
 
+    /// Returns whether a keep-alive can lower the TTL of its session below the minimum
+    /// (docs/design/sessions.md, "Short sessions").
     pub(crate) fn allows_short_sessions(&self) -> bool {
         self.state.allows_short_sessions
     }
 
-    /// Returns the time for which the leader collects keep-alives and expiries.
+    /// Returns the renewal interval: the time for which the leader collects keep-alives and
+    /// expiries before it proposes them. A session with a short TTL shortens it.
     pub(crate) fn renewal_us(&self) -> u64 {
         self.state.parameters.renewal_us_for(self.state.sessions.shortest_ttl_us())
     }
 
-    /// Returns the time for which data may queue ahead of the keep-alives and the renewals.
+    /// Returns the time for which data may queue ahead of keep-alives and their acknowledgements.
+    /// The shortest TTL decides, because that session would be the first to expire.
     pub(crate) fn queue_time(&self) -> QueueTime {
         let shortest_us = self.state.sessions.shortest_ttl_us().unwrap_or(u64::MAX);
         QueueTime::for_ttl(std::time::Duration::from_micros(shortest_us))
@@ -449,7 +481,7 @@ impl Namespace {
 
     /// Returns the sessions and leases whose deadline is at or before `clock_us`, earliest first.
     /// Stops at `max`, or when together they would own more than `ephemerals_max` znodes, but
-    /// always includes the first.
+    /// always includes the first. That bounds the time needed to apply the expiries.
     pub(crate) fn due(&self, clock_us: u64, max: usize) -> Vec<LeaseId> {
         self.state.sessions.due(clock_us, max, self.state.parameters.ephemerals_max)
     }
@@ -457,16 +489,17 @@ impl Namespace {
     /// Returns the path and `czxid` of up to `max` znodes that can be reaped at `clock_us`,
     /// earliest deadline first.
     ///
-    /// Only the leader asks, so the safety margin applies under the rules of every release.
+    /// The result only decides which commands the leader proposes, so members need not agree on it.
+    /// Unlike `reap_node`, it can therefore add the safety margin under the rules of every release.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
         let Frozen { tree, parameters, .. } = &self.state;
-        let named = |(_, path): &(u64, Arc<str>)| {
+        let with_czxid = |(_, path): &(u64, Arc<str>)| {
             let znode = tree.get(path)?;
             Some((Path::from_shared_checked(Arc::clone(path)), znode.czxid))
         };
         let due =
             tree.expiring().take_while(|(end_us, _)| parameters.with_margin(*end_us) <= clock_us);
-        due.take(max).filter_map(named).collect()
+        due.take(max).filter_map(with_czxid).collect()
     }
 
     pub(crate) fn session(&self, id: SessionId) -> Option<SessionState> {
@@ -516,9 +549,12 @@ impl Namespace {
         let state = &mut self.state;
         state.widest = state.widest.widest(&state.parameters);
         state.tree.set_limits(&state.parameters);
+        // There are no new changes, but this also trims the history.
         self.keep_changes();
     }
 
+    /// Executes a session's transaction if `seq` is the next number, and caches its reply. A retry
+    /// gets the cached reply instead. The client has received all replies up to `acked`.
     fn apply_session_txn(
         &mut self,
         id: SessionId,
@@ -569,6 +605,7 @@ impl Namespace {
         Ok((opened, None))
     }
 
+    /// Renews the session or lease of each keep-alive that is not stale.
     fn apply_keep_alives(&mut self, items: &[KeepAlive]) -> Applied {
         let base_us = self.deadline_base();
         let Frozen { sessions, parameters, allows_short_sessions, .. } = &mut self.state;
@@ -591,7 +628,8 @@ impl Namespace {
         Stamp { zxid: zxid.next(), wall_ms, clock_us }
     }
 
-    /// Returns the time to which a TTL is added to get the deadline of a session or lease.
+    /// Returns the time to which a TTL is added to get the deadline of a session or lease. It is
+    /// ahead of the replicated clock, which may lag behind the arrival of the request.
     fn deadline_base(&self) -> u64 {
         self.state.parameters.with_margin(self.state.clock_us)
     }
@@ -610,7 +648,7 @@ impl Namespace {
     }
 }
 
-/// Simulated memory corruption, which bypasses the incremental digest.
+/// A simulated divergence of this replica from the others.
 #[cfg(feature = "sim")]
 impl Namespace {
     /// Corrupts a timestamp that affects no decision, so that no reply differs before detection.
@@ -619,6 +657,7 @@ impl Namespace {
     }
 }
 
+/// Simulated memory corruption of each part of the state.
 #[cfg(test)]
 impl Namespace {
     pub(crate) fn corrupt_clock(&mut self) {

@@ -1,6 +1,6 @@
 //! The names of a znode's children, in byte order.
 //!
-//! A persistent set that is barely larger than the names. They are concatenated into runs, each
+//! A persistent set that is barely larger than the names. They are concatenated into *runs*, each
 //! name followed by a slash, which cannot occur in a name. A change copies one run. Short runs are
 //! not merged, only removed when empty, because their overhead is small compared with the znodes.
 
@@ -33,6 +33,7 @@ impl Names {
         let key = key.cloned();
         let end = at + name.len() + 1;
         self.count += 1;
+        // A run of a single name cannot be split, however long it is.
         if text.len() <= RUN_BYTES_MAX || text.len() == name.len() + 1 {
             return self.put(key, &text);
         }
@@ -80,7 +81,8 @@ impl Names {
             if names().next_back().is_some_and(|last| !bounds.contains(last)) {
                 return count + names().take_while(|name| bounds.contains(name)).count();
             }
-            // Sums of single bytes are vectorized.
+            // Each name ends with a slash. Sums of single bytes are vectorized, and that of 128
+            // bytes cannot overflow.
             let slashes = |part: &[u8]| part.iter().map(|&byte| u8::from(byte == b'/')).sum::<u8>();
             count += run.as_bytes().chunks(128).map(slashes).map(usize::from).sum::<usize>();
         }
@@ -126,6 +128,7 @@ impl Names {
         }
     }
 
+    /// Replaces the run at `key`, or the first run if that is `None`. An empty run is removed.
     fn put(&mut self, key: Option<Arc<str>>, text: &str) {
         match key {
             None if text.is_empty() => self.first = Arc::default(),

@@ -15,7 +15,8 @@ use crate::{
 pub(super) enum Numbering {
     /// The parent's counter, or the next number after it whose name is free.
     Free,
-    /// As in ZooKeeper: the low 32 bits of the counter as a signed number, even if that is taken.
+    /// As in ZooKeeper: the low 32 bits of the counter as a signed number. If that name is taken,
+    /// the create fails.
     Signed,
 }
 
@@ -60,15 +61,16 @@ impl Tree {
 }
 
 fn numbered(prefix: &PathPrefix, sequence: impl fmt::Display) -> Result<Path, OpError> {
-    // With room for the longest number, the text is allocated only once.
+    // A `u64` has at most 20 digits, so the text is allocated only once. As in ZooKeeper, the
+    // number is padded to 10 digits.
     let mut text = String::with_capacity(prefix.as_str().len() + 20);
     write!(text, "{}{sequence:010}", prefix.as_str()).expect("writing to a String cannot fail");
-    checked(&text)
+    parse_numbered(&text)
 }
 
 /// Validates a path. The codec has checked the prefix, so the only possible error is that the
 /// sequence number makes it too long.
-fn checked(text: &str) -> Result<Path, OpError> {
+fn parse_numbered(text: &str) -> Result<Path, OpError> {
     Path::new(text).map_err(|_| too_long(text))
 }
 

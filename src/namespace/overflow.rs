@@ -1,6 +1,11 @@
 //! The changes that a large transaction has pushed out of the history, which a member keeps for a
 //! short time for its watches (docs/design/watches.md, "Large transactions").
 //!
+//! Such a transaction would otherwise end every watch that is not exactly up to date. A transaction
+//! is *large* if it takes more than half of the history. For a while, the member then keeps changes
+//! as if the limits of the history were greater by that size, the *allowance*. A *floor* is the
+//! latest zxid whose changes are gone.
+//!
 //! These changes are not replicated, and are not part of any snapshot.
 //!
 //! Invariants:
@@ -12,20 +17,24 @@ use std::collections::VecDeque;
 use super::{Change, Frozen, Namespace, history::History};
 use crate::{config::Parameters, id::Zxid, mutant::Mutant};
 
+/// The changes that precede the history, oldest first.
 #[derive(Default)]
 pub(super) struct Overflow {
     changes: VecDeque<Change>,
+    /// The total size of `changes`.
     bytes: u64,
     /// The latest zxid before `changes`, if there are any.
     floor: Zxid,
-    /// For each tick in which large transactions were applied, the size of the largest.
+    /// Each recent tick in which large transactions were applied, with the size of the largest.
     recent: VecDeque<(u64, Size)>,
     /// The amount by which the kept changes may exceed the limits of the history. It is the largest
     /// size in `recent`.
     allowance: Size,
+    /// The node's tick at the last call of `expire_overflow`.
     tick: u64,
 }
 
+/// The size of a transaction, in the two units by which the history is limited.
 #[derive(Clone, Copy, Default)]
 struct Size {
     changes: u64,
@@ -49,12 +58,12 @@ impl Namespace {
         Some(older.chain(self.history_after(zxid.max(self.history_floor())).ok()?))
     }
 
-    /// Ends the allowance of the transactions that are `ticks` old. Returns the changes that are no
-    /// longer kept, if there are any. Dropping them can be slow.
-    pub(crate) fn expire_overflow(&mut self, tick: u64, ticks: u64) -> Option<Vec<Change>> {
+    /// Ends the allowance of the transactions that are `kept_ticks` old at `tick`. Returns the
+    /// changes that are no longer kept, if there are any. Dropping them can be slow.
+    pub(crate) fn expire_overflow(&mut self, tick: u64, kept_ticks: u64) -> Option<Vec<Change>> {
         let overflow = &mut self.overflow;
         overflow.tick = tick;
-        overflow.recent.retain(|(since, _)| tick.saturating_sub(*since) < ticks);
+        overflow.recent.retain(|(applied_at, _)| tick.saturating_sub(*applied_at) < kept_ticks);
         let sizes = overflow.recent.iter().map(|(_, size)| *size);
         overflow.allowance = sizes.fold(Size::default(), Size::max);
         let mut dropped = Vec::new();
@@ -73,9 +82,9 @@ impl Namespace {
             history.push(change);
         }
         let size = Size { changes, bytes: history.bytes() - bytes_before };
-        if size.changes > parameters.history_count_max / 2
-            || size.bytes > parameters.history_bytes_max / 2
-        {
+        let is_large = size.changes > parameters.history_count_max / 2
+            || size.bytes > parameters.history_bytes_max / 2;
+        if is_large {
             overflow.allow(size);
         }
         if overflow.recent.is_empty() {
@@ -86,7 +95,7 @@ impl Namespace {
             overflow.floor = history.floor();
         }
         history.trim(parameters, |change| {
-            overflow.bytes += change.weight();
+            overflow.bytes += change.size_bytes();
             overflow.changes.push_back(change);
         });
         overflow.trim(history, parameters, drop);
@@ -115,11 +124,12 @@ impl Overflow {
                 return;
             }
             self.floor = oldest.zxid;
-            self.bytes -= oldest.weight();
+            self.bytes -= oldest.size_bytes();
             if let Some(change) = self.changes.pop_front() {
                 trimmed(change);
             }
         }
+        // The overflow is empty, and large transactions are too rare to keep its capacity.
         self.changes.shrink_to_fit();
     }
 }

@@ -1,4 +1,7 @@
 //! Historical reads of the tree, at any zxid that the history retains.
+//!
+//! An earlier tree is not stored. It is made by undoing the later changes, newest first, in a copy
+//! of the current tree (docs/design/watches.md, "The past").
 
 use std::{collections::BTreeSet, fmt};
 
@@ -26,8 +29,8 @@ use crate::{
 /// # fn example(past: Past, seen: Zxid) -> Result<(), Box<dyn std::error::Error>> {
 /// let then = past.at(seen)?;
 /// println!("{:?}", then.read(&"/config".parse()?));
-/// for it in past.diff(seen, past.newest())? {
-///     println!("{} {:?}", it.path, it.kind);
+/// for difference in past.diff(seen, past.newest())? {
+///     println!("{} {:?}", difference.path, difference.kind);
 /// }
 /// # Ok(())
 /// # }
@@ -71,7 +74,7 @@ impl Past {
     /// Returns a [`PastError`] if `zxid` is outside the retained history.
     pub fn at(&self, zxid: Zxid) -> Result<View, PastError> {
         self.check(zxid)?;
-        Ok(self.back(self.now.clone().into_past(), zxid, |_| {}))
+        Ok(self.rewind(self.now.clone().into_past(), zxid, |_| {}))
     }
 
     /// Returns the znodes that differ between two zxids, in path order. `from` may be later than
@@ -87,15 +90,14 @@ impl Past {
     pub fn diff(&self, from: Zxid, to: Zxid) -> Result<Diff, PastError> {
         self.check(from)?;
         self.check(to)?;
-        let earlier = from.min(to);
-        let later = from.max(to);
-        let later = self.back(self.now.clone().into_past(), later, |_| {});
+        let later = self.rewind(self.now.clone().into_past(), from.max(to), |_| {});
+        // Only the znodes that were changed between the two zxids can differ.
         let mut paths = BTreeSet::new();
-        let earlier = self.back(later.clone(), earlier, |path| {
+        let earlier = self.rewind(later.clone(), from.min(to), |path| {
             paths.insert(path.clone());
         });
-        let (from, to) = if from <= to { (earlier, later) } else { (later, earlier) };
-        Ok(Diff { before: from, after: to, paths })
+        let (before, after) = if from <= to { (earlier, later) } else { (later, earlier) };
+        Ok(Diff { before, after, paths })
     }
 
     fn check(&self, zxid: Zxid) -> Result<(), PastError> {
@@ -109,8 +111,9 @@ impl Past {
     }
 
     /// Rewinds `view` to `zxid`, calling `visit` with the path of each undone change.
-    fn back(&self, mut view: View, zxid: Zxid, mut visit: impl FnMut(&Path)) -> View {
+    fn rewind(&self, mut view: View, zxid: Zxid, mut visit: impl FnMut(&Path)) -> View {
         let newest = view.zxid();
+        // The view may already be rewound, and then lacks the newest changes.
         for change in self.history.back_to(zxid).skip_while(|change| change.zxid > newest) {
             view.undo(change);
             visit(&change.path);
@@ -236,6 +239,8 @@ pub enum DifferenceKind {
     },
 }
 
+/// Returns how two states of a path differ, or `None` if they do not. That is the case for a znode
+/// that was created and deleted in between, or of which only the quota was set.
 fn kind(before: Option<&Value>, after: Option<&Value>) -> Option<DifferenceKind> {
     match (before, after) {
         (None, None) => None,

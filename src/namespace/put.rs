@@ -1,7 +1,8 @@
 //! The search for missing parents, and the validation of a put that creates its znode.
 //!
-//! Such a put may create many znodes, but a single operation that fails must change nothing. All
-//! checks therefore run before the first znode is created.
+//! A put is a write that sets a znode's data, or creates the znode and its missing parents. Such a
+//! put may create many znodes, but a single operation that fails must change nothing. All checks
+//! therefore run before the first znode is created.
 
 use crate::{
     config::Parameters,
@@ -36,24 +37,29 @@ impl Tree {
         // The new parents inherit the ACL of the nearest existing ancestor and have neither an
         // owner nor a quota, so that ancestor decides for all of them.
         let topmost = missing.first().unwrap_or(path);
-        let base = topmost.parent().ok_or(OpError::Root)?;
-        let ancestor = self.existing(&base)?;
-        ancestor.require(base.as_str(), who, Rights::CREATE)?;
+        let ancestor_path = topmost.parent().ok_or(OpError::Root)?;
+        let ancestor = self.existing(&ancestor_path)?;
+        ancestor.require(ancestor_path.as_str(), who, Rights::CREATE)?;
         if ancestor.owner.is_some() {
-            return Err(OpError::NoChildrenForEphemerals { path: base });
+            return Err(OpError::NoChildrenForEphemerals { path: ancestor_path });
         }
-        self.check_quotas(base.as_str(), added, who)?;
+        self.check_quotas(ancestor_path.as_str(), added, who)?;
         Ok(missing)
     }
 
-    /// Returns the missing parents of a new znode, topmost first, or none if they may not be
-    /// created in one transaction. The create then fails, and its client creates them one by one.
+    /// Returns the missing parents that a recipe's create makes as containers, topmost first
+    /// (docs/design/tree.md, "The parents of a lock").
+    ///
+    /// Returns none if they may not be created in one transaction. The create then fails with
+    /// `NoNode`, and the recipe creates them one by one.
     pub(super) fn plan_containers(&self, prefix: &PathPrefix, budget: ParentBudget) -> Vec<Path> {
         if self.get(prefix.parent_str()).is_some() {
             return Vec::new();
         }
+        // The prefix of a sequential znode may end with a slash, and is then no path.
         let Some(path) = prefix.to_path() else { return Vec::new() };
-        // Submission checks only the path of the create against the reserved ones.
+        // A member checks writes to reserved znodes when they are submitted. It sees only the path
+        // of the create, so the parents would bypass that check.
         if path.as_str() == reserved::ROOT || is_below(path.as_str(), reserved::ROOT) {
             return Vec::new();
         }
@@ -77,6 +83,7 @@ impl Tree {
     }
 }
 
+/// Fails with [`OpError::Limit`] if `value` exceeds `max`.
 pub(super) fn check_limit(limit: LimitName, value: u64, max: u64) -> Result<(), OpError> {
     if value > max { Err(OpError::Limit { limit, value, max }) } else { Ok(()) }
 }

@@ -1,7 +1,8 @@
 //! Quotas: usage tracking and enforcement for subtrees.
 //!
 //! Usage is tracked only where a quota is set, so a tree without quotas has no overhead. Quotas can
-//! be nested, and all of them apply.
+//! be nested, and all of them apply. A *hard* quota refuses the write that would exceed it, and a
+//! *soft* one is only reported. A path with a quota is *metered*.
 //!
 //! Invariant: the usage of each quota is that of the znodes at and below its path.
 
@@ -60,6 +61,7 @@ impl Tree {
         let before = self.meter(path.shared(), metered);
         let change = Change {
             zxid: at.zxid,
+            // No watch reports a quota, but the history needs the change in order to undo it.
             kind: None,
             path: path.clone(),
             before: None,
@@ -70,6 +72,7 @@ impl Tree {
             metered: before.map(Box::new),
             hash: 0,
         };
+        // Neither the znode nor its data has changed, so their hashes are left out as 0.
         let hash = digest::of_path(path.as_str());
         Ok(Some(change.hashed(hash, [0, 0])))
     }
@@ -105,8 +108,8 @@ impl Tree {
         if self.quotas.is_empty() || self.quotas_only_warn || Mutant::QuotaIgnored.active() {
             return Ok(());
         }
-        for above in self.metered_above(path) {
-            let Some(Metered { quota, usage }) = self.quotas.get(above) else {
+        for top in self.metered_above(path) {
+            let Some(Metered { quota, usage }) = self.quotas.get(top) else {
                 continue;
             };
             for (limit, max, used, more) in [
@@ -114,10 +117,12 @@ impl Tree {
                 (LimitName::QuotaBytes, quota.bytes_hard, usage.bytes, added.bytes),
             ] {
                 let value = used + more;
+                // A subtree may already exceed a quota that was set later. A write that adds
+                // nothing must still succeed there.
                 if let Some(max) = max.filter(|&max| more > 0 && value > max) {
-                    let shown = self.get(above).and_then(|znode| znode.shown(value, who));
+                    let shown = self.get(top).and_then(|znode| znode.shown(value, who));
                     let value = shown.unwrap_or(max.saturating_add(1));
-                    let path = Path::from_shared_checked(Arc::from(above));
+                    let path = Path::from_shared_checked(Arc::from(top));
                     return Err(OpError::Quota { path, limit, value, max });
                 }
             }
@@ -130,15 +135,15 @@ impl Tree {
         if self.quotas.is_empty() {
             return;
         }
-        let above: Vec<&str> = self.metered_above(path).collect();
-        for above in above {
-            if let Some(metered) = self.quotas.get_mut(above) {
-                self.sum.remove(digest::of_quota(above, metered));
+        let enclosing: Vec<&str> = self.metered_above(path).collect();
+        for top in enclosing {
+            if let Some(metered) = self.quotas.get_mut(top) {
+                self.sum.remove(digest::of_quota(top, metered));
                 let usage = &mut metered.usage;
                 // Only an inconsistent history in a snapshot could make this saturate.
                 usage.nodes = usage.nodes.saturating_add(added.nodes).saturating_sub(removed.nodes);
                 usage.bytes = usage.bytes.saturating_add(added.bytes).saturating_sub(removed.bytes);
-                self.sum.add(digest::of_quota(above, metered));
+                self.sum.add(digest::of_quota(top, metered));
             }
         }
     }
@@ -159,6 +164,7 @@ impl Tree {
                     next = parent(found);
                     return Some(found);
                 }
+                // No quota sorts between `nearest` and `at`, so no deeper ancestor has one.
                 next = Some(common_ancestor(at, nearest));
             }
             None
@@ -167,12 +173,14 @@ impl Tree {
 
     /// Limits the nesting depth, because each write updates every enclosing quota.
     fn check_nesting(&self, path: &Path) -> Result<(), OpError> {
-        let above = |path: &str| self.metered_above(path).count();
+        let depth_at = |path: &str| self.metered_above(path).count();
         let start = (Bound::Excluded(path.as_str()), Bound::Unbounded);
         let keys = self.quotas.range::<_, str>(start).map(|(key, _)| &**key);
+        // These include siblings whose names start with the same text, such as `/a-b` for `/a`.
         let near = keys.take_while(|key| key.starts_with(path.as_str()));
         let below = near.filter(|key| path.is_root() || super::tree::is_below(key, path.as_str()));
-        let deepest = below.map(above).max().unwrap_or_else(|| above(path.as_str()));
+        // The new quota also encloses the existing ones below it.
+        let deepest = below.map(depth_at).max().unwrap_or_else(|| depth_at(path.as_str()));
         let value = deepest as u64 + 1;
         let max = QUOTAS_NESTED_MAX;
         if value > max {
@@ -205,11 +213,12 @@ impl Tree {
 fn common_ancestor<'a>(path: &'a str, other: &str) -> &'a str {
     let path_bytes = path.as_bytes();
     let other = other.as_bytes();
-    let same = path_bytes.iter().zip(other).take_while(|(one, two)| one == two).count();
-    let end = match path_bytes.get(same) {
-        Some(b'/') | None => same,
-        Some(_) => path_bytes[..same].iter().rposition(|&byte| byte == b'/').unwrap_or(0),
+    let common_bytes = path_bytes.iter().zip(other).take_while(|(one, two)| one == two).count();
+    let end = match path_bytes.get(common_bytes) {
+        Some(b'/') | None => common_bytes,
+        Some(_) => path_bytes[..common_bytes].iter().rposition(|&byte| byte == b'/').unwrap_or(0),
     };
+    // The root keeps its slash.
     &path[..end.max(1)]
 }
 

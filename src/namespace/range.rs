@@ -1,4 +1,8 @@
 //! Selection of the znodes that the deletion of a range removes.
+//!
+//! A *range* selects children of one znode by name, together with their descendants. Without a
+//! limit, it is deleted completely or not at all. With a limit, only its first znodes are deleted,
+//! and the client repeats the operation (docs/design/tree.md, "Ranges and leased puts").
 
 use std::sync::Arc;
 
@@ -10,7 +14,7 @@ use crate::{
 /// The first znodes of a range, in the order of their deletion.
 #[derive(Default)]
 pub(super) struct RangePlan {
-    /// Each znode comes after its descendants.
+    /// Each znode comes after its descendants, so the deletion can stop anywhere.
     pub(super) paths: Vec<Arc<str>>,
     /// Whether the range has further znodes.
     pub(super) more: bool,
@@ -34,17 +38,20 @@ impl Tree {
         top.require(range.path.as_str(), who, Rights::READ)?;
         top.require(range.path.as_str(), who, Rights::DELETE)?;
         let is_whole = range.limit.is_none();
+        // Counting names needs no lookups, so a range that is too large is refused without a walk.
         let selected = match top.names() {
             Some(names) if is_whole => names.count(range.bounds()) as u64,
             _ => 0,
         };
 
-        // The walk is depth-first. Each level has a znode, the names of its children that are still
-        // to be visited, and the number of its children that `found` does not include yet.
+        // The walk is depth-first. `found` is the number of znodes that the range is known to have.
+        // Each level has a znode, the names of its children that are still to be visited, and the
+        // number of its children that `found` does not include yet.
         let mut found = 0;
         let mut levels = vec![(top, top.names_in(range.bounds()), selected)];
         while let Some((znode, mut names, uncounted)) = levels.pop() {
             let name = names.next();
+            // The walk is back at `top`, which is not a part of the range.
             if name.is_none() && levels.is_empty() {
                 break;
             }
@@ -53,6 +60,7 @@ impl Tree {
                 plan.ancestors = levels.len() as u64;
                 break;
             }
+            // A znode without further children follows its descendants into the plan.
             let Some(name) = name else {
                 plan.paths.push(Arc::from(znode.path()));
                 continue;

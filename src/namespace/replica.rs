@@ -6,6 +6,7 @@ use crate::{
     id::{ClusterId, NodeId, Origin, Secret, SessionId},
     namespace::{
         Applied, Namespace, View,
+        session::FIRST_EPOCH,
         znode::{Stamp, Write},
     },
     op::{Identities, Txn},
@@ -16,6 +17,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Replica {
     namespace: Namespace,
+    /// The sender that the commands name. No reply is routed, so it never changes.
     origin: Origin,
 }
 
@@ -37,6 +39,7 @@ impl Replica {
         let command = Command::OpenSession {
             origin: self.origin,
             secret,
+            // The session gets the minimum TTL.
             ttl_us: 0,
             identities: Identities::none(),
         };
@@ -50,7 +53,7 @@ impl Replica {
     /// succeeded.
     pub fn apply(&mut self, session: SessionId, seq: u64, txn: Txn) -> bool {
         let acked = seq.saturating_sub(1);
-        let command = Command::SessionTxn { session, epoch: 1, seq, acked, txn };
+        let command = Command::SessionTxn { session, epoch: FIRST_EPOCH, seq, acked, txn };
         self.namespace.look_ahead([&command].into_iter());
         let applied = self.apply_command(&command);
         matches!(applied, Applied::Sequenced { reply, .. } if reply.result.is_ok())
@@ -60,7 +63,8 @@ impl Replica {
     /// that succeeded.
     pub fn apply_entry(&mut self, session: SessionId, seq: u64, txns: Vec<Txn>) -> usize {
         let acked = seq.saturating_sub(1);
-        let command = |(seq, txn)| Command::SessionTxn { session, epoch: 1, seq, acked, txn };
+        let command =
+            |(seq, txn)| Command::SessionTxn { session, epoch: FIRST_EPOCH, seq, acked, txn };
         let commands: Vec<_> = (seq..).zip(txns).map(command).collect();
         self.namespace.look_ahead(commands.iter());
         let applied = commands.iter().map(|command| {
@@ -80,16 +84,18 @@ impl Replica {
             .is_ok()
     }
 
-    /// Renews sessions in one entry. Returns the number of accepted keep-alives.
+    /// Renews sessions in one entry. Returns the number of accepted keep-alives. `number` must
+    /// increase with each call, or they are refused as stale.
     pub fn keep_alives(&mut self, sessions: &[SessionId], number: u64) -> usize {
         let item = |&session| KeepAlive {
             session,
             lease: None,
-            epoch: 1,
+            epoch: FIRST_EPOCH,
             number,
             acked: 0,
             short_ttl_us: None,
         };
+        // The clock advances by a microsecond, so that each renewal moves a deadline.
         self.namespace.begin_entry(1, 0);
         match self.apply_command(&Command::KeepAlives(sessions.iter().map(item).collect())) {
             Applied::KeepAlives { accepted, .. } => accepted.len(),

@@ -1,4 +1,7 @@
 //! The replies that a session caches until its client acknowledges them.
+//!
+//! A retried write gets its cached reply, and is not applied again (docs/design/sessions.md,
+//! "Sequence numbers").
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,6 +15,7 @@ use crate::{
 /// A queue of replies. Cloning is O(1).
 ///
 /// Most sessions have only a few replies, for which a block of a persistent vector is too large.
+/// The newest replies are therefore in a plain queue, and only the others in such a vector.
 #[derive(Clone, Default)]
 pub(super) struct Replies {
     older: Vector<Entry>,
@@ -22,14 +26,17 @@ pub(super) struct Replies {
 #[derive(Clone)]
 struct Entry {
     reply: Cached,
-    /// `None` if the transaction was applied before the rules of 0.8.
+    /// A hash of the transaction, which tells a retry from another transaction with the same
+    /// sequence number. `None` if the transaction was applied before the rules of 0.8.
     fingerprint: Option<Fingerprint>,
 }
 
 /// A reply that is cheap to clone. The usual ones need no allocation of their own.
 #[derive(Clone)]
 enum Cached {
+    /// The reply to a simple write, which has a small, fixed size.
     Inline(Reply),
+    /// Any other reply, which may hold pages or lists of results.
     Shared(Arc<Reply>),
 }
 
@@ -46,6 +53,7 @@ impl Replies {
             _ => Cached::Shared(Arc::new(reply)),
         };
         self.newest.push_back(Entry { reply, fingerprint });
+        debug_assert!(self.newest.len() <= NEWEST_MAX, "the plain queue is bounded");
     }
 
     pub(super) fn drop_oldest(&mut self) {
@@ -88,6 +96,7 @@ impl Replies {
     }
 }
 
+/// The most replies in the plain queue, which each clone copies.
 const NEWEST_MAX: usize = 16;
 
 #[cfg(test)]

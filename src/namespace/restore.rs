@@ -1,4 +1,8 @@
 //! The initial state of a cluster restored from a backup (docs/design/snapshots.md, "Backups").
+//!
+//! A *rescue* is a restore from the state of a surviving member. Either begins a new *lineage*,
+//! which is the random id that tells one cluster's zxids from those of another. The cluster whose
+//! state it continues is its *predecessor*.
 
 use std::sync::Arc;
 
@@ -25,9 +29,10 @@ pub(crate) struct Ancestry {
     /// Whether the cluster was founded through an anchor. Needs the rules of 0.6.
     pub(crate) is_anchored: bool,
     /// The number of leading `predecessors` whose tree the cluster continues, if it was founded
-    /// with automatic recovery. The others may come from a copy of another cluster's record.
+    /// with automatic recovery. The others may be known only from an anchor's record that was
+    /// copied from another cluster.
     pub(crate) inherited: Option<u32>,
-    /// The setting under which a successor may replace the cluster without an operator. Like
+    /// The cluster wait, after which a successor may replace the cluster without an operator. Like
     /// `inherited`, it needs an anchor and the rules of 0.7.
     pub(crate) recovery: Option<ClusterWait>,
 }
@@ -74,9 +79,12 @@ impl Namespace {
         while let Some((id, _)) = self.state.sessions.after(None) {
             self.end_session(id);
         }
+        // The new cluster has no anchor. After a rescue, `into_anchored` replaces these znodes.
         if self.state.ancestry.is_anchored && kind == RestoreKind::Backup {
             self.forget_founding().map_err(|_| "`/quorate/founded` cannot be deleted")?;
         }
+        // No snapshot may have a zxid of `COUNTER_MAX`. `begin_lineage` still adds up to
+        // `CLOCK_JUMP_MAX`, and as much again is left for transactions.
         if self.state.zxid.as_u64() >= COUNTER_MAX - 2 * CLOCK_JUMP_MAX {
             return Err("zxids are exhausted");
         }
@@ -88,10 +96,12 @@ impl Namespace {
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
             ..Ancestry::default()
         };
+        // Earlier rules have no ancestry.
         state.release = state.release.max(Release::V0_3);
         state.sessions = Sessions::starting_at(next_id);
         state.history = History::new(state.zxid);
         self.overflow = Overflow::default();
+        // The first entry of the new cluster begins its lineage.
         state.lineage = Lineage::NONE;
         Ok(Self::thaw(self.state))
     }

@@ -3,6 +3,10 @@
 //! A *snapshot* here is an in-memory view of the tree, and not a snapshot of the Raft log.
 //! Snapshots are not replicated, and belong to no client: each page names its snapshot by zxid.
 //! They are only a cache, so dropping one fails a scan at worst.
+//!
+//! A snapshot shares its memory with the tree, and so costs only the data that later changes have
+//! replaced. Each change is charged to the newest snapshot. When a snapshot is dropped, the next
+//! older one takes over the charge for the data that both held.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -20,7 +24,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     snapshots: BTreeMap<Zxid, Snapshot>,
-    /// The work since the last call of `take_read_bytes`.
+    /// The work since the last call of `take_read_bytes`, as the size of the pages that would take
+    /// as long to read. The node charges it to the budget of its turn.
     read_bytes: usize,
     /// Views to be dropped outside the run loop.
     dropped: Vec<View>,
@@ -32,10 +37,12 @@ struct Snapshot {
     /// An estimate of the scans that have neither read their last page nor ended early. A page
     /// does not name its scan, which may have begun on another member.
     readers: u64,
-    /// Whether `readers` is known to have missed a scan.
+    /// Whether `readers` is known to have missed a scan. The end of one scan then does not drop the
+    /// snapshot, because another may still need it.
     has_uncounted: bool,
     /// Whether a page other than the first was read. Many scans are abandoned before that.
     is_continued: bool,
+    /// The time of the latest read.
     read_at: Duration,
     /// The number of changes between this snapshot and the next.
     changes: u64,
@@ -53,8 +60,10 @@ type SnapshotId = (Lineage, Zxid);
 pub(crate) struct PageReader {
     /// The request for the rest of the page.
     list: List,
+    /// `None` until the first part of a first page has chosen the current tree.
     snapshot: Option<SnapshotId>,
     is_first_page: bool,
+    /// The number of children, if the list asks for it. Only the first part counts them.
     count: Option<u64>,
     /// The encoded children so far.
     children: Vec<u8>,
@@ -74,25 +83,32 @@ impl Scans {
     ) -> Result<Option<(ScanPage, SnapshotId)>, OpError> {
         let requested = reader.snapshot;
         let (lineage, zxid) = requested.unwrap_or((namespace.lineage(), namespace.zxid()));
+        // The scan has begun in another cluster, where the same zxid means another state.
         if lineage != namespace.lineage() {
             return Err(OpError::ScanExpired { zxid });
         }
         reader.snapshot = Some((lineage, zxid));
+        // The snapshot is missing if the scan is new, has come from another member, or has paused
+        // for too long.
         let snapshot = self.snapshots.remove(&zxid).or_else(|| self.rewind(namespace, zxid));
         let mut snapshot = snapshot.ok_or(OpError::ScanExpired { zxid })?;
         let sees_writes = Mutant::ScanSeesWrites.active();
         let view = if sees_writes { namespace.view() } else { snapshot.view.clone() };
         // If an ACL was replaced after the snapshot, the current ACLs must allow the read too.
-        let today = if namespace.acls_replaced > zxid { Some(&namespace.state.tree) } else { None };
+        let current_tree =
+            if namespace.acls_replaced > zxid { Some(&namespace.state.tree) } else { None };
         let earlier_work = reader.progress.work();
-        let head = reader.read(&view.seen_today_by(who.clone(), today), looks);
+        let head = reader.read(&view.seen_now_by(who.clone(), current_tree), looks);
         let count = head.as_ref().map_or(0, |head| head.count.unwrap_or(0));
+        // Counting a child reads only its name, and is charged as one byte.
         self.read_bytes += reader.progress.work() - earlier_work + count as usize;
 
         let has_next = head.as_ref().is_ok_and(|head| head.resume.is_some());
         snapshot.update_readers(requested.is_some(), has_next);
         snapshot.is_continued |= !reader.is_first_page;
         snapshot.read_at = now;
+        // `readers` is only an estimate, so a snapshot stays even after the last page of a long
+        // scan. Most scans have one page, and leave nothing behind.
         if snapshot.readers > 0 || snapshot.is_continued {
             self.snapshots.insert(zxid, snapshot);
         } else {
@@ -175,14 +191,17 @@ impl Scans {
         Some(snapshot)
     }
 
+    /// Returns whether the snapshots hold more than one copy of the largest tree, and
+    /// `SPARE_BYTES`. One scan alone is thus never dropped for its memory.
     fn holds_too_much(&self) -> bool {
         let held: u64 = self.snapshots.values().map(Snapshot::held_bytes).sum();
-        let tree = |snapshot: &Snapshot| snapshot.values_bytes() + snapshot.index_bytes();
-        held > self.snapshots.values().map(tree).max().unwrap_or(0) + SPARE_BYTES
+        let tree_bytes = |snapshot: &Snapshot| snapshot.values_bytes() + snapshot.index_bytes();
+        held > self.snapshots.values().map(tree_bytes).max().unwrap_or(0) + SPARE_BYTES
     }
 
     /// Drops the snapshot that is least likely to be read again.
     fn evict(&mut self) {
+        // `None` sorts first, so the snapshots of finished scans go before the most overdue one.
         let least = self.snapshots.values().min_by_key(|snapshot| snapshot.next_page_by());
         if let Some(zxid) = least.map(|snapshot| snapshot.view.zxid()) {
             self.remove(zxid);
@@ -271,11 +290,13 @@ impl Snapshot {
             return;
         }
         self.has_uncounted |= self.readers == 0;
+        // A scan that goes on is a reader, even if it was not counted at its start.
         self.readers = if has_next { self.readers.max(1) } else { self.readers.saturating_sub(1) };
     }
 
     /// Accounts for a later change. If it replaced a value of this snapshot, the tree no longer
-    /// shares that value.
+    /// shares that value. Those of the `others` that were taken after the value was written hold it
+    /// too.
     fn record(&mut self, change: &Change, others: &BTreeMap<Zxid, Self>) {
         self.changes += 1;
         if let Some(value) = change.before.as_ref().filter(|value| value.mzxid <= self.view.zxid())
@@ -305,16 +326,19 @@ impl Snapshot {
         index + self.replaced_bytes.min(self.values_bytes())
     }
 
+    /// Estimates the memory of all paths, data and attributes in this snapshot.
     fn values_bytes(&self) -> u64 {
         let tree = self.view.tree();
         tree.weight.bytes + tree.len() as u64 * VALUE_BYTES
     }
 
+    /// Estimates the memory of the structures that find them: the table and the name sets.
     fn index_bytes(&self) -> u64 {
         self.view.tree().len() as u64 * INDEX_BYTES
     }
 }
 
+/// The most snapshots that a member keeps.
 pub(crate) const SNAPSHOTS_MAX: usize = 1_024;
 /// The time for which a snapshot is kept after a page was read from it.
 const IDLE_MAX: Duration = Duration::from_secs(60);

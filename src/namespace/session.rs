@@ -1,6 +1,8 @@
 //! Sessions: leases on the replicated clock, with exactly-once, in-order execution.
 //!
-//! See docs/design/sessions.md for the rules.
+//! See docs/design/sessions.md for the rules. Each command of a session has a sequence number. Its
+//! reply is cached until the client acknowledges it, so that a retry is answered and not applied
+//! again. The cached replies are the session's *window*, whose count and size are limited.
 //!
 //! Invariants:
 //! - A session caches exactly the replies to the sequence numbers after `acked`, up to `last_seq`.
@@ -27,15 +29,19 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Opener {
     pub(super) node: NodeId,
+    /// A random number that identifies the boot.
     pub(super) boot_nonce: u64,
 }
 
 /// The state of a session. Its id is the key in the map.
 #[derive(Clone)]
 pub(super) struct Session {
+    /// The hash of the secret that a client must present to attach the session.
     pub(super) secret: SecretHash,
     pub(super) ttl_us: u64,
+    /// The time on the replicated clock from which the session can expire.
     pub(super) deadline_us: u64,
+    /// The number of the current attachment.
     pub(super) epoch: u64,
     /// The sequence number of the last applied command.
     pub(super) last_seq: u64,
@@ -43,6 +49,7 @@ pub(super) struct Session {
     pub(super) acked: u64,
     /// The number of the newest keep-alive of this attachment.
     pub(super) keep_alive: u64,
+    /// The zxid of the transaction that opened the session.
     pub(super) opened: Zxid,
     /// The origin of the open that created the current epoch. `None` after an attach.
     pub(super) opener: Option<Opener>,
@@ -54,9 +61,10 @@ pub(super) struct Session {
     /// The number of ephemeral znodes of the session and its leases.
     pub(super) owned: u64,
     replies: Replies,
+    /// The total size of `replies`.
     reply_bytes: u64,
     /// The digest of the cached replies.
-    kept: Sum,
+    replies_sum: Sum,
 }
 
 impl Session {
@@ -77,7 +85,7 @@ impl Session {
             owned: 0,
             replies: Replies::default(),
             reply_bytes: 0,
-            kept: Sum::default(),
+            replies_sum: Sum::default(),
         }
     }
 
@@ -121,6 +129,7 @@ impl Session {
         if seq > expected {
             return Admission::Refuse(OpError::Gap { expected, actual: seq });
         }
+        // This comes before the check of the window, because the acknowledgement may make room.
         if let Some(window) = window {
             self.acknowledge(window.acked);
         }
@@ -142,15 +151,15 @@ impl Session {
         while self.acked < acked {
             self.acked += 1;
             if let Some((reply, fingerprint)) = self.replies.get(0) {
-                self.reply_bytes -= weight(reply);
-                self.kept.remove(digest::of_reply(self.acked, reply, fingerprint));
+                self.reply_bytes -= cached_bytes(reply);
+                self.replies_sum.remove(digest::of_reply(self.acked, reply, fingerprint));
                 self.replies.drop_oldest();
             }
         }
     }
 
     /// Records a keep-alive, and frees unused reply capacity, which an idle session does not need.
-    pub(super) fn kept_alive(&mut self, number: u64, acked: u64) {
+    pub(super) fn record_keep_alive(&mut self, number: u64, acked: u64) {
         self.keep_alive = number;
         self.acknowledge(acked);
         self.replies.shrink();
@@ -167,9 +176,9 @@ impl Session {
 
     /// Caches the reply to a sequence number that is already consumed.
     pub(super) fn restore(&mut self, reply: Reply, fingerprint: Option<Fingerprint>) {
-        self.reply_bytes += weight(&reply);
+        self.reply_bytes += cached_bytes(&reply);
         let seq = self.acked + self.replies.len() as u64 + 1;
-        self.kept.add(digest::of_reply(seq, &reply, fingerprint));
+        self.replies_sum.add(digest::of_reply(seq, &reply, fingerprint));
         self.replies.push(reply, fingerprint);
     }
 
@@ -181,7 +190,7 @@ impl Session {
 
     /// Returns the digest of the cached replies.
     pub(super) fn kept(&self) -> Sum {
-        self.kept
+        self.replies_sum
     }
 
     pub(super) fn window_count(&self) -> u64 {
@@ -280,13 +289,16 @@ pub(crate) struct SessionState {
 
 /// Returns the size of the largest possible reply to `txn`.
 pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
+    // A reply has one path. An error may name a znode that is not in the request, but then never by
+    // a path that is longer than this constant.
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
+    // The results of reads, or of several operations, may take up to half of the window.
     let results = if txn.is_verbose() { parameters.window_bytes_max / 2 } else { 0 };
     REPLY_BYTES + path.max(results)
 }
 
 /// Returns the size of a reply that counts against `window_bytes_max`.
-fn weight(reply: &Reply) -> u64 {
+fn cached_bytes(reply: &Reply) -> u64 {
     let bytes = match &reply.result {
         Ok(outcome) => outcome_bytes(outcome),
         Err(error) => error_bytes(error),
@@ -325,6 +337,7 @@ pub(crate) fn outcome_bytes(outcome: &Outcome) -> u64 {
     }
 }
 
+/// Returns the size of an error, excluding the fixed size of a reply.
 fn error_bytes(error: &OpError) -> u64 {
     match error {
         OpError::NoNode { path }

@@ -1,6 +1,7 @@
 //! The set of sessions, with indexes by secret and by deadline.
 //!
-//! See docs/design/sessions.md for the rules.
+//! See docs/design/sessions.md for the rules. `base_us` is always the time on the replicated clock
+//! from which a TTL counts. The methods for additional leases are in `lease`.
 //!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
 //! session, and no other. `ttl_counts` counts the sessions.
@@ -25,14 +26,19 @@ use crate::{
 /// All sessions and leases. Cloning is O(1).
 #[derive(Clone)]
 pub(super) struct Sessions {
+    /// A session is copied only if it is changed while a clone of the set shares it. Every write
+    /// checks that, which is cheaper with this `Arc`, because it has no weak count.
     pub(super) by_id: OrdMap<SessionId, triomphe::Arc<Session>>,
+    /// The additional leases, which sessions were granted besides their own.
     pub(super) leases: OrdMap<LeaseId, Arc<Lease>>,
     pub(super) by_deadline: OrdSet<(u64, LeaseId)>,
+    /// Finds the session of a retried open.
     by_secret: OrdMap<SecretHash, SessionId>,
-    /// The number of sessions with each TTL.
+    /// The number of sessions with each TTL, which gives the shortest TTL without a search.
     ttl_counts: OrdMap<u64, u64>,
     /// The id of the next session or lease.
     next: u64,
+    /// The sum of the hashes of all sessions and leases, which is a part of the state digest.
     pub(super) sum: Sum,
 }
 
@@ -54,7 +60,8 @@ impl Sessions {
         }
     }
 
-    /// Creates a session, attached with epoch 1.
+    /// Creates a session in the transaction `zxid`, attached with epoch 1. Its TTL is the requested
+    /// one within the cluster's limits.
     pub(super) fn open(
         &mut self,
         secret: SecretHash,
@@ -71,6 +78,7 @@ impl Sessions {
         if self.by_id.len() as u64 >= parameters.sessions_max {
             return Err(full);
         }
+        // Exhausted ids have no error of their own.
         let id = self.take_id().ok_or(full)?.session();
         let ttl_us = ttl_us.min(parameters.ttl_us_max).max(parameters.ttl_us_min);
         let mut session = Session::new(secret, ttl_us, base_us.saturating_add(ttl_us), zxid);
@@ -107,7 +115,10 @@ impl Sessions {
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
         let epoch = session.epoch;
         let is_same_origin = session.opener == Some(opener);
-        if !is_same_origin && (session.opener.is_none() || epoch != FIRST_EPOCH) {
+        // Only the first attachment can be replaced by an open. Otherwise a delayed copy of the
+        // first request could take the session back.
+        let has_moved = session.opener.is_none() || epoch != FIRST_EPOCH;
+        if !is_same_origin && has_moved {
             return Err(OpError::Moved { session: id, epoch });
         }
         if is_same_origin && session.identities() != &identities {
@@ -138,9 +149,10 @@ impl Sessions {
         if session.secret != secret {
             return Err(OpError::BadSecret { session: id });
         }
-        let old = session.epoch;
-        if epoch <= old && !Mutant::EpochTakenAgain.active() {
-            return Err(OpError::Moved { session: id, epoch: old });
+        let old_epoch = session.epoch;
+        // A delayed request must not take the session back from a later attachment.
+        if epoch <= old_epoch && !Mutant::EpochTakenAgain.active() {
+            return Err(OpError::Moved { session: id, epoch: old_epoch });
         }
         self.renew(id, base_us, |session| {
             session.opener = None;
@@ -149,7 +161,7 @@ impl Sessions {
             session.keep_alive = 0;
         });
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
-        Ok((session.state(id), old))
+        Ok((session.state(id), old_epoch))
     }
 
     /// Returns a session's identities if `epoch` is its current epoch.
@@ -162,7 +174,8 @@ impl Sessions {
     }
 
     /// Renews a session or a lease if the keep-alive is the newest of the current attachment
-    /// (docs/design/sessions.md, "Keep-alives").
+    /// (docs/design/sessions.md, "Keep-alives"), and returns whether it was. A session is first
+    /// shortened to `short_ttl_us`, if that is given.
     pub(super) fn keep_alive(
         &mut self,
         item: &KeepAlive,
@@ -173,22 +186,25 @@ impl Sessions {
         if let Some(lease) = item.lease {
             return self.keep_lease_alive(lease, item, base_us);
         }
-        let newest = self
+        let is_newest = self
             .get(item.session)
             .is_some_and(|session| session.epoch == item.epoch && session.keep_alive < item.number);
-        if newest {
+        if is_newest {
             if let Some(ttl_us) = short_ttl_us {
                 self.shorten(item.session, ttl_us, parameters);
             }
             self.renew(item.session, base_us, |session| {
-                session.kept_alive(item.number, item.acked)
+                session.record_keep_alive(item.number, item.acked)
             });
         }
-        newest
+        is_newest
     }
 
-    /// Lowers the TTL of a session, but only if that TTL is already at most `ttl_us_min`. The
-    /// deadline does not change.
+    /// Lowers the TTL of a session, for a fast takeover (docs/design/sessions.md, "Short
+    /// sessions").
+    ///
+    /// Such a session is opened with `ttl_us_min`, so one with a longer TTL is left alone. The
+    /// deadline does not change, because the client may already rely on it.
     fn shorten(&mut self, id: SessionId, ttl_us: u64, parameters: &Parameters) {
         let ttl_us = ttl_us.max(parameters.short_ttl_us_min());
         let Some(before_us) = self.get(id).map(|session| session.ttl_us) else { return };
@@ -226,8 +242,10 @@ impl Sessions {
         admission.unwrap_or(Admission::Refuse(OpError::SessionEnded { session: id }))
     }
 
-    /// Like `admit` for a transaction, and also returns the session's identities. If the command is
-    /// admitted, the digest excludes the session until the reply is [recorded](Self::record).
+    /// Like `admit` for a transaction, and also returns the session's identities.
+    ///
+    /// If the command is admitted, the digest excludes the session until the reply is
+    /// [recorded](Self::record). Each write thus hashes its session twice, and not four times.
     pub(super) fn begin(
         &mut self,
         id: SessionId,
@@ -348,7 +366,8 @@ impl Sessions {
         self.sum.remove(digest::of_session(id, session));
         change(session);
         let deadline_us = base_us.saturating_add(session.ttl_us);
-        // After the TTL was shortened, the client may rely on a later deadline.
+        // The deadline never moves back. After the TTL was shortened, the client may still rely on
+        // the deadline of the longer one.
         if deadline_us > session.deadline_us || Mutant::ShortensDeadline.active() {
             self.by_deadline.remove(&(session.deadline_us, id.lease()));
             self.by_deadline.insert((deadline_us, id.lease()));

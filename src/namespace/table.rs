@@ -64,6 +64,8 @@ impl Table {
         let znode = slots[0].take().znode;
         slots.rotate_left(1);
         self.len -= 1;
+        // Shrinking starts far below `FILL`, so that a table at that size does not split and join a
+        // bucket by turns.
         if self.len < self.buckets.len() * FILL / 4 {
             self.join();
         }
@@ -86,6 +88,7 @@ impl Table {
     /// Looks up at most [`PATHS_AHEAD`] paths, faster than one at a time.
     pub(super) fn get_all(&self, paths: &[&str]) -> impl Iterator<Item = Option<&Znode>> {
         iter::zip(self.look_ahead(paths), paths).map(|(znode, path)| {
+            // The prefetched znode may be another one with the same hash.
             znode.filter(|znode| znode.path_bytes() == path.as_bytes()).or_else(|| self.get(path))
         })
     }
@@ -102,6 +105,8 @@ impl Table {
         }
         for (hash, bucket) in buckets.iter().flatten() {
             let guess = bucket.guess(*hash);
+            // These reads only load the slots and the reference count into the cache. `black_box`
+            // keeps the compiler from removing them.
             let near = [guess.saturating_sub(2), guess].map(|at| bucket.0[at].hash);
             black_box((near, bucket.0.is_unique()));
         }
@@ -145,6 +150,8 @@ impl Table {
     /// Adds a bucket by splitting an existing one.
     fn split(&mut self) {
         let count = self.buckets.len();
+        // The highest bit of the new index. Without that bit, it is the index of the bucket to
+        // split.
         let bit = (count + 1).next_power_of_two() / 2;
         let bucket = &mut self.buckets[count - bit];
         let (moves, stays) = bucket.drain().partition(|slot| slot.hash as usize & bit != 0);
@@ -175,6 +182,7 @@ impl Bucket {
     }
 
     fn insert(&mut self, hash: u32, znode: Znode) {
+        // The bucket is full, so it is allocated again with `ROOM` free slots.
         if self.0.last().is_some_and(|slot| slot.znode.is_some()) {
             *self = Self::new(self.slots_mut().iter_mut().map(Slot::take).collect());
         }
@@ -189,6 +197,7 @@ impl Bucket {
         self.slots_mut().iter_mut().map(Slot::take).filter(|slot| slot.znode.is_some())
     }
 
+    /// Returns the slots, after copying them if a clone of the table shares them.
     fn slots_mut(&mut self) -> &mut [Slot] {
         if !self.0.is_unique() {
             self.0 = self.0.iter().cloned().collect();
@@ -196,6 +205,7 @@ impl Bucket {
         Arc::get_mut(&mut self.0).expect("the bucket is not shared")
     }
 
+    /// Returns the index of the slot with this path.
     fn find(&self, hash: u32, path: &[u8]) -> Option<usize> {
         let first = self.first_from(hash);
         let mut alike = self.0[first..].iter().take_while(|slot| slot.hash == hash);
@@ -227,7 +237,8 @@ impl Slot {
 
 /// The average number of znodes per bucket.
 const FILL: usize = 16;
-/// The number of slots by which a full bucket grows.
+/// The number of slots by which a full bucket grows. It is small, because free slots add to the
+/// memory of every znode.
 const ROOM: usize = 2;
 
 #[cfg(test)]

@@ -5,10 +5,11 @@
 //! the container too, so the size of the tree does not depend on the locks that were released.
 //!
 //! A transient container with data is the znode of a semaphore, and its children are the *parts* of
-//! that semaphore. An arrival needs all parts, so they are removed only together.
+//! that semaphore. A new contender needs all parts, so they are removed only together.
 //!
 //! A transient container has a deadline only if it is unused and cannot be removed at once. Until
-//! then its `since_us` is 0, which saves each release an update of the index of deadlines.
+//! then its `since_us`, the start of its grace period, is 0, which saves each release an update of
+//! the index of deadlines.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -48,6 +49,7 @@ impl Namespace {
             let together = tree.removed_together(container);
             let count = together.iter().flatten().count() as u64;
             if count == 0 || count > removals_left {
+                // The container has to stay for now, so its grace period starts.
                 tree.change(container, |znode| znode.count_from(at.clock_us));
                 continue;
             }
@@ -102,6 +104,7 @@ impl Tree {
 
     /// Returns whether `znode` is transient, and has nothing that a client has given it.
     fn is_removable(&self, znode: &Znode) -> bool {
+        // A release must not delete data, an ACL or a quota that was set after the creation.
         znode.is_transient()
             && znode.version == 0
             && znode.aversion() == 0

@@ -4,6 +4,11 @@
 //! children. The table is never iterated: traversals go from a znode to its children, in byte
 //! order.
 //!
+//! To *reap* a znode is to delete it because its TTL, or the grace period of an empty container,
+//! has ended. Each change subtracts the old hashes of a znode from `sum`, the tree's part of the
+//! state digest, and adds the new ones. It also yields a [`Change`], for watches and for undoing
+//! it.
+//!
 //! Invariants:
 //! - `due` has one entry for each znode with a [`Znode::lifetime_end`], and no other.
 //! - `schedules` has the path of each znode whose data is the marker of a schedule, and no other.
@@ -42,7 +47,8 @@ pub(super) struct Tree {
     nodes: Table,
     /// The znodes that the cluster will reap, ordered by the end of their lifetime.
     due: OrdSet<(u64, Arc<str>)>,
-    /// The paths of the schedules, so that an anchor gets their positions without a walk.
+    /// The paths of the schedules, which are recipes that run jobs at set times. The members copy
+    /// their progress to the anchor, and find them here without a walk.
     pub(super) schedules: OrdSet<Arc<str>>,
     /// The delay before an empty container is reaped.
     grace_us: u64,
@@ -133,6 +139,7 @@ impl Tree {
     ) -> Result<(Outcome, Change), OpError> {
         let prefix = new.prefix;
         let parent_path = prefix.parent_str();
+        // With a sequence number, the same prefix names a child of the root.
         if new.numbering.is_none() && prefix.as_str() == "/" {
             return Err(OpError::Root);
         }
@@ -185,6 +192,7 @@ impl Tree {
             parent.list(path.name());
             parent.children_changed(at);
         });
+        // There was no previous znode or data, so their hashes are left out as 0.
         Ok((Outcome::Created { path, stat }, change.hashed(hash, [0, 0])))
     }
 
@@ -276,6 +284,7 @@ impl Tree {
         }
         let top = self.existing(path)?;
         self.require_delete(path.as_str(), who)?;
+        // The loop below checks the limit only for descendants.
         if max == 0 {
             return Err(OpError::Limit { limit: LimitName::SubtreeNodes, value: 1, max });
         }
@@ -295,6 +304,7 @@ impl Tree {
         // Outside the subtree, only the parent of its root and the quota usage change.
         let mut freed = Usage::default();
         let mut changes = Vec::with_capacity(paths.len());
+        // The walk has found each znode before its descendants.
         for path in paths.into_iter().rev() {
             let above = parent(&path).and_then(|parent| self.get(parent));
             let above = above.map(Znode::as_parent).unwrap_or_default();
@@ -440,6 +450,7 @@ impl Tree {
                 }
                 self.count(path, quota::data(before), quota::data(after));
             }
+            // Only the change of a quota has no kind.
             _ => self.restore_quota(change),
         }
     }
@@ -448,6 +459,7 @@ impl Tree {
     fn restore_parent(&mut self, change: &Change) -> Option<&mut Znode> {
         let above = self.nodes.get_mut(change.path.parent_str()?)?;
         *above.listing_mut() = change.parent.listing;
+        // Setting it copies the whole value, so that is avoided if nothing changes.
         if above.since_us() != change.parent.since_us {
             above.count_from(change.parent.since_us);
         }
@@ -520,9 +532,11 @@ impl Tree {
             let before = parent.as_parent();
             parent.unlist(name(path));
             parent.children_changed(at);
+            // The grace period of a container starts when its last child is deleted.
             if parent.children() == 0 && parent.lifetime() == Lifetime::Container {
                 // `remove_unused_containers` decides whether a transient one gets a deadline.
                 let since_us = if parent.is_transient() { 0 } else { at.clock_us };
+                // Setting it copies the whole value, so that is avoided if nothing changes.
                 if parent.since_us() != since_us {
                     parent.count_from(since_us);
                 }
@@ -579,6 +593,7 @@ pub(super) struct New<'a> {
     pub(super) ignores_quotas: bool,
 }
 
+/// Returns whether a znode with this data is that of a schedule.
 fn is_schedule(data: &[u8]) -> bool {
     data == reserved::SCHEDULE_MARKER.as_bytes()
 }

@@ -1,4 +1,8 @@
 //! Point-in-time reads of the tree, from any thread.
+//!
+//! A *historical* view has been rewound to an earlier zxid. It must not show a znode that its
+//! reader has since lost the permission to read, so it also checks the ACLs of the current tree
+//! (docs/design/watches.md, "Who may learn of a change").
 
 use std::{fmt, ops::Bound, sync::Arc};
 
@@ -29,6 +33,7 @@ use crate::{
 pub struct View {
     lineage: Lineage,
     zxid: Zxid,
+    /// The replicated clock, from which the remaining time of a lease is computed.
     clock_us: u64,
     tree: Tree,
     sessions: Sessions,
@@ -36,8 +41,9 @@ pub struct View {
     who: Identities,
     /// The current tree, if this is a historical view for a non-superuser. A znode that still
     /// exists must also be readable under its current ACL.
-    today: Option<Tree>,
-    /// Whether `today` also restricts a znode that another one has replaced, as a move does.
+    current_tree: Option<Tree>,
+    /// Whether `current_tree` also restricts a znode that another one has replaced at its path.
+    /// Giving a znode another owner replaces it in that way. Only scans set this.
     follows_paths: bool,
 }
 
@@ -54,7 +60,16 @@ impl View {
         sessions: Sessions,
     ) -> Self {
         let who = Identities::superuser();
-        Self { lineage, zxid, clock_us, tree, sessions, who, today: None, follows_paths: false }
+        Self {
+            lineage,
+            zxid,
+            clock_us,
+            tree,
+            sessions,
+            who,
+            current_tree: None,
+            follows_paths: false,
+        }
     }
 
     /// Creates the placeholder for a remote client, which has no tree. Reads of znodes fail.
@@ -108,20 +123,21 @@ impl View {
 
     /// Marks the view as historical. Must be called before the first `undo`.
     pub(super) fn into_past(self) -> Self {
-        let today = (!self.who.is_super()).then(|| self.tree.clone());
-        Self { today, ..self }
+        let current_tree = (!self.who.is_super()).then(|| self.tree.clone());
+        Self { current_tree, ..self }
     }
 
     /// Returns this historical view with the permissions of `who`, who must also be able to read
-    /// the znode that has the same path in `today`.
-    pub(super) fn seen_today_by(self, who: Identities, today: Option<&Tree>) -> Self {
-        let today = if who.is_super() { None } else { today.cloned() };
-        Self { today, who, follows_paths: true, ..self }
+    /// the znode that has the same path in `current_tree`.
+    pub(super) fn seen_now_by(self, who: Identities, current_tree: Option<&Tree>) -> Self {
+        let current_tree = if who.is_super() { None } else { current_tree.cloned() };
+        Self { current_tree, who, follows_paths: true, ..self }
     }
 
     /// Returns whether a recursive list continues below a znode that was readable, and now is not.
+    /// The rest of that znode's descendants would then be missing without notice.
     pub(super) fn has_lost_position(&self, list: &List) -> bool {
-        if !list.is_recursive || self.today.is_none() {
+        if !list.is_recursive || self.current_tree.is_none() {
             return false;
         }
         let Some(after) = list.after.as_deref() else { return false };
@@ -252,7 +268,8 @@ impl View {
     /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
     /// caller has neither [`Rights::READ`] nor [`Rights::ADMIN`].
     pub fn acl(&self, path: &Path) -> Result<(Acl, Stat), OpError> {
-        if self.today.is_some() || self.is_absent() {
+        // `Tree::acl` knows neither the current ACL of a historical view, nor the placeholder.
+        if self.current_tree.is_some() || self.is_absent() {
             self.readable(path)?;
         }
         self.tree.acl(path, &self.who)
@@ -330,6 +347,7 @@ impl View {
         let mut rest = ephemerals.range::<_, str>((start, Bound::Unbounded));
         let path = |path: &Arc<str>| Path::from_shared_checked(Arc::clone(path));
         let mut paths: Vec<Path> = rest.by_ref().take(Self::OWNED_MAX).map(path).collect();
+        // The next page resumes after the last path that was examined, even if it is omitted.
         let last = paths.last().cloned();
         paths.retain(|path| self.allows(path, Rights::READ));
         let resume = if last.is_some() && rest.next().is_some() { last } else { None };
@@ -360,11 +378,12 @@ impl View {
         self.tree.get("/").is_none()
     }
 
+    /// Returns whether the caller may read `znode` in this view, and in `current_tree` if any.
     fn may_read(&self, path: &str, znode: &Znode) -> bool {
-        let applies = |now: &Znode| self.follows_paths || now.czxid == znode.czxid;
-        let hidden = |now: &Znode| applies(now) && !now.allows(&self.who, Rights::READ);
-        let today = self.today.as_ref().and_then(|today| today.get(path));
-        znode.allows(&self.who, Rights::READ) && !today.is_some_and(hidden)
+        let applies = |current: &Znode| self.follows_paths || current.czxid == znode.czxid;
+        let hides = |current: &Znode| applies(current) && !current.allows(&self.who, Rights::READ);
+        let current = self.current_tree.as_ref().and_then(|tree| tree.get(path));
+        znode.allows(&self.who, Rights::READ) && !current.is_some_and(hides)
     }
 }
 

@@ -1,4 +1,7 @@
 //! Depth-first traversal of a tree, with children in byte order.
+//!
+//! A znode stores the names of its children in *runs*: strings of sorted names, each followed by a
+//! slash. Unlike an iterator, a walk borrows nothing, so it can be stored beside its tree.
 
 use std::sync::Arc;
 
@@ -16,10 +19,12 @@ pub(super) struct Walk {
     levels: Vec<Level>,
 }
 
+/// The position among the children of one znode.
 #[derive(Debug)]
 struct Level {
     /// The length of the parent's path.
-    parent: usize,
+    parent_len: usize,
+    /// The run that is being read.
     run: Arc<str>,
     /// The offset of the next name in `run`. `last` is that of the previous name.
     next: usize,
@@ -38,10 +43,11 @@ impl Walk {
     pub(super) fn next<'a>(&mut self, tree: &'a Tree) -> Option<&'a Znode> {
         loop {
             let level = self.levels.last_mut()?;
-            self.path.truncate(level.parent);
+            self.path.truncate(level.parent_len);
             let rest = &level.run[level.next..];
             if let Some(length) = rest.find('/') {
-                if level.parent > 1 {
+                // The path of the root already ends with a slash.
+                if level.parent_len > 1 {
                     self.path.push('/');
                 }
                 if level.next == 0 {
@@ -54,6 +60,7 @@ impl Walk {
                 self.enter(znode);
                 return Some(znode);
             }
+            // The run is used up. Its last name leads to the next run, if there is one.
             let last = level.run[level.last..].trim_end_matches('/');
             match tree.get(&self.path)?.names()?.run_after(last) {
                 Some(run) => (level.run, level.next, level.last) = (Arc::clone(run), 0, 0),
@@ -62,11 +69,12 @@ impl Walk {
         }
     }
 
+    /// Makes the children of `znode`, whose path is `self.path`, the next ones to visit.
     fn enter(&mut self, znode: &Znode) {
         if let Some(names) = znode.names().filter(|names| names.len() > 0) {
-            let parent = self.path.len();
+            let parent_len = self.path.len();
             let run = Arc::clone(names.first_run());
-            self.levels.push(Level { parent, run, next: 0, last: 0 });
+            self.levels.push(Level { parent_len, run, next: 0, last: 0 });
         }
     }
 }

@@ -12,7 +12,8 @@ pub(super) struct Weight {
 }
 
 impl Weight {
-    /// Updates the totals for a znode whose value changed from `was` to `now`.
+    /// Updates the totals for a znode whose value changed from `was` to `now`. `None` means that
+    /// the znode does not exist.
     pub(super) fn change(&mut self, now: Option<&Value>, was: Option<&Value>) {
         let length = |value: &Value| (value.path_bytes().len() + value.data().len()) as u64;
         let bytes = |value: Option<&Value>| value.map_or(0, length);

@@ -1,4 +1,11 @@
 //! The in-memory representation of a znode.
+//!
+//! The attributes have ZooKeeper's names. `czxid`, `mzxid` and `pzxid` are the transactions that
+//! created the znode, last set its data, and last changed its children. `version`, `cversion` and
+//! `aversion` count the changes of its data, its children and its ACL. *Null* data differs from
+//! empty data only for ZooKeeper clients.
+//!
+//! A [`Znode`] dereferences to its [`Value`], and that to its [`Attributes`].
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
@@ -35,11 +42,13 @@ struct Family {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Value(ThinArc<Header, u8>);
 
+/// The part of a [`Value`] that has a fixed size.
 #[derive(Clone, PartialEq, Eq, Default)]
 struct Header {
     attributes: Attributes,
-    /// The path comes first, then the data.
+    /// The length of the path. The path comes first in the value's bytes, then the data.
     path_bytes: u16,
+    /// Whether the data is null.
     null: bool,
 }
 
@@ -51,7 +60,7 @@ pub(super) struct Attributes {
     pub(super) ctime_ms: u64,
     pub(super) mtime_ms: u64,
     pub(super) version: u64,
-    /// Invariant: the owner exists and lists this znode among its ephemerals.
+    /// The lease of an ephemeral znode. Invariant: it exists, and lists this znode.
     pub(super) owner: Option<LeaseId>,
     /// Rarely used attributes. Invariant: `None` if they all have their default values.
     pub(super) special: Option<Arc<Special>>,
@@ -105,12 +114,14 @@ impl Znode {
     /// Creates a znode without children.
     pub(super) fn new(value: Value, listing: Listing) -> Self {
         let mut znode = Self { value, family: None };
+        // The usual listing is implied, and needs no allocation.
         if znode.listing() != listing {
             *znode.listing_mut() = listing;
         }
         znode
     }
 
+    /// Fails if `expected` is given, and is not the version of the data.
     pub(super) fn check_version(
         &self,
         path: &Path,
@@ -150,6 +161,7 @@ impl Znode {
         &mut self.family_mut().listing
     }
 
+    /// Returns the family, which is first created, or copied if a clone of the tree shares it.
     fn family_mut(&mut self) -> &mut Family {
         let listing = self.listing();
         let family = || triomphe::Arc::new(Family { listing, names: Names::default() });
@@ -175,6 +187,7 @@ impl Znode {
         if has_ttl && !Mutant::RewriteForgotten.active() {
             attributes.count_from(at.clock_us);
         }
+        // A put asks for a znode that stays, but an empty container would be deleted.
         let makes_persistent = write == Write::Put && attributes.lifetime() == Lifetime::Container;
         if makes_persistent && !Mutant::PutKeepsContainer.active() {
             attributes.set_lifetime(Lifetime::Unlimited, 0);
@@ -195,8 +208,9 @@ impl Znode {
         Parent { listing: self.listing(), since_us: self.since_us() }
     }
 
-    /// Returns the time at which the znode's TTL or grace period ends, if one is running. Its
-    /// deadline is later by the safety margin.
+    /// Returns the time at which the znode's TTL or grace period ends, if one is running. The
+    /// cluster then deletes, or *reaps*, the znode. It first waits for a safety margin, because the
+    /// replicated clock may lag. A znode with children is never reaped.
     pub(super) fn lifetime_end(&self, grace_us: u64) -> Option<u64> {
         let special = self.special.as_ref()?;
         if self.children() > 0 {
@@ -204,8 +218,9 @@ impl Znode {
         }
         let after_us = match special.lifetime {
             Lifetime::Unlimited => return None,
-            // A container that never had a child is not reaped.
+            // As in ZooKeeper, a container that never had a child is not reaped.
             Lifetime::Container if self.listing().cversion == 0 => return None,
+            // A transient container gets a deadline only if it could not be removed at once.
             Lifetime::Container if special.is_transient && special.since_us == 0 => return None,
             Lifetime::Container => grace_us,
             Lifetime::Ttl(ttl) => as_micros(ttl),
@@ -256,8 +271,8 @@ impl Value {
         let path_bytes = u16::try_from(path.len()).expect("a path has at most 65,535 bytes");
         let data = data.unwrap_or_default();
         let header = Header { attributes, path_bytes, null };
-        // Concatenate them on the stack if they fit.
-        let mut buffer = [0; 512];
+        // Concatenating on the stack saves most values a second allocation.
+        let mut buffer = [0; STACK_BYTES];
         let length = path.len() + data.len();
         if let Some(bytes) = buffer.get_mut(..length) {
             let (front, back) = bytes.split_at_mut(path.len());
@@ -284,16 +299,18 @@ impl Value {
         &self.0.slice[..self.header().path_bytes.into()]
     }
 
-    /// Prefetches up to 32 cache lines of the value. The hardware prefetcher handles the rest.
+    /// Prefetches up to 32 cache lines of the value by reading a byte of each. The hardware
+    /// prefetcher handles the rest. The result is meaningless, and only keeps the reads from being
+    /// optimized away.
     pub(super) fn look_ahead(&self) -> u64 {
-        let bytes = &self.0.slice[..self.0.slice.len().min(32 * 64)];
+        let bytes = &self.0.slice[..self.0.slice.len().min(32 * CACHE_LINE_BYTES)];
         let last = bytes.last().copied().unwrap_or(0);
-        let lines = bytes.chunks(64).fold(last, |all, line| all ^ line[0]);
-        self.look_at_count() ^ u64::from(lines)
+        let lines = bytes.chunks(CACHE_LINE_BYTES).fold(last, |all, line| all ^ line[0]);
+        self.prefetch_ref_count() ^ u64::from(lines)
     }
 
     /// Prefetches the reference count, which is all that dropping a shared value touches.
-    pub(super) fn look_at_count(&self) -> u64 {
+    pub(super) fn prefetch_ref_count(&self) -> u64 {
         ThinArc::strong_count(&self.0) as u64
     }
 
@@ -428,10 +445,15 @@ pub(super) struct Stamp {
     pub(super) clock_us: u64,
 }
 
-/// Copies `data` into its own allocation. Empty data does not allocate.
-pub(super) fn own(data: &[u8]) -> Bytes {
+/// Copies `data` into its own allocation, so that it does not keep a larger buffer alive. Empty
+/// data does not allocate.
+pub(super) fn copy_bytes(data: &[u8]) -> Bytes {
     if data.is_empty() {
         return Bytes::new();
     }
     Bytes::copy_from_slice(data)
 }
+
+/// The size up to which a value's path and data are concatenated on the stack.
+const STACK_BYTES: usize = 512;
+const CACHE_LINE_BYTES: usize = 64;

@@ -1,6 +1,8 @@
 //! Conversions between the state's types and snapshot records.
 //!
 //! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
+//! The fields and their numeric codes are described in proto/quorate.proto. No id or fingerprint is
+//! 0, so 0 stands for `None`.
 
 mod page;
 mod reply;
@@ -33,6 +35,8 @@ pub(crate) use self::reply::{limit_name, limit_named};
 pub(crate) use self::reply::{reply_from_record, reply_to_record};
 pub(super) use self::{page::put_child, reply::reply_to_bytes};
 
+/// Returns the last record of a snapshot. It has the checksum of the first record, the head,
+/// because the digest does not cover the members that the head lists.
 pub(super) fn end_to_record(state: &Frozen, head_crc: u32) -> proto::SnapshotEnd {
     let Digest { version, value } = state.digest();
     proto::SnapshotEnd {
@@ -75,6 +79,7 @@ pub(super) fn lease_to_record(id: LeaseId, lease: &Lease) -> proto::LeaseRecord 
     }
 }
 
+/// Encodes the cached reply to the sequence number `seq` of a session.
 pub(super) fn cached_to_record(
     id: SessionId,
     seq: u64,
@@ -89,6 +94,7 @@ pub(super) fn cached_to_record(
     }
 }
 
+/// Encodes a znode, with the quota that is set on it as `metered`.
 pub(super) fn znode_to_record(znode: &Znode, metered: Option<&Metered>) -> proto::ZnodeRecord {
     proto::ZnodeRecord {
         path: text(znode.path()),
@@ -112,6 +118,7 @@ pub(super) fn change_to_record(change: &Change) -> proto::ChangeRecord {
             Some(EventKind::DataChanged) => 1,
             Some(EventKind::Deleted) => 2,
             Some(EventKind::AclChanged) => 3,
+            // The change of a quota, which is no event.
             None => 4,
         },
         path: text(change.path.as_str()),
@@ -123,6 +130,8 @@ pub(super) fn change_to_record(change: &Change) -> proto::ChangeRecord {
     }
 }
 
+/// Encodes the state that a change has replaced, or returns `None` if there was none. The state
+/// after the change is not stored, because the decoder finds it in the tree.
 fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
     let metered = change.metered.as_deref();
     let mut record = proto::ZnodeRecord {
@@ -131,9 +140,11 @@ fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
         usage_bytes: metered.map_or(0, |metered| metered.usage.bytes),
         ..proto::ZnodeRecord::default()
     };
+    // A creation has replaced nothing, and the change of a quota at most another quota.
     let Some(before) = &change.before else {
         return metered.map(|_| record);
     };
+    // The change of an ACL leaves the data in the tree, so it is not repeated.
     if change.kind != Some(EventKind::AclChanged) {
         record.data = before.shared_data();
     }
@@ -147,7 +158,8 @@ fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
 /// Decodes a stored ACL. Empty bytes stand for the open ACL, and decode to `Some(None)`.
 ///
 /// Returns `None` if the bytes are malformed, spell out an open ACL, or contain `Principal::Auth`.
-pub(super) fn kept_acl(bytes: &Bytes) -> Option<Option<Acl>> {
+/// That principal is replaced by the caller's identities before an ACL is stored.
+pub(super) fn stored_acl_from_bytes(bytes: &Bytes) -> Option<Option<Acl>> {
     if bytes.is_empty() {
         return Some(None);
     }
@@ -186,6 +198,7 @@ pub(crate) fn stat_to_record(stat: &Stat) -> proto::StatRecord {
     }
 }
 
+/// Decodes a stat. Returns `None` if its owner or its lifetime is invalid.
 pub(crate) fn stat_from_record(record: &proto::StatRecord) -> Option<Stat> {
     Some(Stat {
         czxid: Zxid::new(record.czxid),
@@ -200,6 +213,7 @@ pub(crate) fn stat_from_record(record: &proto::StatRecord) -> Option<Stat> {
             0 => None,
             owner => Some(LeaseId::new(owner)?),
         },
+        // Only a TTL znode has a TTL, and only a container can be transient.
         lifetime: match (record.lifetime, record.ttl_ms, record.transient) {
             (0, 0, false) => Lifetime::Unlimited,
             (1, 0, _) => Lifetime::Container,

@@ -21,7 +21,8 @@ use crate::{
 pub struct ScanPage {
     /// Length-delimited `ChildRecord`s. Those from a remote member are not validated yet.
     children: Bytes,
-    /// The other fields. Invariant: it has no children. Boxed, to keep all outputs small.
+    /// The other fields of the page. Invariant: it has no children. It is boxed, because the size
+    /// of a page would otherwise enlarge every output of a node.
     pub(crate) head: Box<Page>,
 }
 
@@ -94,15 +95,19 @@ pub(in crate::namespace) fn put_child(
     out: &mut Vec<u8>,
 ) {
     let stat = stat.map(stat_to_record);
+    // The lengths of the fields 1 to 3: name, stat and data. An empty name is omitted like any
+    // default value, whereas empty data is present.
     let lengths = [
         Some(name.len()).filter(|&length| length > 0),
         stat.as_ref().map(proto::StatRecord::encoded_len),
         data.map(<[u8]>::len),
     ];
+    // A field has a key of one byte, its length and its content.
     let field_bytes = |length: usize| 1 + encoded_len_varint(length as u64) + length;
     encode_varint(lengths.iter().map(|length| length.map_or(0, field_bytes) as u64).sum(), out);
     let put_head = |field: u8, out: &mut Vec<u8>| {
         if let Some(length) = lengths[usize::from(field - 1)] {
+            // A protobuf key has the field's number above the three bits of its wire type.
             out.push(field << 3 | WireType::LengthDelimited as u8);
             encode_varint(length as u64, out);
         }

@@ -1,4 +1,8 @@
-//! Conversions between cached replies and snapshot records.
+//! Conversions between replies and their records, for snapshots and for remote clients.
+//!
+//! The usual outcomes have a *short form*, directly in the `ReplyRecord`. All others, and the
+//! results within a transaction, are `OutcomeRecord`s. A record that is only a flag, such as
+//! `Deleted`, is always `true`.
 
 use std::time::Duration;
 
@@ -9,7 +13,7 @@ use super::{path, stat_from_record, stat_to_record, text};
 use crate::{
     command::access::{acl_from_bytes, acl_to_bytes},
     id::{LeaseId, SessionId, Zxid},
-    namespace::{ScanPage, znode::own},
+    namespace::{ScanPage, znode::copy_bytes},
     op::{LimitName, OpError, Outcome, Reply, Rights, Stat},
     path::Path,
     proto::{self, outcome_record, reply_record},
@@ -47,7 +51,7 @@ pub(crate) fn reply_from_record(record: proto::ReplyRecord) -> Option<Reply> {
         Record::Set(stat) => Ok(Outcome::Set { stat: stat_from_record(&stat)? }),
         Record::Deleted(_) => Ok(Outcome::Deleted),
         Record::Closed(_) => Ok(Outcome::Closed),
-        Record::Other(outcome) => Ok(outcome_from_record(outcome, true)?),
+        Record::Other(outcome) => Ok(outcome_from_record(outcome, Nesting::Alone)?),
         Record::Error(error) => Err(error_from_record(&error)?),
     };
     Some(Reply { zxid: Zxid::new(record.zxid), result })
@@ -91,6 +95,7 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
         }
         Outcome::Listed(page) => Some(Record::Listed(ScanPage::encode(page).to_record())),
         Outcome::Txn { held, results } => {
+            // Most results are a stat, whose varints take roughly half of its size in memory.
             let mut bytes = Vec::with_capacity(results.len() * size_of::<Stat>() / 2);
             for result in results {
                 put_delimited(&mut bytes, &outcome_to_record(result));
@@ -103,12 +108,22 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
     proto::OutcomeRecord { kind }
 }
 
-/// Decodes an outcome. `alone` is `true` unless it is part of a transaction's results.
-fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outcome> {
+/// The place of an outcome in its reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nesting {
+    /// The outcome is that of the whole reply.
+    Alone,
+    /// The outcome is one of a transaction's results.
+    InTxn,
+}
+
+/// Decodes an outcome. Returns `None` if it is invalid, or cannot occur in that place.
+fn outcome_from_record(record: proto::OutcomeRecord, nesting: Nesting) -> Option<Outcome> {
     use outcome_record::Kind as Record;
+    let is_alone = nesting == Nesting::Alone;
     Some(match record.kind? {
         // Outside a transaction's results, these use the short form.
-        Record::Created(_) | Record::Set(_) | Record::Deleted(_) if alone => return None,
+        Record::Created(_) | Record::Set(_) | Record::Deleted(_) if is_alone => return None,
         Record::Created(record) => {
             Outcome::Created { path: path(&record.path)?, stat: stat_from_record(&record.stat?)? }
         }
@@ -134,7 +149,7 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
             Outcome::Revoked { lease: LeaseId::new(revoked.lease)?, nodes: revoked.nodes }
         }
         Record::Node(record) => {
-            Outcome::Node { data: own(&record.data), stat: stat_from_record(&record.stat?)? }
+            Outcome::Node { data: copy_bytes(&record.data), stat: stat_from_record(&record.stat?)? }
         }
         Record::Exists(exists) => Outcome::Exists(match exists.stat {
             Some(stat) => Some(stat_from_record(&stat)?),
@@ -143,20 +158,22 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
         Record::Listed(page) => Outcome::Listed(ScanPage::from_record(page)?.decode()?),
         Record::Txn(mut record) => {
             // Transactions do not nest.
-            if !alone {
+            if !is_alone {
                 return None;
             }
             let mut results = Vec::new();
             while record.results.has_remaining() {
                 let result =
                     proto::OutcomeRecord::decode_length_delimited(&mut record.results).ok()?;
-                results.push(outcome_from_record(result, false)?);
+                results.push(outcome_from_record(result, Nesting::InTxn)?);
             }
             Outcome::Txn { held: record.held, results }
         }
     })
 }
 
+/// Encodes an error as a code, a path and two numbers `a` and `b`, whose meaning depends on the
+/// code. The codes are stored in snapshots, and must never change.
 fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
     let with_path = |code, path: &Path, a, b| proto::OpErrorRecord {
         code,
@@ -178,8 +195,10 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::NoNode { path } => with_path(1, path, 0, 0),
         OpError::NodeExists { path } => with_path(2, path, 0, 0),
         OpError::BadVersion { path, expected, actual } => {
+            // 0 stands for a version that the caller may not read, so any other is one higher.
             with_path(3, path, *expected, actual.map_or(0, |actual| actual + 1))
         }
+        // The znode has children, so 0 can stand for a number that the caller may not read.
         OpError::NotEmpty { path, children } => with_path(4, path, children.unwrap_or(0), 0),
         OpError::NoChildrenForEphemerals { path } => with_path(5, path, 0, 0),
         OpError::Root => plain(6, 0, 0),
@@ -194,7 +213,7 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::BadSecret { session } => plain(12, session.as_u64(), 0),
         OpError::Gap { expected, actual } => plain(13, *expected, *actual),
         OpError::AlreadyAcknowledged { seq } => plain(14, *seq, 0),
-        // The state machine never returns this error.
+        // The state machine never returns this error, so the decoder does not accept its code.
         OpError::NoView { path } => with_path(21, path, 0, 0),
         OpError::NoAuth { path, right } => with_path(15, path, right.bits().into(), 0),
         OpError::InvalidAcl { path } => with_path(16, path, 0, 0),
@@ -207,6 +226,7 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::OtherIdentities { session } => plain(20, session.as_u64(), 0),
         OpError::ScanExpired { zxid } => plain(22, zxid.as_u64(), 0),
         OpError::InTxn { index, cause } => {
+            // `operation` counts from 1, because 0 stands for an error outside a transaction.
             proto::OpErrorRecord { operation: index + 1, ..error_to_record(cause) }
         }
     }
@@ -284,6 +304,7 @@ pub(crate) fn limit_name(limit: LimitName) -> &'static str {
     }
 }
 
+/// Returns the limit that has this on-disk name.
 pub(crate) fn limit_named(name: &[u8]) -> Option<LimitName> {
     LIMIT_NAMES.into_iter().find(|limit| limit_name(*limit).as_bytes() == name)
 }

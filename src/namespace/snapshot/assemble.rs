@@ -1,5 +1,8 @@
 //! Encodes a snapshot from a stream of znodes, without building the tree.
 //!
+//! The import of ZooKeeper's data uses this (docs/design/zookeeper.md, "Importing"). It starts a
+//! member from an empty backup, and then puts these znodes into that member's snapshot, the *base*.
+//!
 //! A znode's record precedes its descendants and includes the number of its children. The record of
 //! a parent therefore gets an empty chunk, which is filled after its last descendant.
 
@@ -43,6 +46,7 @@ pub(crate) struct Assembler {
     chunks: Vec<Bytes>,
     /// The records after the last chunk.
     pending: Vec<u8>,
+    /// The number of znodes so far.
     znodes: u64,
     /// The most recent ACL in its stored and its encoded form. Neighbors usually share an ACL.
     last_acl: (Acl, Option<KeptAcl>, Bytes),
@@ -90,6 +94,7 @@ impl Assembler {
         assert_eq!(self.open.is_empty(), znode.path.is_root(), "the parent must be open");
         if let Some(mut parent) = self.open.pop() {
             parent.znode.stat.children += 1;
+            // This is the first child, so the parent's record needs its place before the child's.
             if parent.chunk.is_none() {
                 self.flush();
                 parent.chunk = Some(self.chunks.len());
@@ -107,6 +112,7 @@ impl Assembler {
         let zxid = self.zxid.max(zxid);
         let empty = Namespace::new(config.parameters()).freeze();
         let state = Frozen { lineage, zxid, history: History::new(zxid), ..empty };
+        // A backup needs no lists of members, because the restored cluster has its own.
         let mut encoder = Encoder::new(state, config.cluster(), Bytes::new(), Bytes::new());
         iter::from_fn(|| encoder.next_chunk(CHUNK_BYTES)).collect()
     }
@@ -134,6 +140,7 @@ impl Assembler {
         assert!(state.zxid >= self.zxid, "the base must be newer than every znode");
         assert!(state.sessions.is_empty(), "the base must have no session");
         assert_eq!(state.history.len(), 0, "the base must have no change");
+        // The tree is not built, so its part of the digest and its count are replaced instead.
         state.tree.sum = self.sum;
         let (head, head_crc) = encode_head(&state, cluster, members, removed);
         self.chunks[0] = head.freeze();
@@ -143,7 +150,8 @@ impl Assembler {
         self.chunks
     }
 
-    /// Returns `true` if `path` may be added now: its parent is open, and has no later child.
+    /// Returns `true` if `path` may be added now: its parent is open, and has no later child. A
+    /// znode is *open* while further descendants may follow.
     pub(crate) fn is_next(&self, path: &Path) -> bool {
         let Some(parent) = path.parent_str() else { return self.znodes == 0 };
         let depth = self.open.iter().rposition(|open| open.znode.path.as_str() == parent);
@@ -176,14 +184,17 @@ impl Assembler {
     /// Returns the record of a znode, and adds the znode to the digest.
     fn record_of(&mut self, znode: ForeignZnode) -> proto::ZnodeRecord {
         let ForeignZnode { path, data, acl, mut stat, next_sequence } = znode;
-        // Each child that no longer exists was both created and deleted. The casts wrap.
+        // The cversion counts creations and deletions. Each child that no longer exists was both
+        // created and deleted. The arithmetic wraps at 32 bits, as in ZooKeeper.
         stat.cversion = next_sequence.wrapping_mul(2).wrapping_sub(stat.children as u32).into();
         if self.last_acl.0 != acl {
             let encoded = if acl.is_open() { Bytes::new() } else { acl_to_bytes(&acl) };
             self.last_acl = (acl.clone(), KeptAcl::new(acl), encoded);
         }
         let (_, kept_acl, encoded_acl) = self.last_acl.clone();
+        // A persistent znode has no lifetime, whose start is therefore 0.
         let special = Special::new(kept_acl, stat.aversion, stat.lifetime, 0).map(Arc::new);
+        // The data is hashed separately, so this znode does without a copy of it.
         let value = value_of(&path, &stat, &[], special);
         let metadata = Znode::new(value, listing_of(&stat, next_sequence.into()));
         let hash = digest::of_path(path.as_str());
@@ -199,6 +210,7 @@ impl Assembler {
         }
     }
 
+    /// Makes the pending records a chunk.
     fn flush(&mut self) {
         if !self.pending.is_empty() {
             self.pending.shrink_to_fit();

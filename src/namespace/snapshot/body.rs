@@ -1,6 +1,11 @@
 //! Validates a snapshot's records in order, and builds the state from them.
 //!
-//! The input is untrusted: order, parents, counts, owners and limits are all checked.
+//! The input is untrusted: order, parents, counts, owners and limits are all checked. The state may
+//! be older than its current limits, so it is checked against `widest`, the most permissive value
+//! that each limit has had.
+//!
+//! Each `take` method returns the record that the encoder would write for the decoded value. The
+//! caller compares that *canonical* record with the input, which rejects any other encoding.
 
 use std::{num::NonZeroU64, sync::Arc};
 
@@ -21,14 +26,15 @@ use crate::{
         names::Names,
         quota::{self, Metered},
         record::{
-            cached_to_record, change_to_record, end_to_record, kept_acl, lease_to_record, path,
+            cached_to_record, change_to_record, end_to_record, lease_to_record, path,
             reply_from_record, session_to_record, stat_from_record, stat_to_record,
+            stored_acl_from_bytes,
         },
         session::{Opener, Session},
         sessions::Sessions,
-        snapshot::{COUNTER_MAX, change::taken_back, check, version_under},
+        snapshot::{COUNTER_MAX, change::decode_and_undo, check, version_under},
         tree::Tree,
-        znode::{Attributes, Listing, Special, Value, Znode, own},
+        znode::{Attributes, Listing, Special, Value, Znode, copy_bytes},
     },
     op::{Lifetime, Stat, Usage},
     path::Path,
@@ -39,22 +45,27 @@ use crate::{
 /// The state decoded so far. Errors describe the problem with the current record.
 pub(super) struct Body {
     pub(super) state: Frozen,
+    /// The encoded members and the ids of removed members, which only the node interprets.
     pub(super) members: Bytes,
     pub(super) removed: Bytes,
+    /// The checksum of the first record, which the last record repeats.
     pub(super) head_crc: u32,
+    /// The part to which the latest record belongs.
     pub(super) part: Part,
     /// The session whose leases and replies are being read.
     session: Option<(SessionId, Session)>,
-    session_last: u64,
+    last_session_id: u64,
     /// The most recently read znode and its ancestors.
     open: Vec<Open>,
     /// The tree with all changes read so far undone.
     past: Option<Tree>,
-    /// A tree whose values are shared where they are equal.
+    /// The member's current tree. Equal values are shared with it, so that installing a snapshot
+    /// does not need the memory of two trees.
     earlier: Option<Tree>,
 }
 
 impl Body {
+    /// Validates the head, and returns an empty state with it and its canonical form.
     pub(super) fn new(
         head: proto::SnapshotHead,
         earlier: Option<Tree>,
@@ -66,21 +77,24 @@ impl Body {
             parameters.are_possible()
                 && widest.are_possible()
                 && widest == widest.widest(&parameters)
+                // The encoder omits `widest` if it equals the parameters.
                 && head.widest.is_none_or(|_| widest != parameters),
             "the parameters are not valid",
         )?;
         check(
             head.zxid < COUNTER_MAX
                 && head.clock_us < COUNTER_MAX
-                && (1..=1 << 56).contains(&head.next_session),
+                && (1..=NEXT_SESSION_MAX).contains(&head.next_session),
             "the head's counters are not valid",
         )?;
         check(head.history_floor <= head.zxid, "the history starts after the last zxid")?;
+        // Release 0.1 does not write this field, so 0 stands for that release.
         let release = Release::of_told(head.release);
         check(
             head.version == version_under(release),
             "the format version does not match the release",
         )?;
+        // A missing lineage must be encoded as no bytes.
         let lineage = match &head.lineage[..] {
             [] => Some(Lineage::NONE),
             bytes => bytes
@@ -130,24 +144,25 @@ impl Body {
                 history: History::new(Zxid::new(head.history_floor)),
             },
             // Copy, because a slice would keep the whole chunk alive.
-            members: own(&head.members),
-            removed: own(&head.removed),
+            members: copy_bytes(&head.members),
+            removed: copy_bytes(&head.removed),
             head_crc: 0,
             part: Part::Sessions,
             session: None,
-            session_last: 0,
+            last_session_id: 0,
             open: Vec::new(),
             past: None,
             earlier,
         };
-        let again = proto::SnapshotHead {
+        let canonical = proto::SnapshotHead {
             parameters: Some(parameters.to_record()),
             widest: head.widest.map(|_| widest.to_record()),
             ..head
         };
-        Ok((body, again))
+        Ok((body, canonical))
     }
 
+    /// Adds a record after the head to the state, and returns its canonical form.
     pub(super) fn take(&mut self, kind: Kind) -> Result<Kind, &'static str> {
         let part = match &kind {
             Kind::Head(_) => return Err("there is a second head"),
@@ -186,9 +201,10 @@ impl Body {
         let parameters = &self.state.widest;
         let id = SessionId::new(record.session).ok_or("the session's id is not valid")?;
         check(
-            record.session > self.session_last && record.session < state.sessions.next_id(),
+            record.session > self.last_session_id && record.session < state.sessions.next_id(),
             "the session's id is out of order",
         )?;
+        // Sessions and leases share one sequence of ids.
         check(state.sessions.lease(id.lease()).is_none(), "a lease has the session's id")?;
         check(
             (state.sessions.len() as u64) < parameters.sessions_max,
@@ -205,6 +221,7 @@ impl Body {
         } else {
             (parameters.ttl_us_min, record.ttl_us)
         };
+        // A renewal sets the deadline to the clock, a safety margin of one tick, and the TTL.
         let deadline_us_max =
             state.clock_us.saturating_add(parameters.tick_us).saturating_add(longest_us);
         check(
@@ -231,10 +248,10 @@ impl Body {
         let identities = identities_from_bytes(record.identities.clone())
             .map_err(|_| "the session's identities are not valid")?;
         session.set_identities(identities);
-        let again = session_to_record(id, &session);
-        self.session_last = record.session;
+        let canonical = session_to_record(id, &session);
+        self.last_session_id = record.session;
         self.session = Some((id, session));
-        Ok(again)
+        Ok(canonical)
     }
 
     fn take_lease(
@@ -260,6 +277,7 @@ impl Body {
                 && (state.sessions.leases() as u64) < parameters.leases_max,
             "there are more leases than the cluster allows",
         )?;
+        // A renewal sets the deadline to the clock, a safety margin of one tick, and the TTL.
         let deadline_us_max =
             state.clock_us.saturating_add(parameters.tick_us).saturating_add(record.ttl_us);
         check(
@@ -279,9 +297,9 @@ impl Body {
             granted,
             ephemerals: OrdSet::new(),
         };
-        let again = lease_to_record(id, &lease);
+        let canonical = lease_to_record(id, &lease);
         state.sessions.insert_lease(id, lease);
-        Ok(again)
+        Ok(canonical)
     }
 
     fn take_reply(
@@ -306,16 +324,17 @@ impl Body {
             fingerprint.is_none() || self.state.release >= Release::V0_8,
             "a reply's fingerprint needs the rules of release 0.8 or later",
         )?;
-        let again = cached_to_record(*id, record.seq, &reply, fingerprint);
+        let canonical = cached_to_record(*id, record.seq, &reply, fingerprint);
         session.restore(reply, fingerprint);
         check(
             session.window_count() <= parameters.window_count_max
                 && session.window_bytes() <= parameters.window_bytes_max,
             "the session caches more replies than the cluster allows",
         )?;
-        Ok(again)
+        Ok(canonical)
     }
 
+    /// Adds the session that is being read to the state, once all its leases and replies are read.
     fn close_session(&mut self) -> Result<(), &'static str> {
         let Some((id, mut session)) = self.session.take() else {
             return Ok(());
@@ -350,6 +369,7 @@ impl Body {
         if is_root {
             check(self.open.is_empty() && self.state.tree.len() == 0, "there is a second root")?;
         } else {
+            // The order is depth-first, so the open znodes below the parent are complete.
             while self.open.last().map(|open| open.znode.path()) != path.parent_str() {
                 check(!self.open.is_empty(), "the znode's parent is missing")?;
                 self.close_znode()?;
@@ -363,8 +383,8 @@ impl Body {
         if let Some(owner) = stat.owner {
             self.state.sessions.own(owner, path.shared());
         }
-        let acl = kept_acl(&record.acl).ok_or("the znode's ACL is not valid")?;
-        let acl_again = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
+        let acl = stored_acl_from_bytes(&record.acl).ok_or("the znode's ACL is not valid")?;
+        let canonical_acl = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
         let acl = acl.and_then(KeptAcl::new);
         let special = Special::of_stat(acl, &stat, record.since_us);
         let parent = self.open.last().map(|open| &open.znode);
@@ -389,9 +409,10 @@ impl Body {
             metered: quota.map(|quota| Metered { quota, usage: Usage { nodes, bytes } }),
             znode,
         });
-        Ok(proto::ZnodeRecord { stat: Some(stat_to_record(&stat)), acl: acl_again, ..record })
+        Ok(proto::ZnodeRecord { stat: Some(stat_to_record(&stat)), acl: canonical_acl, ..record })
     }
 
+    /// Checks that a stat fits its record, the limits and the sessions.
     fn check_stat(
         &self,
         stat: &Stat,
@@ -431,9 +452,9 @@ impl Body {
         let id = lease.map_or(owner.session(), |lease| lease.session);
         let session = state.sessions.get(id).ok_or("the znode's owner is missing")?;
         // A lease can own znodes that were created in the transaction that granted it.
-        let since = lease.map_or(session.opened.next(), |lease| lease.granted);
+        let czxid_min = lease.map_or(session.opened.next(), |lease| lease.granted);
         check(
-            since <= stat.czxid && stat.children == 0 && !is_root,
+            czxid_min <= stat.czxid && stat.children == 0 && !is_root,
             "the ephemeral znode is not valid",
         )?;
         check(
@@ -468,40 +489,46 @@ impl Body {
         record: &proto::ChangeRecord,
     ) -> Result<proto::ChangeRecord, &'static str> {
         let state = &mut self.state;
-        let next = state.history.first().map_or(state.zxid, |change| change.zxid).as_u64();
+        let zxid_max = state.history.first().map_or(state.zxid, |change| change.zxid).as_u64();
         check(
-            record.zxid > state.history.floor().as_u64() && record.zxid <= next,
+            record.zxid > state.history.floor().as_u64() && record.zxid <= zxid_max,
             "the change's zxid is not valid",
         )?;
         let past = self.past.get_or_insert_with(|| state.tree.clone());
-        let change = taken_back(record, past, state.clock_us, &state.widest)?;
-        let again = change_to_record(&change);
+        let change = decode_and_undo(record, past, state.clock_us, &state.widest)?;
+        let canonical = change_to_record(&change);
         state.history.push_front(change);
         check(
             state.history.fits(&state.parameters),
             "there are more changes than the cluster keeps",
         )?;
-        Ok(again)
+        Ok(canonical)
     }
 
     fn take_end(
         &mut self,
         record: &proto::SnapshotEnd,
     ) -> Result<proto::SnapshotEnd, &'static str> {
-        let again = end_to_record(&self.state, self.head_crc);
+        let canonical = end_to_record(&self.state, self.head_crc);
         check(
-            (again.sessions, again.leases, again.znodes, again.changes)
+            (canonical.sessions, canonical.leases, canonical.znodes, canonical.changes)
                 == (record.sessions, record.leases, record.znodes, record.changes),
             "the record counts do not match the snapshot",
         )?;
-        check(again.head_crc == record.head_crc, "the checksum of the head does not match")?;
-        let unseen = Mutant::RepliesNotRestored.active() || Mutant::DeadlinesNotRestored.active();
-        check(again == *record || unseen, "the digest does not match the decoded state")?;
-        check(again.znodes > 0, "the root is missing")?;
+        check(canonical.head_crc == record.head_crc, "the checksum of the head does not match")?;
+        // These deliberate bugs change the state, and are meant for the simulator's other checks.
+        let ignores_digest =
+            Mutant::RepliesNotRestored.active() || Mutant::DeadlinesNotRestored.active();
+        check(
+            canonical == *record || ignores_digest,
+            "the digest does not match the decoded state",
+        )?;
+        check(canonical.znodes > 0, "the root is missing")?;
         Ok(*record)
     }
 }
 
+/// Decodes the cluster wait. Both of its fields are 0 if automatic recovery is off.
 fn decode_recovery(head: &proto::SnapshotHead) -> Result<Option<ClusterWait>, &'static str> {
     if head.recovery_seconds == 0 && head.recovery_zxid == 0 {
         return Ok(None);
@@ -552,3 +579,6 @@ pub(super) fn value_of(
 pub(super) fn listing_of(stat: &Stat, next_sequence: u64) -> Listing {
     Listing { pzxid: stat.pzxid, cversion: stat.cversion, next_sequence }
 }
+
+/// The value of `next_session` once all ids of sessions and leases, which have 56 bits, are used.
+const NEXT_SESSION_MAX: u64 = 1 << 56;

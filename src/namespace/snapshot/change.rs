@@ -1,7 +1,9 @@
 //! Decoding of history records. Each change is validated against the tree in which it is undone.
 //!
-//! A record stores only the state before the change. Redundant fields, such as the stat of an
-//! existing znode, are verified when the record is re-encoded and compared.
+//! The records come newest first, and `past` is the tree in which all newer changes are undone. It
+//! thus has the state after the change, and a record stores only the state before it. Redundant
+//! fields, such as the stat of an existing znode, are verified when the record is re-encoded and
+//! compared.
 
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use crate::{
         digest,
         history::{Change, Parent},
         quota::Metered,
-        record::{kept_acl, path, stat_from_record},
+        record::{path, stat_from_record, stored_acl_from_bytes},
         snapshot::{
             COUNTER_MAX,
             body::{listing_of, value_of},
@@ -29,7 +31,7 @@ use crate::{
 };
 
 /// Decodes a change and undoes it in `past`, where it must be the latest change.
-pub(super) fn taken_back(
+pub(super) fn decode_and_undo(
     record: &proto::ChangeRecord,
     past: &mut Tree,
     clock_us: u64,
@@ -42,16 +44,17 @@ pub(super) fn taken_back(
         before.data.len() as u64 <= parameters.payload_bytes_max && before.since_us <= clock_us,
         "the znode before the change is not valid",
     )?;
-    let (zxid, kind) = match record.kind {
-        0 => (Zxid::new(record.zxid), Some(EventKind::Created)),
-        1 => (Zxid::new(record.zxid), Some(EventKind::DataChanged)),
-        2 => (Zxid::new(record.zxid), Some(EventKind::Deleted)),
-        3 => (Zxid::new(record.zxid), Some(EventKind::AclChanged)),
-        4 => (Zxid::new(record.zxid), None),
+    let kind = match record.kind {
+        0 => Some(EventKind::Created),
+        1 => Some(EventKind::DataChanged),
+        2 => Some(EventKind::Deleted),
+        3 => Some(EventKind::AclChanged),
+        // The change of a quota, which is no event.
+        4 => None,
         _ => return Err("the change's kind is not valid"),
     };
     let mut change = Change {
-        zxid,
+        zxid: Zxid::new(record.zxid),
         kind,
         path,
         before: None,
@@ -64,18 +67,19 @@ pub(super) fn taken_back(
     };
     match kind {
         Some(EventKind::Created) => {
-            created(&mut change, past)?;
-            change.parent = parent(record, &change.path, past, clock_us)?;
+            decode_creation(&mut change, past)?;
+            change.parent = decode_parent(record, &change.path, past, clock_us)?;
         }
         Some(EventKind::Deleted) => {
-            deleted(&mut change, before, past)?;
-            change.parent = parent(record, &change.path, past, clock_us)?;
+            decode_deletion(&mut change, before, past)?;
+            change.parent = decode_parent(record, &change.path, past, clock_us)?;
         }
-        Some(kind) => replaced(&mut change, kind, before, past)?,
+        Some(kind) => decode_replacement(&mut change, kind, before, past)?,
         None => {
-            present(&change.path, past)?;
+            changed_znode(&change.path, past)?;
         }
     }
+    // Only these two kinds can replace or remove a quota.
     if matches!(kind, None | Some(EventKind::Deleted)) {
         change.metered = before.quota.as_ref().map(|quota| {
             let usage = Usage { nodes: before.usage_nodes, bytes: before.usage_bytes };
@@ -83,18 +87,20 @@ pub(super) fn taken_back(
         });
     }
     past.undo(&change);
-    Ok(hashed(change, past))
+    Ok(with_undone_hash(change, past))
 }
 
-fn present<'a>(path: &Path, past: &'a Tree) -> Result<&'a Znode, &'static str> {
+fn changed_znode<'a>(path: &Path, past: &'a Tree) -> Result<&'a Znode, &'static str> {
     past.get(path.as_str()).ok_or("the changed znode is missing")
 }
 
-fn created(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
-    let znode = present(&change.path, past)?;
+/// Completes a creation from the new znode, because its record stores nothing of it.
+fn decode_creation(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
+    let znode = changed_znode(&change.path, past)?;
     let zxid = change.zxid;
     let listing = Listing { pzxid: zxid, ..Listing::default() };
-    // The version of a moved znode continues that of its predecessor.
+    // The version need not be 0. Giving a znode another owner deletes and creates it, and continues
+    // its versions.
     check(
         (znode.czxid, znode.mzxid, znode.aversion()) == (zxid, zxid, 0)
             && (znode.listing(), znode.children()) == (listing, 0),
@@ -105,7 +111,8 @@ fn created(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn deleted(
+/// Decodes the znode that a change has deleted.
+fn decode_deletion(
     change: &mut Change,
     before: &proto::ZnodeRecord,
     past: &Tree,
@@ -130,7 +137,7 @@ fn deleted(
             && (stat.lifetime == Lifetime::Unlimited || stat.owner.is_none()),
         "the deleted znode is not valid",
     )?;
-    let acl = kept_acl(&before.acl).ok_or("the deleted znode's ACL is not valid")?;
+    let acl = stored_acl_from_bytes(&before.acl).ok_or("the deleted znode's ACL is not valid")?;
     let acl = acl.and_then(KeptAcl::new);
     let special = Special::of_stat(acl, &stat, before.since_us);
     let special = special.map(|special| shared(special, above));
@@ -141,19 +148,20 @@ fn deleted(
 }
 
 /// Decodes a change of the data or the ACL. All other fields come from the current znode.
-fn replaced(
+fn decode_replacement(
     change: &mut Change,
     kind: EventKind,
     record: &proto::ZnodeRecord,
     past: &Tree,
 ) -> Result<(), &'static str> {
-    let znode = present(&change.path, past)?;
+    let znode = changed_znode(&change.path, past)?;
     let stat = record.stat.as_ref().and_then(stat_from_record);
     let stat = stat.ok_or("the changed znode's stat is not valid")?;
     let now = &znode.value;
     let mut before = Attributes::clone(now);
     if kind == EventKind::AclChanged {
-        let acl = kept_acl(&record.acl).ok_or("the changed znode's ACL is not valid")?;
+        let acl =
+            stored_acl_from_bytes(&record.acl).ok_or("the changed znode's ACL is not valid")?;
         let acl = acl.and_then(KeptAcl::new);
         let unchanged = Stat { aversion: stat.aversion, ..znode.stat() };
         let special = Special::of_stat(acl, &unchanged, now.since_us());
@@ -196,7 +204,7 @@ fn replaced(
 }
 
 /// Decodes the parent's state from before a child was created or deleted.
-fn parent(
+fn decode_parent(
     record: &proto::ChangeRecord,
     path: &Path,
     past: &Tree,
@@ -220,11 +228,12 @@ fn parent(
 }
 
 /// Sets the hash of a change that has already been undone in `past`.
-fn hashed(change: Change, past: &Tree) -> Change {
+fn with_undone_hash(change: Change, past: &Tree) -> Change {
     let hash = digest::of_path(change.path.as_str());
     let before = match past.get(change.path.as_str()) {
         Some(znode) if change.before.is_some() => {
             let znode_hash = digest::of_znode(hash, znode);
+            // The change of an ACL has not replaced the data, whose hash is left out as 0.
             let data_hash = if change.kind == Some(EventKind::AclChanged) {
                 0
             } else {
@@ -232,6 +241,7 @@ fn hashed(change: Change, past: &Tree) -> Change {
             };
             [znode_hash, data_hash]
         }
+        // A creation, or the change of a quota, has replaced no znode.
         _ => [0, 0],
     };
     change.hashed(hash, before)

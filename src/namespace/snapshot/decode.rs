@@ -1,7 +1,8 @@
 //! Snapshot decoding from untrusted bytes.
 //!
 //! This module checks lengths, checksums and that the encoding is canonical; [`Body`] validates the
-//! content of the records. Apart from the state, it buffers at most one record and one chunk.
+//! content of the records. An encoding is *canonical* if the encoder would write the same bytes.
+//! Apart from the state, it buffers at most one record and one chunk.
 
 use std::fmt;
 
@@ -28,10 +29,13 @@ use crate::{
 pub(crate) struct Decoder {
     /// The cluster that the snapshot must belong to, or `None` to accept any.
     cluster: Option<ClusterId>,
+    /// The input that does not form a complete record yet.
     pending: BytesMut,
     /// A buffer for re-encoding a record.
     scratch: Vec<u8>,
+    /// The index of the next record, for errors.
     record: u64,
+    /// `None` until the first record, the head, is decoded.
     body: Option<Box<Body>>,
     failed: Option<SnapshotError>,
     /// A tree whose unchanged znodes the new tree shares. It moves to the `Body`.
@@ -98,6 +102,7 @@ impl Decoder {
         }
     }
 
+    /// Processes all complete records in `pending`.
     fn take_records(&mut self) -> Result<(), SnapshotError> {
         while let Some((raw, start)) = self.split_record()? {
             let record = self.record;
@@ -105,15 +110,17 @@ impl Decoder {
                 .ok()
                 .and_then(|decoded| decoded.kind)
                 .ok_or(SnapshotError::Record { record, what: "this release cannot decode it" })?;
-            let again = self.take(kind)?;
+            let canonical = self.take(kind)?;
             self.scratch.clear();
-            put_delimited(&mut self.scratch, &again);
+            put_delimited(&mut self.scratch, &canonical);
             if self.scratch != raw {
                 return Err(SnapshotError::Record {
                     record,
                     what: "its encoding is not canonical",
                 });
             }
+            // The last record has the head's checksum, because the digest does not cover the
+            // members.
             if self.record == 0 {
                 if let Some(body) = &mut self.body {
                     body.head_crc = crc32c::crc32c(&raw[start..]);
@@ -129,6 +136,7 @@ impl Decoder {
         let Some((bytes, start)) = self.peek_length()? else {
             return Ok(None);
         };
+        // Without a bound, a damaged length would make the decoder buffer all further input.
         let max = match &self.body {
             None => HEAD_BYTES_MAX,
             Some(body) => record_bytes_max(&body.state.widest),
@@ -144,6 +152,8 @@ impl Decoder {
         Ok(Some((self.pending.split_to(end).freeze(), start)))
     }
 
+    /// Reads the varint that precedes the next record. Returns its value and its own size, or
+    /// `None` if it is incomplete.
     fn peek_length(&self) -> Result<Option<(u64, usize)>, SnapshotError> {
         let mut length = 0;
         for (index, byte) in self.pending.iter().enumerate().take(LENGTH_BYTES_MAX) {
@@ -161,11 +171,12 @@ impl Decoder {
     /// Processes one record and returns its canonical form.
     fn take(&mut self, kind: Kind) -> Result<proto::SnapshotRecord, SnapshotError> {
         let at_record = |what| SnapshotError::Record { record: self.record, what };
-        let again = match (&mut self.body, kind) {
+        let canonical = match (&mut self.body, kind) {
             (None, Kind::Head(head)) => {
                 if !(1..=SNAPSHOT_VERSION).contains(&head.version) {
                     return Err(SnapshotError::Version { version: head.version });
                 }
+                // This is the release whose rules the state needs. 0 stands for release 0.1.
                 let release = Release::of_told(head.release);
                 if release > Release::OWN {
                     return Err(SnapshotError::Release { release });
@@ -177,14 +188,14 @@ impl Decoder {
                 if let Some(expected) = self.cluster.filter(|&expected| expected != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }
-                let (body, again) = Body::new(head, self.earlier.take()).map_err(at_record)?;
+                let (body, canonical) = Body::new(head, self.earlier.take()).map_err(at_record)?;
                 self.body = Some(Box::new(body));
-                Kind::Head(again)
+                Kind::Head(canonical)
             }
             (None, _) => return Err(at_record("the first record is not a head")),
             (Some(body), kind) => body.take(kind).map_err(at_record)?,
         };
-        Ok(proto::SnapshotRecord { kind: Some(again) })
+        Ok(proto::SnapshotRecord { kind: Some(canonical) })
     }
 }
 
@@ -199,5 +210,5 @@ impl fmt::Debug for Decoder {
     }
 }
 
-/// The maximum size of a length prefix.
+/// The maximum size of a length prefix. Its 35 bits are more than any record needs.
 const LENGTH_BYTES_MAX: usize = 5;

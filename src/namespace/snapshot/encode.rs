@@ -28,16 +28,20 @@ use crate::{
 pub(crate) struct Encoder {
     state: Frozen,
     next: Next,
+    /// The encoded bytes that no chunk has returned yet.
     pending: BytesMut,
     /// The record being encoded. Varints are written byte by byte, which is several times slower
     /// with a `BytesMut`.
     record: Vec<u8>,
+    /// The number of changes of the history that have been encoded.
     changes_written: usize,
+    /// The checksum of the first record, which the last record repeats.
     head_crc: u32,
 }
 
 impl Encoder {
-    /// Creates an encoder. `members` and `removed` are as in `SnapshotHead`.
+    /// Creates an encoder. `members` and `removed` are the encoded members and the ids of removed
+    /// members, which the head stores without interpreting them.
     pub(crate) fn new(state: Frozen, cluster: ClusterId, members: Bytes, removed: Bytes) -> Self {
         let (pending, head_crc) = encode_head(&state, cluster, members, removed);
         Self {
@@ -57,6 +61,7 @@ impl Encoder {
         let room = bytes_max.min(ROOM_BYTES_MAX) + RECORD_BYTES;
         self.pending.reserve(room.saturating_sub(self.pending.len()));
         while self.pending.len() < bytes_max && self.put_next() {
+            // The simulator lets time pass for this work.
             cost::count(Unit::Visit, 1);
             cost::count(Unit::Byte, self.record.len());
             self.pending.extend_from_slice(&self.record);
@@ -69,8 +74,8 @@ impl Encoder {
         Some(chunk.freeze())
     }
 
+    /// Returns the state that was being encoded.
     #[cfg(test)]
-    /// Returns the state, so that the caller can drop it off the critical path.
     pub(crate) fn into_state(self) -> Frozen {
         self.state
     }
@@ -96,6 +101,7 @@ impl Encoder {
                     put(out, Kind::Lease(lease_to_record(next, lease)));
                     Next::Lease(*id, Some(next))
                 } else {
+                    // The cached replies are those after the last one that the client acknowledged.
                     Next::Reply(*id, session.map_or(0, |session| session.acked) + 1)
                 }
             }
@@ -120,11 +126,12 @@ impl Encoder {
                 Some(znode) => {
                     let metered = state.tree.metered(znode.path());
                     put(out, Kind::Znode(znode_to_record(znode, metered)));
+                    // The walk has advanced in place, so `next` stays as it is.
                     return true;
                 }
                 None => Next::Change,
             },
-            Next::Change => match state.history.get_back(self.changes_written) {
+            Next::Change => match state.history.nth_newest(self.changes_written) {
                 Some(change) => {
                     put(out, Kind::Change(change_to_record(change)));
                     self.changes_written += 1;
@@ -161,6 +168,7 @@ enum Next {
     Znode(Walk),
     /// The next change, newest first.
     Change,
+    /// The end record has been encoded.
     Nothing,
 }
 
@@ -186,14 +194,18 @@ pub(super) fn encode_head(
             Lineage::NONE => Bytes::new(),
             lineage => Bytes::copy_from_slice(lineage.as_bytes()),
         },
+        // Release 0.1 does not know this field, so it is written as 0 and thus omitted.
         release: state.release.to_told(),
         widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,
         anchored: state.ancestry.is_anchored,
         inherited: state.ancestry.inherited,
-        recovery_seconds: state.ancestry.recovery.map_or(0, |setting| setting.wait.encode()),
-        recovery_zxid: state.ancestry.recovery.map_or(0, |setting| setting.zxid.as_u64()),
+        recovery_seconds: state
+            .ancestry
+            .recovery
+            .map_or(0, |cluster_wait| cluster_wait.wait.encode()),
+        recovery_zxid: state.ancestry.recovery.map_or(0, |cluster_wait| cluster_wait.zxid.as_u64()),
         allows_short_sessions: state.allows_short_sessions,
     };
     let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };

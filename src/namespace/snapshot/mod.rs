@@ -78,9 +78,11 @@ pub(crate) enum SnapshotError {
 /// Returns the maximum size of a record after the head: a znode, a change or a cached reply.
 fn record_bytes_max(parameters: &Parameters) -> u64 {
     let longest = parameters.payload_bytes_max.max(parameters.window_bytes_max);
+    // A record may also have paths and ACLs. The last term covers its fields of fixed size.
     longest + 2 * (Path::BYTES_MAX + Acl::BYTES_MAX) as u64 + 1024
 }
 
+/// Fails with the description `what` unless the condition holds.
 fn check(holds: bool, what: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(what) }
 }

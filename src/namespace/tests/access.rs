@@ -257,19 +257,19 @@ fn an_acl_equal_to_the_parents_is_stored_once() {
 fn a_session_has_the_identities_of_its_newest_attachment() {
     let ann = || Identities::new([Identity::Digest(DigestId::new("ann", "h").unwrap())]).unwrap();
     let mut fixture = Fixture::new();
-    let id = fixture.open_as(1, 0, ann());
+    let id = fixture.open_as(secret(1), SHORTEST_TTL, ann());
     let path_and_acl = |at: &str, acl| match create(at, "", CreateMode::Persistent) {
         Op::Create { path, data, mode, .. } => Op::Create { path, data, mode, acl: Some(acl) },
         other => other,
     };
     // The creator is the caller that sets the ACL, and must be authenticated.
-    fixture.txn(id, 1, 0, path_and_acl("/mine", Acl::creator())).result.unwrap();
+    fixture.txn(id, Seq::new(1), path_and_acl("/mine", Acl::creator())).result.unwrap();
     let invalid = OpError::InvalidAcl { path: path("/x") };
     assert_eq!(fixture.plain(path_and_acl("/x", Acl::creator())).result, Err(invalid));
     let no = |right| Err(OpError::NoAuth { path: path("/mine"), right });
     assert_eq!(fixture.plain(set("/mine", "", None)).result, no(Rights::WRITE));
     // A child inherits its parent's ACL, unless it is given its own.
-    fixture.txn(id, 2, 0, create("/mine/child", "", CreateMode::Persistent)).result.unwrap();
+    fixture.txn(id, Seq::new(2), create("/mine/child", "", CreateMode::Persistent)).result.unwrap();
     let child = Err(OpError::NoAuth { path: path("/mine/child"), right: Rights::READ });
     assert_eq!(fixture.plain(Op::Get { path: path("/mine/child") }).result, child);
     let kept = fixture.ns.state.tree.get("/mine/child").unwrap();
@@ -278,7 +278,7 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
     assert!(Arc::ptr_eq(kept, above), "it is kept once");
     let fixture = &mut Fixture { ns: restored(&fixture.ns, 100), counter: 0, epoch: 1 };
     assert!(
-        fixture.txn(id, 3, 0, set("/mine", "", None)).result.is_ok(),
+        fixture.txn(id, Seq::new(3), set("/mine", "", None)).result.is_ok(),
         "they are in the snapshot"
     );
     let attach = |epoch, identities| Command::AttachSession {
@@ -290,10 +290,10 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
     };
     fixture.ns.apply(attach(2, Identities::none()));
     fixture.epoch = 2;
-    assert_eq!(fixture.txn(id, 4, 0, set("/mine", "", None)).result, no(Rights::WRITE));
+    assert_eq!(fixture.txn(id, Seq::new(4), set("/mine", "", None)).result, no(Rights::WRITE));
     fixture.ns.apply(attach(3, ann()));
     fixture.epoch = 3;
-    assert!(fixture.txn(id, 5, 0, set("/mine", "", None)).result.is_ok());
+    assert!(fixture.txn(id, Seq::new(5), set("/mine", "", None)).result.is_ok());
     // The result of a guard reveals information about its znode, so it needs read permission.
     let guard = Guard { path: path("/mine"), check: Check::Version(0) };
     let asked = Txn::new(set("/", "", None)).guard(guard).or_else([]);
@@ -406,7 +406,7 @@ fn an_event_is_delivered_to_callers_that_could_read_the_znode() {
 #[test]
 fn a_quota_bounds_a_subtree_and_warns_before() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
-    let id = fixture.open(1, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
     for at in ["/q", "/q/a", "/q-not"] {
         fixture.plain(create(at, "12", CreateMode::Persistent));
     }
@@ -417,7 +417,7 @@ fn a_quota_bounds_a_subtree_and_warns_before() {
     let usage = |it: &Fixture| it.ns.view().quota(&path("/q")).unwrap().unwrap().1;
     assert_eq!(usage(&fixture), Usage { nodes: 2, bytes: 4 });
     assert!(!usage(&fixture).warns(&quota));
-    fixture.txn(id, 1, 0, create("/q/a/e", "12", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(1), create("/q/a/e", "12", CreateMode::Ephemeral)).result.unwrap();
     assert_eq!(usage(&fixture), Usage { nodes: 3, bytes: 6 });
     assert!(usage(&fixture).warns(&quota) && !usage(&fixture).warns(&hard));
     let refused = |limit, value, max| Err(OpError::Quota { path: path("/q"), limit, value, max });

@@ -41,7 +41,7 @@ fn a_successor_repeats_no_zxid_and_no_session_id() {
     let mut first = anchored(Namespace::new(parameters()), 1 << 20);
     let mut second = anchored(Namespace::new(parameters()), 1 << 30);
     assert!(second.ns.zxid() > Zxid::new(1 << 30));
-    assert!(second.open(1, 0) > first.open(1, 0));
+    assert!(second.open(secret(1), SHORTEST_TTL) > first.open(secret(1), SHORTEST_TTL));
 
     // The state of a survivor may be ahead of the anchor's record.
     let rescued = second.ns.into_restored(RestoreKind::Rescue).unwrap();
@@ -110,12 +110,12 @@ fn the_setting_for_recovery_limits_new_ttls_while_it_lasts_and_is_part_of_a_snap
     let limits = Parameters { ttl_us_min: longest_us, ttl_us_max: longest_us, ..parameters() };
     let mut fixture = anchored(Namespace::new(limits), 1 << 20);
     let waits = [RecoveryWait::new(RecoveryWait::MIN), Some(RecoveryWait::ENDLESS), None];
-    for (secret, (wait, seconds)) in (1..).zip(waits.into_iter().zip([10, 30, 30])) {
+    for (number, (wait, seconds)) in (1..).zip(waits.into_iter().zip([10, 30, 30])) {
         let zxid = fixture.ns.zxid().next();
         fixture.ns.apply(Command::SetRecovery(wait));
         assert_eq!(fixture.ns.zxid(), zxid);
         assert_eq!(fixture.ns.recovery().map(|setting| setting.wait), wait);
-        let session = fixture.open(secret, longest_us);
+        let session = fixture.open(secret(number), longest_us);
         assert_eq!(fixture.ns.session_ttl_us(session), Some(seconds * 1_000_000));
         assert_eq!(restored(&fixture.ns, 64).ancestry(), fixture.ns.ancestry());
     }

@@ -15,8 +15,8 @@ use crate::{
 #[test]
 fn the_digest_covers_everything() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
-    fixture.txn(id, 1, 0, create("/a", "1", CreateMode::Container));
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.txn(id, Seq::new(1), create("/a", "1", CreateMode::Container));
     let mut seen = vec![fixture.ns.state.digest()];
     let mut changed = |fixture: &Fixture, what: &str| {
         let digest = fixture.ns.state.digest();
@@ -41,9 +41,9 @@ fn the_digest_covers_everything() {
     changed(&fixture, "another quota");
     fixture.plain(create("/a/s-", "", CreateMode::PersistentSequential));
     changed(&fixture, "a child");
-    fixture.txn(id, 2, 0, Op::Exists { path: path("/b") });
+    fixture.txn(id, Seq::new(2), Op::Exists { path: path("/b") });
     changed(&fixture, "a reply that is kept");
-    fixture.txn(id, 3, 1, Op::Exists { path: path("/b") });
+    fixture.txn(id, Seq::new(3).acked(1), Op::Exists { path: path("/b") });
     changed(&fixture, "a reply that was let go");
     let keep_alive =
         KeepAlive { session: id, lease: None, epoch: 1, number: 1, acked: 0, short_ttl_us: None };
@@ -51,18 +51,19 @@ fn the_digest_covers_everything() {
     fixture.ns.apply(Command::KeepAlives(vec![keep_alive]));
     changed(&fixture, "a keep-alive");
     let grant = Op::Grant { ttl: Duration::ZERO };
-    let Ok(Outcome::Granted { lease, .. }) = fixture.txn(id, 4, 3, grant).result else {
+    let Ok(Outcome::Granted { lease, .. }) = fixture.txn(id, Seq::new(4).acked(3), grant).result
+    else {
         panic!("granted");
     };
     changed(&fixture, "a lease");
     fixture.ns.begin_entry(100, 0);
     fixture.ns.apply(Command::KeepAlives(vec![KeepAlive { lease: Some(lease), ..keep_alive }]));
     changed(&fixture, "a lease's keep-alive");
-    fixture.txn(id, 5, 4, create("/b", "", CreateMode::Leased(lease)));
+    fixture.txn(id, Seq::new(5).acked(4), create("/b", "", CreateMode::Leased(lease)));
     changed(&fixture, "a lease's node");
-    fixture.txn(id, 6, 5, Op::Revoke { lease });
+    fixture.txn(id, Seq::new(6).acked(5), Op::Revoke { lease });
     changed(&fixture, "the end of a lease");
-    fixture.open(2, 0);
+    fixture.open(secret(2), SHORTEST_TTL);
     changed(&fixture, "a session");
     fixture.plain(delete("/a/s-0000000000", None));
     changed(&fixture, "a deletion");
@@ -82,9 +83,9 @@ fn the_digest_is_versioned() {
     let first = Parameters { txn_ops_max: 128, ephemerals_max: 10_000, ..parameters() };
     let mut fixture = Fixture::with(first);
     let empty = fixture.ns.state.digest();
-    let id = fixture.open(1, 0);
-    fixture.txn(id, 1, 0, create("/a", "some data", CreateMode::Ephemeral));
-    fixture.txn(id, 2, 1, set("/a", "other data", None));
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.txn(id, Seq::new(1), create("/a", "some data", CreateMode::Ephemeral));
+    fixture.txn(id, Seq::new(2).acked(1), set("/a", "other data", None));
     let expected = [EMPTY, BUSY].map(|value| Digest { version: 1, value });
     assert_eq!([empty, fixture.ns.state.digest()], expected);
 }

@@ -136,13 +136,13 @@ fn a_diff_lists_each_znode_once() {
         let told = diff.map(|it| (it.path.to_string(), it.kind));
         told.collect::<Vec<_>>()
     };
-    let (changed, made) = (|data, acl| DifferenceKind::Changed { data, acl }, "/c/new".to_string());
+    let made = "/c/new".to_string();
     let expected = [
-        ("/a".into(), changed(true, false)),
+        ("/a".into(), DifferenceKind::Changed { data: true, acl: false }),
         ("/b".into(), DifferenceKind::Recreated),
         ("/c/gone".into(), DifferenceKind::Deleted),
         (made.clone(), DifferenceKind::Created),
-        ("/d".into(), changed(false, true)),
+        ("/d".into(), DifferenceKind::Changed { data: false, acl: true }),
     ];
     assert_eq!(told(from, past.newest()), expected);
     let back = told(past.newest(), from);

@@ -8,17 +8,17 @@ use crate::op::{Check, Guard};
 #[test]
 fn a_lease_is_granted_in_sequence_within_the_bounds() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 10 * SECOND);
-    let reply = fixture.txn(id, 1, 0, grant(0));
+    let id = fixture.open(secret(1), 10 * SECOND);
+    let reply = fixture.txn(id, Seq::new(1), grant(0));
     let (lease, ttl) = granted(&reply);
     assert_eq!((reply.zxid.as_u64(), ttl), (2, Duration::from_secs(2)), "the reply says it");
     assert!(lease > id.lease());
     // Exactly once: a repeat gets the same lease, and there is only one.
-    assert_eq!(fixture.txn(id, 1, 0, grant(0)), reply);
+    assert_eq!(fixture.txn(id, Seq::new(1), grant(0)), reply);
     assert_eq!(fixture.ns.state.sessions.leases(), 1);
-    let (longest, ttl) = granted(&fixture.txn(id, 2, 0, grant(u64::MAX)));
+    let (longest, ttl) = granted(&fixture.txn(id, Seq::new(2), grant(u64::MAX)));
     assert_eq!(ttl, Duration::from_secs(3600));
-    let next = fixture.open(2, SECOND);
+    let next = fixture.open(secret(2), SECOND);
     assert!(lease < longest && longest < next.lease(), "ids are of one sequence");
     let stat = fixture.ns.view().lease(lease).unwrap();
     assert_eq!((stat.session, stat.ttl, stat.nodes), (id, Duration::from_secs(2), 0));
@@ -36,13 +36,16 @@ fn a_lease_is_granted_in_sequence_within_the_bounds() {
 #[test]
 fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
     let mut fixture = Fixture::new();
-    let (id, other) = (fixture.open(1, SECOND), fixture.open(2, SECOND));
-    let (lease, _) = granted(&fixture.txn(id, 1, 0, grant(0)));
+    let (id, other) = (fixture.open(secret(1), SECOND), fixture.open(secret(2), SECOND));
+    let (lease, _) = granted(&fixture.txn(id, Seq::new(1), grant(0)));
     for (seq, at) in (2..).zip(["/b", "/a", "/gone"]) {
-        fixture.txn(id, seq, 0, create(at, "", CreateMode::Leased(lease))).result.unwrap();
+        fixture.txn(id, Seq::new(seq), create(at, "", CreateMode::Leased(lease))).result.unwrap();
     }
-    fixture.txn(id, 5, 0, create("/s-", "", CreateMode::SequentialLeased(lease))).result.unwrap();
-    fixture.txn(id, 6, 0, create("/own", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture
+        .txn(id, Seq::new(5), create("/s-", "", CreateMode::SequentialLeased(lease)))
+        .result
+        .unwrap();
+    fixture.txn(id, Seq::new(6), create("/own", "", CreateMode::Ephemeral)).result.unwrap();
     let stat = fixture.ns.view().stat(&path("/a")).unwrap();
     assert_eq!(
         (stat.unwrap().owner, fixture.ns.view().lease(lease).unwrap().nodes),
@@ -54,18 +57,18 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
     let not = fixture.plain(Txn::new(set("/", "", None)).guard(guard(id.lease())));
     assert!(matches!(not.result, Err(OpError::GuardFailed { .. })));
     let none = Err(OpError::NoLease { lease });
-    let foreign = fixture.txn(other, 1, 0, create("/x", "", CreateMode::Leased(lease)));
+    let foreign = fixture.txn(other, Seq::new(1), create("/x", "", CreateMode::Leased(lease)));
     assert_eq!(foreign.result, none);
-    assert_eq!(fixture.txn(other, 2, 0, Op::Revoke { lease }).result, none);
+    assert_eq!(fixture.txn(other, Seq::new(2), Op::Revoke { lease }).result, none);
     fixture.plain(delete("/gone", None)).result.unwrap();
     fixture.ns.drain_changes();
     // A revocation is atomic with the rest of its transaction.
     let both = Txn::all([Op::Revoke { lease }, delete("/none", None)]);
-    assert!(fixture.txn(id, 7, 0, both).result.is_err());
+    assert!(fixture.txn(id, Seq::new(7), both).result.is_err());
     assert!(fixture.ns.drain_changes().is_empty() && fixture.ns.view().lease(lease).is_some());
     check_indexes(&fixture.ns);
     let zxid = fixture.ns.zxid();
-    let reply = fixture.txn(id, 8, 0, Op::Revoke { lease });
+    let reply = fixture.txn(id, Seq::new(8), Op::Revoke { lease });
     assert_eq!(reply.result, Ok(Outcome::Revoked { lease, nodes: 3 }));
     let changes = fixture.ns.drain_changes();
     let paths: Vec<_> = changes.iter().map(|it| it.path.as_str()).collect();
@@ -74,9 +77,9 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
     assert!(changes.iter().all(|it| it.kind == Some(EventKind::Deleted) && it.zxid == at));
     assert_eq!((reply.zxid, fixture.ns.zxid()), (at, at));
     assert!(fixture.ns.view().stat(&path("/own")).unwrap().is_some(), "the session lives on");
-    assert_eq!(fixture.txn(id, 9, 0, Op::Revoke { lease }).result, none);
+    assert_eq!(fixture.txn(id, Seq::new(9), Op::Revoke { lease }).result, none);
     let own = id.lease();
-    let refused = fixture.txn(id, 10, 0, Op::Revoke { lease: own }).result;
+    let refused = fixture.txn(id, Seq::new(10), Op::Revoke { lease: own }).result;
     assert_eq!(refused, Err(OpError::NoLease { lease: own }), "a session is closed");
     assert!(!fixture.beat(id, Some(lease), 1, 99));
     check_indexes(&fixture.ns);
@@ -85,8 +88,8 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
 #[test]
 fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
     let mut fixture = Fixture::new();
-    let (id, other) = (fixture.open(1, 2 * SECOND), fixture.open(2, 2 * SECOND));
-    let (lease, _) = granted(&fixture.txn(id, 1, 0, grant(2 * SECOND)));
+    let (id, other) = (fixture.open(secret(1), 2 * SECOND), fixture.open(secret(2), 2 * SECOND));
+    let (lease, _) = granted(&fixture.txn(id, Seq::new(1), grant(2 * SECOND)));
     let base_us = 2 * SECOND + fixture.ns.parameters().tick_us;
     fixture.ns.begin_entry(100, 0);
     assert!(fixture.beat(id, None, 1, 1));
@@ -99,7 +102,7 @@ fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
         assert!(!fixture.beat(session, Some(lease), epoch, number));
     }
     // Moving the session renews no lease. The new attachment numbers its keep-alives from 1.
-    fixture.move_to(id, 1, 2);
+    fixture.move_to(id, secret(1), Epoch(2));
     assert_eq!(fixture.lease_deadline(lease), base_us + 100);
     assert!(!fixture.beat(id, Some(lease), 1, 5), "the older attachment is over");
     assert!(fixture.beat(id, Some(lease), 2, 1));
@@ -114,13 +117,13 @@ fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
 #[test]
 fn a_lease_expires_on_the_clock_and_its_session_does_not() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 100 * SECOND);
-    let (first, _) = granted(&fixture.txn(id, 1, 0, grant(2 * SECOND)));
+    let id = fixture.open(secret(1), 100 * SECOND);
+    let (first, _) = granted(&fixture.txn(id, Seq::new(1), grant(2 * SECOND)));
     fixture.ns.begin_entry(1, 0);
-    let (second, _) = granted(&fixture.txn(id, 2, 0, grant(2 * SECOND)));
-    fixture.txn(id, 3, 0, create("/a", "", CreateMode::Leased(first))).result.unwrap();
-    fixture.txn(id, 4, 0, create("/b", "", CreateMode::Leased(first))).result.unwrap();
-    fixture.txn(id, 5, 0, create("/c", "", CreateMode::Leased(second))).result.unwrap();
+    let (second, _) = granted(&fixture.txn(id, Seq::new(2), grant(2 * SECOND)));
+    fixture.txn(id, Seq::new(3), create("/a", "", CreateMode::Leased(first))).result.unwrap();
+    fixture.txn(id, Seq::new(4), create("/b", "", CreateMode::Leased(first))).result.unwrap();
+    fixture.txn(id, Seq::new(5), create("/c", "", CreateMode::Leased(second))).result.unwrap();
     let deadline_us = fixture.lease_deadline(first);
     fixture.pass(deadline_us - 1);
     let expire = |lease| Command::Expire { lease };
@@ -151,12 +154,12 @@ fn a_lease_expires_on_the_clock_and_its_session_does_not() {
 #[test]
 fn the_end_of_a_session_ends_its_leases_in_the_same_transaction() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
-    let (lease, _) = granted(&fixture.txn(id, 1, 0, grant(100 * SECOND)));
-    granted(&fixture.txn(id, 2, 0, grant(100 * SECOND)));
-    fixture.txn(id, 3, 0, create("/b", "", CreateMode::Leased(lease))).result.unwrap();
-    fixture.txn(id, 4, 0, create("/a", "", CreateMode::Ephemeral)).result.unwrap();
-    fixture.txn(id, 5, 0, create("/c", "", CreateMode::Ephemeral)).result.unwrap();
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    let (lease, _) = granted(&fixture.txn(id, Seq::new(1), grant(100 * SECOND)));
+    granted(&fixture.txn(id, Seq::new(2), grant(100 * SECOND)));
+    fixture.txn(id, Seq::new(3), create("/b", "", CreateMode::Leased(lease))).result.unwrap();
+    fixture.txn(id, Seq::new(4), create("/a", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(5), create("/c", "", CreateMode::Ephemeral)).result.unwrap();
     fixture.ns.drain_changes();
     let at = fixture.ns.zxid().next();
     fixture.pass(fixture.ns.session(id).unwrap().deadline_us);
@@ -176,40 +179,48 @@ fn the_end_of_a_session_ends_its_leases_in_the_same_transaction() {
 fn leases_are_bounded_for_a_session_and_in_all() {
     let few = Parameters { session_leases_max: 2, leases_max: 3, ..parameters() };
     let mut fixture = Fixture::with(few);
-    let (id, other) = (fixture.open(1, 0), fixture.open(2, 0));
-    let (first, _) = granted(&fixture.txn(id, 1, 0, grant(0)));
-    granted(&fixture.txn(id, 2, 0, grant(0)));
+    let (id, other) =
+        (fixture.open(secret(1), SHORTEST_TTL), fixture.open(secret(2), SHORTEST_TTL));
+    let (first, _) = granted(&fixture.txn(id, Seq::new(1), grant(0)));
+    granted(&fixture.txn(id, Seq::new(2), grant(0)));
     let full = |limit, max| Err(OpError::Limit { limit, value: max + 1, max });
     let zxid = fixture.ns.zxid();
-    assert_eq!(fixture.txn(id, 3, 0, grant(0)).result, full(LimitName::SessionLeases, 2));
-    granted(&fixture.txn(other, 1, 0, grant(0)));
-    assert_eq!(fixture.txn(other, 2, 0, grant(0)).result, full(LimitName::Leases, 3));
+    assert_eq!(fixture.txn(id, Seq::new(3), grant(0)).result, full(LimitName::SessionLeases, 2));
+    granted(&fixture.txn(other, Seq::new(1), grant(0)));
+    assert_eq!(fixture.txn(other, Seq::new(2), grant(0)).result, full(LimitName::Leases, 3));
     assert_eq!(fixture.ns.zxid(), zxid.next());
-    fixture.txn(id, 4, 0, Op::Revoke { lease: first }).result.unwrap();
-    granted(&fixture.txn(other, 3, 0, grant(0)));
+    fixture.txn(id, Seq::new(4), Op::Revoke { lease: first }).result.unwrap();
+    granted(&fixture.txn(other, Seq::new(3), grant(0)));
 }
 
 /// Ending a session with all its leases must take a bounded amount of work.
 #[test]
 fn ephemeral_nodes_are_bounded_over_a_session_and_its_leases() {
     let mut fixture = Fixture::with(Parameters { ephemerals_max: 3, ..parameters() });
-    let (id, other) = (fixture.open(1, 0), fixture.open(2, 0));
-    let (lease, _) = granted(&fixture.txn(id, 1, 0, grant(0)));
-    fixture.txn(id, 2, 0, create("/a", "", CreateMode::Ephemeral)).result.unwrap();
-    fixture.txn(id, 3, 0, create("/b", "", CreateMode::Leased(lease))).result.unwrap();
-    fixture.txn(id, 4, 0, create("/c", "", CreateMode::Leased(lease))).result.unwrap();
+    let (id, other) =
+        (fixture.open(secret(1), SHORTEST_TTL), fixture.open(secret(2), SHORTEST_TTL));
+    let (lease, _) = granted(&fixture.txn(id, Seq::new(1), grant(0)));
+    fixture.txn(id, Seq::new(2), create("/a", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(3), create("/b", "", CreateMode::Leased(lease))).result.unwrap();
+    fixture.txn(id, Seq::new(4), create("/c", "", CreateMode::Leased(lease))).result.unwrap();
     let (limit, max) = (LimitName::Ephemerals, 3);
     let full = OpError::Limit { limit, value: 4, max };
     for (seq, mode) in [(5, CreateMode::Ephemeral), (6, CreateMode::Leased(lease))] {
-        assert_eq!(fixture.txn(id, seq, 0, create("/d", "", mode)).result, Err(full.clone()));
+        assert_eq!(
+            fixture.txn(id, Seq::new(seq), create("/d", "", mode)).result,
+            Err(full.clone())
+        );
     }
-    fixture.txn(id, 7, 0, create("/d", "", CreateMode::Persistent)).result.unwrap();
-    fixture.txn(other, 1, 0, create("/e", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(7), create("/d", "", CreateMode::Persistent)).result.unwrap();
+    fixture.txn(other, Seq::new(1), create("/e", "", CreateMode::Ephemeral)).result.unwrap();
     fixture.plain(delete("/b", None)).result.unwrap();
-    fixture.txn(id, 8, 0, create("/f", "", CreateMode::Ephemeral)).result.unwrap();
-    fixture.txn(id, 9, 0, Op::Revoke { lease }).result.unwrap();
-    fixture.txn(id, 10, 0, create("/g", "", CreateMode::Ephemeral)).result.unwrap();
-    assert_eq!(fixture.txn(id, 11, 0, create("/h", "", CreateMode::Ephemeral)).result, Err(full));
+    fixture.txn(id, Seq::new(8), create("/f", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(9), Op::Revoke { lease }).result.unwrap();
+    fixture.txn(id, Seq::new(10), create("/g", "", CreateMode::Ephemeral)).result.unwrap();
+    assert_eq!(
+        fixture.txn(id, Seq::new(11), create("/h", "", CreateMode::Ephemeral)).result,
+        Err(full)
+    );
     check_indexes(&fixture.ns);
 }
 
@@ -236,10 +247,10 @@ fn an_expiry_step_is_bounded_by_the_deleted_znodes() {
     let mut ids = Vec::new();
     for (number, nodes) in [(1, 3), (2, 1), (3, 4), (4, 0), (5, 0)] {
         fixture.ns.begin_entry(1, 0);
-        let id = fixture.open(number, 0);
+        let id = fixture.open(secret(number), SHORTEST_TTL);
         for node in 1..=nodes {
             let at = format!("/n-{number}-{node}");
-            fixture.txn(id, node, 0, create(&at, "", CreateMode::Ephemeral)).result.unwrap();
+            fixture.txn(id, Seq::new(node), create(&at, "", CreateMode::Ephemeral)).result.unwrap();
         }
         ids.push(id.lease());
     }
@@ -285,9 +296,9 @@ impl Fixture {
         }
     }
 
-    fn move_to(&mut self, session: SessionId, number: u64, epoch: u64) {
+    fn move_to(&mut self, session: SessionId, secret: SecretHash, Epoch(epoch): Epoch) {
         let identities = Identities::none();
-        let (origin, secret) = (origin(0), secret(number));
+        let origin = origin(0);
         self.ns.apply(Command::AttachSession { origin, session, secret, epoch, identities });
     }
 

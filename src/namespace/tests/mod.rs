@@ -77,6 +77,7 @@ fn a_node_is_created_read_set_and_deleted() {
 /// A namespace with shorthands for tests.
 struct Fixture {
     ns: Namespace,
+    /// Numbers the requests outside a session.
     counter: u64,
     /// The epoch that every session uses.
     epoch: u64,
@@ -91,12 +92,13 @@ impl Fixture {
         Self { ns: Namespace::new(parameters), counter: 0, epoch: 1 }
     }
 
-    fn open(&mut self, number: u64, ttl_us: u64) -> SessionId {
-        self.open_as(number, ttl_us, Identities::none())
+    /// Opens an anonymous session. Each session needs another secret.
+    fn open(&mut self, secret: SecretHash, ttl_us: u64) -> SessionId {
+        self.open_as(secret, ttl_us, Identities::none())
     }
 
-    fn open_as(&mut self, number: u64, ttl_us: u64, identities: Identities) -> SessionId {
-        let (origin, secret) = (origin(0), secret(number));
+    fn open_as(&mut self, secret: SecretHash, ttl_us: u64, identities: Identities) -> SessionId {
+        let origin = origin(0);
         let command = Command::OpenSession { origin, secret, ttl_us, identities };
         match self.ns.apply(command) {
             Applied::Session { result, .. } => result.unwrap().id,
@@ -104,7 +106,9 @@ impl Fixture {
         }
     }
 
-    fn txn(&mut self, session: SessionId, seq: u64, acked: u64, txn: impl Into<Txn>) -> Reply {
+    /// Applies a transaction of `session`.
+    fn txn(&mut self, session: SessionId, seq: Seq, txn: impl Into<Txn>) -> Reply {
+        let Seq { seq, acked } = seq;
         let epoch = self.epoch;
         let command = Command::SessionTxn { session, epoch, seq, acked, txn: txn.into() };
         match self.ns.apply(command) {
@@ -113,6 +117,7 @@ impl Fixture {
         }
     }
 
+    /// Applies an anonymous client's transaction outside any session.
     fn plain(&mut self, txn: impl Into<Txn>) -> Reply {
         self.plain_as(Identities::none(), txn)
     }
@@ -127,6 +132,32 @@ impl Fixture {
     }
 }
 
+/// The sequence number of a session's command, and the last reply that the command acknowledges.
+#[derive(Clone, Copy)]
+struct Seq {
+    seq: u64,
+    acked: u64,
+}
+
+impl Seq {
+    /// Returns the number `seq`, without an acknowledgement.
+    fn new(seq: u64) -> Self {
+        Self { seq, acked: 0 }
+    }
+
+    fn acked(self, acked: u64) -> Self {
+        Self { acked, ..self }
+    }
+}
+
+/// The number of a session's attachment.
+#[derive(Clone, Copy)]
+struct Epoch(u64);
+
+/// A requested TTL that the cluster raises to its minimum.
+const SHORTEST_TTL: u64 = 0;
+
+/// Returns the default limits and intervals.
 pub(super) fn parameters() -> Parameters {
     let id = NodeId::new(1).unwrap();
     Config::founding(ClusterId::named("test"), id, [id]).build().unwrap().parameters()

@@ -68,8 +68,8 @@ fn a_refused_transaction_undoes_its_puts() {
 #[test]
 fn put_keeps_ephemeral_and_ttl_lifetimes() {
     let mut fixture = Fixture::with(quick());
-    let session = fixture.open(1, 10_000_000);
-    fixture.txn(session, 1, 0, create("/e", "", CreateMode::Ephemeral)).result.unwrap();
+    let session = fixture.open(secret(1), 10_000_000);
+    fixture.txn(session, Seq::new(1), create("/e", "", CreateMode::Ephemeral)).result.unwrap();
     fixture.plain(put("/e", "x")).result.unwrap();
     assert_eq!(fixture.stat("/e").owner, Some(session.lease()));
     let refused = fixture.refused(put("/e/a/b", "x"));
@@ -177,12 +177,12 @@ fn delete_if_present_deletes_a_leaf_and_otherwise_changes_nothing() {
 #[test]
 fn a_retried_delete_if_present_gets_its_first_reply_after_a_snapshot() {
     let mut fixture = Fixture::new();
-    let session = fixture.open(1, 10_000_000);
-    let first = fixture.txn(session, 1, 0, delete_if_present("/a"));
+    let session = fixture.open(secret(1), 10_000_000);
+    let first = fixture.txn(session, Seq::new(1), delete_if_present("/a"));
     assert_eq!(first.result, Ok(Outcome::Absent));
     fixture.plain(put("/a", "x")).result.unwrap();
     fixture.ns = restored(&fixture.ns, 50);
-    assert_eq!(fixture.txn(session, 1, 0, delete_if_present("/a")), first);
+    assert_eq!(fixture.txn(session, Seq::new(1), delete_if_present("/a")), first);
     assert_eq!(fixture.stat("/a").data_length, 1);
 }
 

@@ -50,23 +50,23 @@ fn a_refused_range_reveals_no_name_that_the_caller_could_not_list() {
 #[test]
 fn a_moved_znode_keeps_its_acl_and_quota_and_fences_its_previous_owner() {
     let mut fixture = Fixture::new();
-    let first = fixture.open(1, 5_000_000);
-    let second = fixture.open(2, 5_000_000);
-    let token = fixture.txn(first, 1, 0, put_leased("/a/key", "1", first)).zxid;
+    let first = fixture.open(secret(1), 5_000_000);
+    let second = fixture.open(secret(2), 5_000_000);
+    let token = fixture.txn(first, Seq::new(1), put_leased("/a/key", "1", first)).zxid;
     let quota = Some(Quota { bytes_hard: Some(2), ..Quota::default() });
     let limit = Op::SetQuota { path: path("/a/key"), quota };
     fixture.plain(Txn::all([limit, allow("/a/key", Rights::READ | Rights::WRITE)])).result.unwrap();
     let (acl, _) = fixture.ns.view().acl(&path("/a/key")).unwrap();
     fixture.ns.drain_changes();
 
-    let too_large = fixture.txn(second, 1, 0, put_leased("/a/key", "222", second));
+    let too_large = fixture.txn(second, Seq::new(1), put_leased("/a/key", "222", second));
     assert!(matches!(too_large.result, Err(OpError::Quota { .. })), "{too_large:?}");
-    fixture.txn(second, 2, 1, put_leased("/a/key", "22", second)).result.unwrap();
+    fixture.txn(second, Seq::new(2).acked(1), put_leased("/a/key", "22", second)).result.unwrap();
     let moved = [EventKind::Deleted, EventKind::Created].map(|kind| (kind, "/a/key".to_owned()));
     assert_eq!(events(&mut fixture), moved);
 
     let fence = Guard { path: path("/a/key"), check: Check::Czxid(token) };
-    let fenced = fixture.txn(first, 2, 1, Txn::new(put("/b", "")).guard(fence));
+    let fenced = fixture.txn(first, Seq::new(2).acked(1), Txn::new(put("/b", "")).guard(fence));
     assert!(matches!(fenced.result, Err(OpError::GuardFailed { .. })), "{fenced:?}");
     fixture.ns.apply(Command::CloseSession { session: first, epoch: 1, seq: 3 });
     let view = restored(&fixture.ns, 100).view();
@@ -78,10 +78,10 @@ fn a_moved_znode_keeps_its_acl_and_quota_and_fences_its_previous_owner() {
 #[test]
 fn a_move_that_is_refused_after_its_deletion_changes_nothing() {
     let mut fixture = Fixture::new();
-    let session = fixture.open(1, 5_000_000);
+    let session = fixture.open(secret(1), 5_000_000);
     fixture.plain(Txn::all([put("/a/key", "old"), allow("/a", Rights::DELETE)])).result.unwrap();
     fixture.ns.drain_changes();
-    let reply = fixture.txn(session, 1, 0, put_leased("/a/key", "new", session));
+    let reply = fixture.txn(session, Seq::new(1), put_leased("/a/key", "new", session));
     assert_eq!(reply.result, Err(OpError::NoAuth { path: path("/a"), right: Rights::CREATE }));
     assert_eq!(events(&mut fixture), []);
     assert_eq!(fixture.ns.view().read(&path("/a/key")).unwrap().0, "old");
@@ -116,13 +116,13 @@ fn the_descent_of_a_range_is_charged_but_does_not_stop_the_first_deletion() {
 #[test]
 fn a_move_that_adds_nothing_succeeds_above_the_quota() {
     let mut fixture = Fixture::new();
-    let session = fixture.open(1, 5_000_000);
+    let session = fixture.open(secret(1), 5_000_000);
     let quota = Some(Quota { nodes_hard: Some(1), bytes_hard: Some(1), ..Quota::default() });
     let limit = Op::SetQuota { path: path("/a"), quota };
     fixture.plain(Txn::all([put("/a/x", "11"), put("/a/y", "11"), limit])).result.unwrap();
-    let grown = fixture.txn(session, 1, 0, put_leased("/a/x", "222", session));
+    let grown = fixture.txn(session, Seq::new(1), put_leased("/a/x", "222", session));
     assert!(matches!(grown.result, Err(OpError::Quota { .. })), "{grown:?}");
-    fixture.txn(session, 2, 1, put_leased("/a/x", "22", session)).result.unwrap();
+    fixture.txn(session, Seq::new(2).acked(1), put_leased("/a/x", "22", session)).result.unwrap();
 }
 
 #[test]
@@ -132,10 +132,10 @@ fn one_of_several_claims_of_a_version_wins_under_the_rules_of_0_5() {
         fixture.ns.apply(Command::RaiseRelease { origin: None, release });
         fixture.plain(put("/shard", "unassigned"));
         let unchanged = Guard { path: path("/shard"), check: Check::Version(0) };
-        let wins = |secret: &u64| {
-            let session = fixture.open(*secret, 5_000_000);
+        let wins = |number: &u64| {
+            let session = fixture.open(secret(*number), 5_000_000);
             let claim = Txn::new(put_leased("/shard", "mine", session)).guard(unchanged.clone());
-            fixture.txn(session, 1, 0, claim).result.is_ok()
+            fixture.txn(session, Seq::new(1), claim).result.is_ok()
         };
         assert_eq!((1..=3).filter(wins).count(), expected);
         assert_eq!(restored(&fixture.ns, 64).digest(), fixture.ns.digest());
@@ -159,23 +159,23 @@ fn a_put_changes_a_lifetime_only_with_the_permission_to_delete() {
 #[test]
 fn a_put_cannot_use_the_lease_of_another_session_even_for_a_znode_of_that_lease() {
     let mut fixture = Fixture::new();
-    let owner = fixture.open(1, 0);
-    let other = fixture.open(2, 0);
-    fixture.txn(owner, 1, 0, put_leased("/a", "own", owner)).result.unwrap();
-    let result = fixture.txn(other, 1, 0, put_leased("/a", "foreign", owner)).result;
+    let owner = fixture.open(secret(1), SHORTEST_TTL);
+    let other = fixture.open(secret(2), SHORTEST_TTL);
+    fixture.txn(owner, Seq::new(1), put_leased("/a", "own", owner)).result.unwrap();
+    let result = fixture.txn(other, Seq::new(1), put_leased("/a", "foreign", owner)).result;
     assert_eq!(result, Err(OpError::NoLease { lease: owner.lease() }));
 }
 
 #[test]
 fn a_move_needs_the_permission_to_write_and_records_only_its_two_changes() {
     let mut fixture = Fixture::new();
-    let session = fixture.open(1, 0);
+    let session = fixture.open(secret(1), SHORTEST_TTL);
     let setup = [put("/a", ""), put("/b", ""), allow("/a", Rights::READ)];
     fixture.plain(Txn::all(setup)).result.unwrap();
-    let result = fixture.txn(session, 1, 0, put_leased("/a", "new", session)).result;
+    let result = fixture.txn(session, Seq::new(1), put_leased("/a", "new", session)).result;
     assert_eq!(result, Err(OpError::NoAuth { path: path("/a"), right: Rights::WRITE }));
 
     fixture.ns.drain_changes();
-    fixture.txn(session, 2, 0, put_leased("/b", "new", session)).result.unwrap();
+    fixture.txn(session, Seq::new(2), put_leased("/b", "new", session)).result.unwrap();
     assert_eq!(fixture.ns.drain_changes().len(), 2);
 }

@@ -59,8 +59,8 @@ fn a_cached_reply_identifies_its_transaction_from_0_8_on() {
     let second = Txn::from(put("/second", ""));
     for (release, is_identified) in [(Release::V0_7, false), (Release::V0_8, true)] {
         let mut fixture = under(release, parameters());
-        let session = fixture.open(1, 10_000_000);
-        fixture.txn(session, 1, 0, first.clone());
+        let session = fixture.open(secret(1), 10_000_000);
+        fixture.txn(session, Seq::new(1), first.clone());
         // A reply keeps its form when the rules change.
         fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::V0_8 });
         for ns in [&fixture.ns, &restored(&fixture.ns, 100)] {

@@ -9,61 +9,61 @@ use crate::{
 #[test]
 fn a_number_applies_once_and_in_order() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, SECOND);
-    let first = fixture.txn(id, 1, 0, create("/a", "", CreateMode::Persistent));
+    let id = fixture.open(secret(1), SECOND);
+    let first = fixture.txn(id, Seq::new(1), create("/a", "", CreateMode::Persistent));
     assert_eq!(first.zxid, Zxid::new(2));
-    let gap = fixture.txn(id, 3, 0, set("/a", "x", None));
+    let gap = fixture.txn(id, Seq::new(3), set("/a", "x", None));
     let error = OpError::Gap { expected: 2, actual: 3 };
     assert_eq!((gap.zxid, gap.result), (Zxid::new(2), Err(error)));
-    let refused = fixture.txn(id, 2, 0, set("/a", "x", Some(9)));
+    let refused = fixture.txn(id, Seq::new(2), set("/a", "x", Some(9)));
     assert!(matches!(refused.result, Err(OpError::BadVersion { .. })));
-    assert!(fixture.txn(id, 3, 0, set("/a", "x", None)).result.is_ok());
+    assert!(fixture.txn(id, Seq::new(3), set("/a", "x", None)).result.is_ok());
     // A retry gets the original reply and zxid, and changes nothing. That also holds for an error.
     fixture.ns.drain_changes();
-    assert_eq!(fixture.txn(id, 2, 0, set("/a", "x", None)), refused);
-    assert_eq!(fixture.txn(id, 1, 0, delete("/a", None)), first);
+    assert_eq!(fixture.txn(id, Seq::new(2), set("/a", "x", None)), refused);
+    assert_eq!(fixture.txn(id, Seq::new(1), delete("/a", None)), first);
     assert_eq!(fixture.ns.cached_reply(id, 1), Some(first), "it is kept");
     assert!(fixture.ns.drain_changes().is_empty());
     assert_eq!(fixture.ns.zxid(), Zxid::new(3));
     // Acknowledged replies are dropped. The watermark never decreases or runs ahead.
-    let gone = fixture.txn(id, 1, 2, delete("/a", None)).result;
+    let gone = fixture.txn(id, Seq::new(1).acked(2), delete("/a", None)).result;
     assert_eq!(gone, Err(OpError::AlreadyAcknowledged { seq: 1 }));
     assert_eq!(fixture.ns.cached_reply(id, 1), None);
     let state = fixture.ns.session(id).unwrap();
     assert_eq!((state.last_seq, state.acked, state.window_count), (3, 2, 1));
-    fixture.txn(id, 4, u64::MAX, set("/a", "y", None));
+    fixture.txn(id, Seq::new(4).acked(u64::MAX), set("/a", "y", None));
     let state = fixture.ns.session(id).unwrap();
     assert_eq!((state.last_seq, state.acked, state.window_count), (4, 3, 1));
-    fixture.txn(id, 5, 0, set("/a", "y", None));
+    fixture.txn(id, Seq::new(5), set("/a", "y", None));
     assert_eq!(fixture.ns.session(id).unwrap().acked, 3);
 }
 
 #[test]
 fn moved_gap_and_a_full_window_consume_no_number() {
     let mut fixture = Fixture::with(Parameters { window_count_max: 2, ..parameters() });
-    let id = fixture.open(1, SECOND);
+    let id = fixture.open(secret(1), SECOND);
     let op = || create("/n-", "", CreateMode::PersistentSequential);
-    fixture.txn(id, 1, 0, op());
-    fixture.txn(id, 2, 0, op());
+    fixture.txn(id, Seq::new(1), op());
+    fixture.txn(id, Seq::new(2), op());
     let full = OpError::Limit { limit: LimitName::WindowCount, value: 3, max: 2 };
-    assert_eq!(fixture.txn(id, 3, 0, op()).result, Err(full));
-    fixture.attach(id, 1, 7).unwrap();
+    assert_eq!(fixture.txn(id, Seq::new(3), op()).result, Err(full));
+    fixture.attach(id, secret(1), Epoch(7)).unwrap();
     let moved = OpError::Moved { session: id, epoch: 7 };
-    assert_eq!(fixture.txn(id, 3, 2, op()).result, Err(moved));
+    assert_eq!(fixture.txn(id, Seq::new(3).acked(2), op()).result, Err(moved));
     assert_eq!(fixture.ns.session(id).unwrap().acked, 0, "it had no effect at all");
     fixture.epoch = 7;
-    assert!(fixture.txn(id, 3, 1, op()).result.is_ok());
+    assert!(fixture.txn(id, Seq::new(3).acked(1), op()).result.is_ok());
     assert_eq!(fixture.ns.session(id).unwrap().last_seq, 3);
 }
 
 #[test]
 fn the_window_is_bounded_by_bytes() {
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 5_000, ..parameters() });
-    let id = fixture.open(1, SECOND);
+    let id = fixture.open(secret(1), SECOND);
     let mut seq = 0;
     let refused = loop {
         seq += 1;
-        let reply = fixture.txn(id, seq, 0, set("/", "", None));
+        let reply = fixture.txn(id, Seq::new(seq), set("/", "", None));
         if reply.result.is_err() {
             break reply.result;
         }
@@ -72,7 +72,7 @@ fn the_window_is_bounded_by_bytes() {
         OpError::Limit { limit: LimitName::WindowBytes, value: 4 * 192 + 192 + 4096, max: 5_000 };
     assert_eq!((seq, refused), (5, Err(limit)));
     assert!(fixture.ns.session(id).unwrap().window_bytes <= 5_000);
-    assert!(fixture.txn(id, seq, 1, set("/", "", None)).result.is_ok());
+    assert!(fixture.txn(id, Seq::new(seq).acked(1), set("/", "", None)).result.is_ok());
 }
 
 #[test]
@@ -80,33 +80,33 @@ fn the_window_must_have_room_for_the_largest_possible_reply() {
     // This is the room for a reply with the longest path.
     let window_bytes_max = 192 + 4_096;
     let mut fixture = Fixture::with(Parameters { window_bytes_max, ..parameters() });
-    let id = fixture.open(1, SECOND);
-    fixture.txn(id, 1, 0, set("/", "", None)).result.unwrap();
+    let id = fixture.open(secret(1), SECOND);
+    fixture.txn(id, Seq::new(1), set("/", "", None)).result.unwrap();
 
     // The result of a read may be half as large as the window, so a third one may not fit.
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 40_000, ..parameters() });
-    let id = fixture.open(1, SECOND);
+    let id = fixture.open(secret(1), SECOND);
     fixture.plain(put("/a", &"x".repeat(15_000))).result.unwrap();
     let get = || Op::Get { path: path("/a") };
-    fixture.txn(id, 1, 0, get()).result.unwrap();
-    fixture.txn(id, 2, 0, get()).result.unwrap();
-    let result = fixture.txn(id, 3, 0, get()).result;
+    fixture.txn(id, Seq::new(1), get()).result.unwrap();
+    fixture.txn(id, Seq::new(2), get()).result.unwrap();
+    let result = fixture.txn(id, Seq::new(3), get()).result;
     assert!(matches!(result, Err(OpError::Limit { limit: LimitName::WindowBytes, .. })));
-    fixture.txn(id, 3, 0, set("/a", "", None)).result.unwrap();
+    fixture.txn(id, Seq::new(3), set("/a", "", None)).result.unwrap();
 }
 
 #[test]
 fn a_repeated_open_gives_the_same_session_and_no_zxid() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 5 * SECOND);
+    let id = fixture.open(secret(1), 5 * SECOND);
     let zxid = fixture.ns.zxid();
-    assert_eq!(fixture.open(1, 9 * SECOND), id);
+    assert_eq!(fixture.open(secret(1), 9 * SECOND), id);
     assert_eq!(fixture.ns.session(id).unwrap().ttl_us, 5 * SECOND);
     assert_eq!((fixture.ns.zxid(), zxid), (Zxid::new(1), Zxid::new(1)));
-    assert_ne!(fixture.open(2, SECOND), id);
+    assert_ne!(fixture.open(secret(2), SECOND), id);
     // A late duplicate must not look like an attachment.
-    fixture.attach(id, 1, 2).unwrap();
-    let late = fixture.open_result(1, SECOND);
+    fixture.attach(id, secret(1), Epoch(2)).unwrap();
+    let late = fixture.open_result(secret(1), SECOND);
     let moved = OpError::Moved { session: id, epoch: 2 };
     assert_eq!(late, Err(moved));
 }
@@ -114,9 +114,9 @@ fn a_repeated_open_gives_the_same_session_and_no_zxid() {
 #[test]
 fn an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 5 * SECOND);
-    assert!(fixture.keep_alive(id, 1, 9));
-    fixture.txn(id, 1, 0, create("/a", "", CreateMode::Persistent));
+    let id = fixture.open(secret(1), 5 * SECOND);
+    assert!(fixture.keep_alive(id, Epoch(1), 9));
+    fixture.txn(id, Seq::new(1), create("/a", "", CreateMode::Persistent));
     let elsewhere = [
         Origin { node: NodeId::new(2).unwrap(), ..origin(1) },
         Origin { boot_nonce: 6, ..origin(1) },
@@ -134,7 +134,7 @@ fn an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
     let state = state.unwrap();
     assert_eq!((state.id, state.epoch, state.last_seq, moved_from), (id, 2, 1, Some(1)));
     assert_eq!(state.keep_alive, 0, "the numbers of the new attachment begin anew");
-    assert!(!fixture.keep_alive(id, 1, 10) && fixture.keep_alive(id, 2, 1));
+    assert!(!fixture.keep_alive(id, Epoch(1), 10) && fixture.keep_alive(id, Epoch(2), 1));
     // A retry from the same node keeps the attachment. Any other copy is a late duplicate.
     let (state, moved_from) = open(&mut fixture, elsewhere[0]);
     assert_eq!((state.unwrap().epoch, moved_from), (2, None));
@@ -153,7 +153,7 @@ fn an_open_repeated_with_other_identities_is_refused() {
     for order in [[&["ann"][..], &[]], [&[], &["ann"]], [&["ann", "bob"], &["bob", "ann"]]] {
         let mut fixture = Fixture::new();
         let [first, second] = order.map(who);
-        let id = fixture.open_as(1, SECOND, first.clone());
+        let id = fixture.open_as(secret(1), SECOND, first.clone());
         fixture.ns.begin_entry(7, 0);
         let before = fixture.ns.state.digest();
         let open = |fixture: &mut Fixture, origin, identities| {
@@ -178,43 +178,43 @@ fn an_open_repeated_with_other_identities_is_refused() {
 #[test]
 fn only_a_greater_epoch_attaches() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, SECOND);
+    let id = fixture.open(secret(1), SECOND);
     fixture.ns.begin_entry(7, 0);
-    assert!(fixture.keep_alive(id, 1, 5));
-    let wrong = fixture.attach(id, 2, 9);
+    assert!(fixture.keep_alive(id, Epoch(1), 5));
+    let wrong = fixture.attach(id, secret(2), Epoch(9));
     assert_eq!(wrong, Err(OpError::BadSecret { session: id }));
-    let (state, moved_from) = fixture.attach(id, 1, 4).unwrap();
+    let (state, moved_from) = fixture.attach(id, secret(1), Epoch(4)).unwrap();
     assert_eq!((state.epoch, state.keep_alive, moved_from), (4, 0, Some(1)));
     for epoch in 0..5 {
         let error = OpError::Moved { session: id, epoch: 4 };
-        assert_eq!(fixture.attach(id, 1, epoch), Err(error));
+        assert_eq!(fixture.attach(id, secret(1), Epoch(epoch)), Err(error));
     }
     assert_eq!(fixture.ns.zxid(), Zxid::new(1), "attaching takes no zxid");
     let nobody = SessionId::new(99).unwrap();
-    let ended = fixture.attach(nobody, 1, 4);
+    let ended = fixture.attach(nobody, secret(1), Epoch(4));
     assert_eq!(ended, Err(OpError::SessionEnded { session: nobody }));
 }
 
 #[test]
 fn only_the_newest_keep_alive_of_the_attachment_renews() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 2 * SECOND);
+    let id = fixture.open(secret(1), 2 * SECOND);
     let base_us = 2 * SECOND + fixture.ns.parameters().tick_us;
     assert_eq!(fixture.deadline(id), base_us);
     fixture.ns.begin_entry(100, 0);
-    assert!(fixture.keep_alive(id, 1, 4));
+    assert!(fixture.keep_alive(id, Epoch(1), 4));
     assert_eq!(fixture.deadline(id), base_us + 100);
     fixture.ns.begin_entry(100, 0);
     for (epoch, number) in [(1, 4), (1, 3), (2, 9), (0, 9)] {
-        assert!(!fixture.keep_alive(id, epoch, number));
+        assert!(!fixture.keep_alive(id, Epoch(epoch), number));
     }
     // A transaction does not renew the session either.
-    fixture.txn(id, 1, 0, set("/", "", None));
+    fixture.txn(id, Seq::new(1), set("/", "", None));
     assert_eq!(fixture.deadline(id), base_us + 100);
-    fixture.attach(id, 1, 2).unwrap();
+    fixture.attach(id, secret(1), Epoch(2)).unwrap();
     assert_eq!(fixture.deadline(id), base_us + 200);
     fixture.ns.begin_entry(100, 0);
-    assert!(fixture.keep_alive(id, 2, 1), "the new attachment counts from 1");
+    assert!(fixture.keep_alive(id, Epoch(2), 1), "the new attachment counts from 1");
     assert_eq!(fixture.deadline(id), base_us + 300);
     assert_eq!(fixture.ns.zxid(), Zxid::new(2), "keep-alives take no zxid");
 }
@@ -222,9 +222,9 @@ fn only_the_newest_keep_alive_of_the_attachment_renews() {
 #[test]
 fn keep_alives_carry_the_watermark() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, SECOND);
-    fixture.txn(id, 1, 0, set("/", "", None));
-    fixture.txn(id, 2, 0, set("/", "", None));
+    let id = fixture.open(secret(1), SECOND);
+    fixture.txn(id, Seq::new(1), set("/", "", None));
+    fixture.txn(id, Seq::new(2), set("/", "", None));
     let item =
         KeepAlive { session: id, lease: None, epoch: 1, number: 1, acked: 1, short_ttl_us: None };
     let stranger = KeepAlive { session: SessionId::new(77).unwrap(), ..item };
@@ -239,7 +239,7 @@ fn keep_alives_carry_the_watermark() {
 #[test]
 fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is_allowed() {
     let mut fixture = Fixture::new();
-    let sessions = [fixture.open(1, SECOND), fixture.open(2, 3 * SECOND)];
+    let sessions = [fixture.open(secret(1), SECOND), fixture.open(secret(2), 3 * SECOND)];
     let deadline_us = fixture.deadline(sessions[0]);
     let ask = |fixture: &mut Fixture, number| {
         let short_ttl_us = std::num::NonZeroU64::new(1);
@@ -272,7 +272,7 @@ fn a_short_session_stays_short_and_speeds_up_renewals_until_it_ends() {
     fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::V0_5 });
     fixture.ns.apply(Command::AllowShortSessions);
     let regular_us = fixture.ns.renewal_us();
-    let session = fixture.open(1, SECOND);
+    let session = fixture.open(secret(1), SECOND);
     for (number, ttl_us) in [(1, SECOND), (2, SECOND / 2), (3, SECOND)] {
         let short_ttl_us = NonZeroU64::new(ttl_us);
         let item = KeepAlive { session, lease: None, epoch: 1, number, acked: 0, short_ttl_us };
@@ -292,7 +292,7 @@ fn one_advance_is_clamped_and_the_clock_decides_expiry() {
     let max_us = fixture.ns.parameters().advance_us_max;
     fixture.ns.begin_entry(u64::MAX, 9);
     assert_eq!(fixture.ns.clock_us(), max_us);
-    let id = fixture.open(1, 2 * SECOND);
+    let id = fixture.open(secret(1), 2 * SECOND);
     let deadline_us = fixture.deadline(id);
     assert_eq!(deadline_us, max_us + 2 * SECOND + fixture.ns.parameters().tick_us);
     while fixture.ns.clock_us() + max_us < deadline_us {
@@ -310,7 +310,7 @@ fn one_advance_is_clamped_and_the_clock_decides_expiry() {
     assert_eq!(fixture.ns.apply(expire()), expired);
     assert!(!fixture.ns.has_deadlines());
     assert_eq!(fixture.ns.apply(expire()), Applied::NotExpired { lease: id.lease() });
-    let ended = fixture.txn(id, 1, 0, set("/", "", None)).result;
+    let ended = fixture.txn(id, Seq::new(1), set("/", "", None)).result;
     assert_eq!(ended, Err(OpError::SessionEnded { session: id }));
 }
 
@@ -318,25 +318,25 @@ fn one_advance_is_clamped_and_the_clock_decides_expiry() {
 fn the_ttl_is_clamped_and_sessions_are_limited() {
     let mut fixture = Fixture::with(Parameters { sessions_max: 2, ..parameters() });
     let (min, max) = (fixture.ns.parameters().ttl_us_min, fixture.ns.parameters().ttl_us_max);
-    let (short, long) = (fixture.open(1, 0), fixture.open(2, u64::MAX));
+    let (short, long) = (fixture.open(secret(1), SHORTEST_TTL), fixture.open(secret(2), u64::MAX));
     assert_eq!(fixture.ns.session(short).unwrap().ttl_us, min);
     assert_eq!(fixture.ns.session(long).unwrap().ttl_us, max);
     let full = OpError::Limit { limit: LimitName::Sessions, value: 3, max: 2 };
-    assert_eq!(fixture.open_result(3, SECOND), Err(full));
+    assert_eq!(fixture.open_result(secret(3), SECOND), Err(full));
     assert_eq!(fixture.ns.zxid(), Zxid::new(2));
 }
 
 #[test]
 fn the_end_of_a_session_is_one_transaction() {
     let mut fixture = Fixture::new();
-    let (id, other) = (fixture.open(1, SECOND), fixture.open(2, SECOND));
+    let (id, other) = (fixture.open(secret(1), SECOND), fixture.open(secret(2), SECOND));
     fixture.plain(create("/d", "", CreateMode::Persistent));
     for (index, name) in ["/d/c", "/d/a", "/b", "/d/gone"].into_iter().enumerate() {
-        fixture.txn(id, index as u64 + 1, 0, create(name, "", CreateMode::Ephemeral));
+        fixture.txn(id, Seq::new(index as u64 + 1), create(name, "", CreateMode::Ephemeral));
     }
-    fixture.txn(id, 5, 0, create("/d/stays", "", CreateMode::Persistent));
+    fixture.txn(id, Seq::new(5), create("/d/stays", "", CreateMode::Persistent));
     // An ephemeral znode that another session deletes is removed from its owner's list.
-    assert!(fixture.txn(other, 1, 0, delete("/d/gone", None)).result.is_ok());
+    assert!(fixture.txn(other, Seq::new(1), delete("/d/gone", None)).result.is_ok());
     let zxid = fixture.ns.zxid();
     fixture.ns.drain_changes();
     let close = Command::CloseSession { session: id, epoch: 1, seq: 6 };
@@ -365,9 +365,9 @@ fn the_end_of_a_session_is_one_transaction() {
 #[test]
 fn a_close_keeps_to_the_sequence_but_to_no_window() {
     let mut fixture = Fixture::with(Parameters { window_count_max: 1, ..parameters() });
-    let id = fixture.open(1, SECOND);
+    let id = fixture.open(secret(1), SECOND);
     let close = |seq, epoch| Command::CloseSession { session: id, epoch, seq };
-    let reply = fixture.txn(id, 1, 0, set("/", "", None));
+    let reply = fixture.txn(id, Seq::new(1), set("/", "", None));
     for (seq, epoch, expected) in [(3, 1, None), (2, 2, None), (1, 1, Some(&reply))] {
         let Applied::Sequenced { reply, ended, .. } = fixture.ns.apply(close(seq, epoch)) else {
             panic!("a close is sequenced");
@@ -381,11 +381,11 @@ fn a_close_keeps_to_the_sequence_but_to_no_window() {
 const SECOND: u64 = 1_000_000;
 
 impl Fixture {
-    fn open_result(&mut self, number: u64, ttl_us: u64) -> Result<SessionState, OpError> {
+    fn open_result(&mut self, secret: SecretHash, ttl_us: u64) -> Result<SessionState, OpError> {
         self.counter += 1;
         let command = Command::OpenSession {
             origin: origin(self.counter),
-            secret: secret(number),
+            secret,
             ttl_us,
             identities: Identities::none(),
         };
@@ -397,16 +397,17 @@ impl Fixture {
         }
     }
 
+    /// Attaches a session. Also returns the epoch that this replaced.
     fn attach(
         &mut self,
         session: SessionId,
-        number: u64,
-        epoch: u64,
+        secret: SecretHash,
+        Epoch(epoch): Epoch,
     ) -> Result<(SessionState, Option<u64>), OpError> {
         let command = Command::AttachSession {
             origin: origin(0),
             session,
-            secret: secret(number),
+            secret,
             epoch,
             identities: Identities::none(),
         };
@@ -416,7 +417,8 @@ impl Fixture {
         }
     }
 
-    fn keep_alive(&mut self, session: SessionId, epoch: u64, number: u64) -> bool {
+    /// Applies the keep-alive with this `number`, and returns whether it was accepted.
+    fn keep_alive(&mut self, session: SessionId, Epoch(epoch): Epoch, number: u64) -> bool {
         let item = KeepAlive { session, lease: None, epoch, number, acked: 0, short_ttl_us: None };
         match self.ns.apply(Command::KeepAlives(vec![item])) {
             Applied::KeepAlives { accepted, refused } => {

@@ -240,10 +240,10 @@ fn a_record_that_is_too_long_is_refused_at_once() {
 #[test]
 fn an_impossible_state_is_refused() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
-    fixture.open(2, 0);
-    fixture.txn(id, 1, 0, create("/e", "", CreateMode::Ephemeral));
-    fixture.txn(id, 2, 0, create("/d", "", CreateMode::Persistent));
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.open(secret(2), SHORTEST_TTL);
+    fixture.txn(id, Seq::new(1), create("/e", "", CreateMode::Ephemeral));
+    fixture.txn(id, Seq::new(2), create("/d", "", CreateMode::Persistent));
     fixture.plain(create("/d/x", "", CreateMode::Persistent));
     fixture.plain(create("/full", "1", CreateMode::Persistent));
     fixture.plain(create("/d/y", "", CreateMode::Persistent));
@@ -353,15 +353,15 @@ fn a_different_history_has_a_different_digest() {
 #[test]
 fn an_impossible_lease_is_refused() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
-    fixture.open(2, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.open(secret(2), SHORTEST_TTL);
     let Ok(Outcome::Granted { lease, .. }) =
-        fixture.txn(id, 1, 0, Op::Grant { ttl: Duration::ZERO }).result
+        fixture.txn(id, Seq::new(1), Op::Grant { ttl: Duration::ZERO }).result
     else {
         panic!("granted");
     };
-    fixture.txn(id, 2, 0, create("/l", "", CreateMode::Leased(lease))).result.unwrap();
-    fixture.txn(id, 3, 0, create("/e", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(2), create("/l", "", CreateMode::Leased(lease))).result.unwrap();
+    fixture.txn(id, Seq::new(3), create("/e", "", CreateMode::Ephemeral)).result.unwrap();
     assert!(decode_records(&fixture.ns, |_, _| {}).is_ok());
     #[expect(clippy::type_complexity, reason = "a name and an edit, for one test")]
     let edits: [(&str, fn(&mut Kind)); 10] = [
@@ -390,12 +390,12 @@ fn an_impossible_lease_is_refused() {
 fn at_its_limits() -> Namespace {
     let mut fixture = Fixture::new();
     fixture.advance(10);
-    let first = fixture.open(1, 0);
-    let second = fixture.open(2, 0);
+    let first = fixture.open(secret(1), SHORTEST_TTL);
+    let second = fixture.open(secret(2), SHORTEST_TTL);
     for (session, seq) in [(first, 1), (first, 2), (second, 1)] {
-        fixture.txn(session, seq, 0, Op::Grant { ttl: Duration::ZERO }).result.unwrap();
+        fixture.txn(session, Seq::new(seq), Op::Grant { ttl: Duration::ZERO }).result.unwrap();
     }
-    fixture.txn(first, 3, 0, create("/e", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(first, Seq::new(3), create("/e", "", CreateMode::Ephemeral)).result.unwrap();
     fixture.plain(create("/c", "", CreateMode::Container)).result.unwrap();
     fixture.plain(create("/d", "data", CreateMode::Persistent)).result.unwrap();
 

@@ -6,8 +6,8 @@ use crate::op::{Check, Guard, List};
 #[test]
 fn a_refused_operation_changes_nothing() {
     let mut fixture = Fixture::with(Parameters { payload_bytes_max: 4, ..parameters() });
-    let id = fixture.open(1, 0);
-    fixture.txn(id, 1, 0, create("/e", "", CreateMode::Ephemeral));
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.txn(id, Seq::new(1), create("/e", "", CreateMode::Ephemeral));
     fixture.plain(create("/a", "", CreateMode::Persistent));
     fixture.plain(create("/a/b", "", CreateMode::Persistent));
     let before = snapshot(&fixture.ns);
@@ -94,8 +94,8 @@ fn a_sequence_number_is_never_reused() {
 #[test]
 fn guards_are_looked_at_in_order_and_all_must_hold() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
-    fixture.txn(id, 1, 0, create("/e", "", CreateMode::Ephemeral));
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.txn(id, Seq::new(1), create("/e", "", CreateMode::Ephemeral));
     let guard = |at: &str, check| Guard { path: path(at), check };
     let holding = [
         guard("/e", Check::Exists(true)),
@@ -201,9 +201,9 @@ fn views_and_frozen_states_can_be_sent_to_other_threads() {
 #[test]
 fn the_history_is_trimmed_by_whole_transactions() {
     let mut fixture = Fixture::with(Parameters { history_count_max: 4, ..parameters() });
-    let id = fixture.open(1, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
     for seq in 1..=3 {
-        fixture.txn(id, seq, 0, create("/e-", "", CreateMode::EphemeralSequential));
+        fixture.txn(id, Seq::new(seq), create("/e-", "", CreateMode::EphemeralSequential));
     }
     fixture.ns.apply(Command::CloseSession { session: id, epoch: 1, seq: 4 });
     // Three deletions at zxid 5 and one creation at zxid 4 are left.

@@ -13,7 +13,7 @@ use crate::op::{
 #[test]
 fn operations_happen_together_and_see_each_other() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
     let txn = Txn::all([
         create("/a", "1", CreateMode::Persistent),
         create("/a/n-", "", CreateMode::PersistentSequential),
@@ -25,7 +25,7 @@ fn operations_happen_together_and_see_each_other() {
         Op::List(List::of(path("/a"))),
         delete("/a/n-0000000000", None),
     ]);
-    let reply = fixture.txn(id, 1, 0, txn);
+    let reply = fixture.txn(id, Seq::new(1), txn);
     let zxid = Zxid::new(2);
     let Ok(Outcome::Txn { held: true, results }) = &reply.result else {
         panic!("{reply:?}");
@@ -47,15 +47,19 @@ fn operations_happen_together_and_see_each_other() {
     assert_eq!(changes.len(), 5);
     assert!(changes.iter().all(|event| event.zxid == zxid));
     assert_eq!(fixture.ns.history_after(Zxid::ZERO).unwrap().count(), 5);
-    assert_eq!(fixture.txn(id, 1, 0, set("/a", "", None)), reply, "a retry gets the kept reply");
+    assert_eq!(
+        fixture.txn(id, Seq::new(1), set("/a", "", None)),
+        reply,
+        "a retry gets the kept reply"
+    );
     check_indexes(&fixture.ns);
 }
 
 #[test]
 fn a_failed_transaction_changes_nothing_and_names_the_operation() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
-    fixture.txn(id, 1, 0, create("/e", "", CreateMode::Ephemeral));
+    let id = fixture.open(secret(1), SHORTEST_TTL);
+    fixture.txn(id, Seq::new(1), create("/e", "", CreateMode::Ephemeral));
     fixture.plain(create("/a", "", CreateMode::Container));
     fixture.plain(create("/a/x", "", CreateMode::Persistent));
     fixture.ns.drain_changes();
@@ -117,9 +121,9 @@ fn operations_before_a_failure_are_rolled_back() {
         ]
     };
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
     fixture.plain(create("/c", "", CreateMode::Container));
-    fixture.txn(id, 1, 0, create("/c/x", "", CreateMode::Ephemeral)).result.unwrap();
+    fixture.txn(id, Seq::new(1), create("/c/x", "", CreateMode::Ephemeral)).result.unwrap();
     fixture.plain(create("/ttl", "1", CreateMode::Ttl(ttl)));
     for at in ["/q", "/q/r", "/q/r/s"] {
         fixture.plain(create(at, "12", CreateMode::Persistent));
@@ -127,11 +131,14 @@ fn operations_before_a_failure_are_rolled_back() {
     for at in ["/q", "/q/r"] {
         fixture.plain(Op::SetQuota { path: path(at), quota: quota(9) }).result.unwrap();
     }
-    let granted = fixture.txn(id, 2, 1, Op::Grant { ttl: Duration::ZERO }).result;
+    let granted = fixture.txn(id, Seq::new(2).acked(1), Op::Grant { ttl: Duration::ZERO }).result;
     let Ok(Outcome::Granted { lease, .. }) = granted else {
         panic!("{granted:?}");
     };
-    fixture.txn(id, 3, 2, create("/leased", "", CreateMode::Leased(lease))).result.unwrap();
+    fixture
+        .txn(id, Seq::new(3).acked(2), create("/leased", "", CreateMode::Leased(lease)))
+        .result
+        .unwrap();
     fixture.ns.begin_entry(100, 5);
     fixture.ns.drain_changes();
     let actor = Actor { session: Some(id), who: Identities::superuser() };
@@ -234,16 +241,17 @@ fn numbers_and_values_are_compared() {
 #[test]
 fn a_stale_fencing_token_changes_nothing() {
     let mut fixture = Fixture::new();
-    let (first, second) = (fixture.open(1, 0), fixture.open(2, 0));
+    let (first, second) =
+        (fixture.open(secret(1), SHORTEST_TTL), fixture.open(secret(2), SHORTEST_TTL));
     fixture.plain(create("/data", "", CreateMode::Persistent));
-    let token = fixture.txn(first, 1, 0, create("/lock", "", CreateMode::Ephemeral)).zxid;
+    let token = fixture.txn(first, Seq::new(1), create("/lock", "", CreateMode::Ephemeral)).zxid;
     let fenced = |token| {
         let ops = [set("/data", "x", None), create("/log-", "", CreateMode::PersistentSequential)];
         Txn::all(ops).guard(guard("/lock", Check::Czxid(token)))
     };
-    assert!(fixture.txn(first, 2, 0, fenced(token)).result.is_ok());
+    assert!(fixture.txn(first, Seq::new(2), fenced(token)).result.is_ok());
     fixture.ns.apply(Command::CloseSession { session: first, epoch: 1, seq: 3 });
-    let next = fixture.txn(second, 1, 0, create("/lock", "", CreateMode::Ephemeral)).zxid;
+    let next = fixture.txn(second, Seq::new(1), create("/lock", "", CreateMode::Ephemeral)).zxid;
     assert!(next > token, "tokens grow");
     let before = snapshot(&fixture.ns);
     let refused = OpError::GuardFailed { index: 0, path: path("/lock") };
@@ -291,11 +299,11 @@ fn every_bound_of_a_transaction_is_refused_with_its_name_and_value() {
 #[test]
 fn a_tree_is_deleted_at_once_within_its_bound() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 6, ..parameters() });
-    let id = fixture.open(1, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
     for at in ["/t", "/t/a", "/t/a/x", "/t/b", "/t-not", "/t/c"] {
         fixture.plain(create(at, "", CreateMode::Persistent));
     }
-    fixture.txn(id, 1, 0, create("/t/a/e", "", CreateMode::Ephemeral));
+    fixture.txn(id, Seq::new(1), create("/t/a/e", "", CreateMode::Ephemeral));
     let before = fixture.ns.view().stat(&Path::root()).unwrap().unwrap();
     fixture.ns.drain_changes();
     let delete_tree = || Op::DeleteTree { path: path("/t") };
@@ -326,11 +334,11 @@ fn a_tree_is_deleted_at_once_within_its_bound() {
 #[test]
 fn a_page_is_limited_by_count_and_bytes_and_has_a_continuation() {
     let mut fixture = Fixture::new();
-    let id = fixture.open(1, 0);
+    let id = fixture.open(secret(1), SHORTEST_TTL);
     fixture.plain(create("/d", "", CreateMode::Persistent));
     for n in 0..5 {
         fixture.plain(create(&format!("/d/a{n}"), &"x".repeat(400_000), CreateMode::Persistent));
-        fixture.txn(id, n + 1, 0, create(&format!("/d/b{n}"), "", CreateMode::Ephemeral));
+        fixture.txn(id, Seq::new(n + 1), create(&format!("/d/b{n}"), "", CreateMode::Ephemeral));
     }
     let view = fixture.ns.view();
     let names = |list: &List| {
