@@ -1,4 +1,10 @@
 //! Conversions between records and ACLs, identities and quotas.
+//!
+//! A *principal* is the party to which an entry of an ACL applies. A *digest* is ZooKeeper's term
+//! for a user name with a password hash, and a *subject* is the name in a certificate.
+//!
+//! A decoder returns `UnknownKind` for a value that a later release may have defined, which stops
+//! the member. Any other error makes every member ignore the command.
 
 use std::net::IpAddr;
 
@@ -12,7 +18,8 @@ use crate::{
     record::put_delimited,
 };
 
-/// Encodes an ACL as length-delimited entries. The result is never empty.
+/// Encodes an ACL as length-delimited entries. The result is never empty, so a record can use empty
+/// bytes for a missing ACL.
 pub(crate) fn acl_to_bytes(acl: &Acl) -> Bytes {
     let mut out = BytesMut::new();
     for grant in acl.grants() {
@@ -37,6 +44,7 @@ pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
     let invalid = || CommandError::Field("acl");
     let mut grants = Vec::new();
     while bytes.has_remaining() {
+        // Checked here too, so that short records cannot make the decoder allocate without bound.
         if grants.len() == Acl::GRANTS_MAX {
             return Err(invalid());
         }
@@ -46,6 +54,7 @@ pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
         let principal = match record.principal.ok_or(CommandError::UnknownKind)? {
             Record::World(true) => Principal::World,
             Record::Auth(true) => Principal::Auth,
+            // These fields only select a variant, so the encoder always writes `true`.
             Record::World(false) | Record::Auth(false) => return Err(invalid()),
             Record::Digest(bytes) => Principal::Digest(digest(&bytes)?),
             Record::Ip(address) => Principal::Ip {

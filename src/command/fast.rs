@@ -4,6 +4,11 @@
 //! of a znode's czxid, as in the release of a lock or the write of a job. It decodes only the
 //! canonical form: each field once, in a fixed order. For anything else it returns `None`, and the
 //! caller falls back to the generated codec. Tests compare the two.
+//!
+//! The format is protobuf, as defined in proto/quorate.proto. Each field starts with a *key*: its
+//! number, shifted past the three bits of its wire type, which is 0 for a varint. All numbers here
+//! are below 16, so a key is one byte. A field with the value 0 or without content is omitted,
+//! unless it is optional.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -31,75 +36,94 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Body::One(step) = txn.body() else {
         return None;
     };
-    let (number, path, data, last) = match &step.op {
+    // Each operation's record has a path, perhaps data, and then up to two varint fields, which are
+    // pairs of a field number and a value.
+    let (op_field, path, data, varints) = match &step.op {
         Op::Create { path, data, mode, acl }
             if !matches!(mode.lifetime(), Lifetime::Ttl(_))
                 && mode.lease().is_none()
                 && acl.as_ref().is_none_or(Acl::is_open) =>
         {
             let mode = Some(mode_code(*mode).into()).filter(|&mode| mode != 0);
-            let open = acl.as_ref().map(|_| (7, 1));
-            (2, path.as_str(), step.given(data), [mode.map(|mode| (3, mode)), open])
+            let open = acl.as_ref().map(|_| (CREATE_OPEN, 1));
+            (
+                TXN_CREATE,
+                path.as_str(),
+                step.given(data),
+                [mode.map(|mode| (CREATE_MODE, mode)), open],
+            )
         }
-        Op::Set { path, data, version } => {
-            (3, path.as_str(), step.given(data), [version.map(|version| (3, version)), None])
-        }
-        Op::Delete { path, version } => {
-            (4, path.as_str(), None, [version.map(|version| (2, version)), None])
-        }
+        Op::Set { path, data, version } => (
+            TXN_SET,
+            path.as_str(),
+            step.given(data),
+            [version.map(|version| (SET_VERSION, version)), None],
+        ),
+        Op::Delete { path, version } => (
+            TXN_DELETE,
+            path.as_str(),
+            None,
+            [version.map(|version| (DELETE_VERSION, version)), None],
+        ),
         // A put has no null data, so empty data is omitted like any default value.
         Op::Put { path, data } => {
-            (8, path.as_str(), Some(data).filter(|data| !data.is_empty()), [None, None])
+            (TXN_PUT, path.as_str(), Some(data).filter(|data| !data.is_empty()), [None, None])
         }
-        Op::DeleteIfPresent { path } => (9, path.as_str(), None, [None, None]),
+        Op::DeleteIfPresent { path } => (TXN_DELETE_IF_PRESENT, path.as_str(), None, [None, None]),
         _ => return None,
     };
-    let last = || last.into_iter().flatten();
-    let op = bytes_len(path.as_bytes())
-        + data.map_or(0, |data| present_len(data))
-        + last().map(|(_, number)| number_len(number)).sum::<usize>();
+    let varints = || varints.into_iter().flatten();
     let zookeeper = u64::from(txn.is_for_zookeeper());
     let creates_parents = u64::from(txn.creates_parents());
-    let flags = usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents());
-    let guard = fence.map_or(0, |(path, czxid)| bytes_len(path.as_bytes()) + number_len(czxid));
+
+    // Each record is preceded by its length, so all lengths are computed first, from the inside
+    // out.
+    let op_len = bytes_len(path.as_bytes())
+        + data.map_or(0, |data| present_len(data))
+        + varints().map(|(_, value)| number_len(value)).sum::<usize>();
+    // A flag that is set takes a key and one byte.
+    let flags_len = 2 * (usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents()));
+    let guard_len = fence.map_or(0, |(path, czxid)| bytes_len(path.as_bytes()) + number_len(czxid));
     // The field has a list of length-delimited records.
-    let guards = encoded_len_varint(guard as u64) + guard;
-    let guards_field = fence.map_or(0, |_| 1 + encoded_len_varint(guards as u64) + guards);
-    let txn = guards_field + 1 + encoded_len_varint(op as u64) + op + 2 * flags;
+    let guards_len = encoded_len_varint(guard_len as u64) + guard_len;
+    let txn_len = fence.map_or(0, |_| field_len(guards_len)) + field_len(op_len) + flags_len;
+    // The fields 1 to 4 of `SessionTxn`.
     let numbers = [session.as_u64(), *epoch, *seq, *acked];
     let present = numbers.into_iter().filter(|&value| value != 0);
-    let session = present.map(number_len).sum::<usize>() + 1 + encoded_len_varint(txn as u64) + txn;
-    let record = 1 + encoded_len_varint(session as u64) + session;
-    make_room(out, record + encoded_len_varint(record as u64));
-    encode_varint(record as u64, out);
-    put_head(1, session, out);
-    for (n, value) in (1..).zip(numbers) {
-        put_number(n, value, out);
+    let session_txn_len = present.map(number_len).sum::<usize>() + field_len(txn_len);
+    let record_len = field_len(session_txn_len);
+
+    make_room(out, record_len + encoded_len_varint(record_len as u64));
+    encode_varint(record_len as u64, out);
+    put_head(COMMAND_SESSION_TXN, session_txn_len, out);
+    for (field, value) in (1..).zip(numbers) {
+        put_number(field, value, out);
     }
-    put_head(5, txn, out);
+    put_head(SESSION_TXN, txn_len, out);
     if let Some((path, czxid)) = fence {
-        put_head(1, guards, out);
-        encode_varint(guard as u64, out);
-        put_bytes(1, path.as_bytes(), out);
+        put_head(TXN_GUARDS, guards_len, out);
+        encode_varint(guard_len as u64, out);
+        put_bytes(PATH, path.as_bytes(), out);
         // A field of a `oneof` is written even if it is 0.
-        put_field(4 << 3, czxid, out);
+        put_field(GUARD_CZXID << 3, czxid, out);
     }
-    put_head(number, op, out);
-    put_bytes(1, path.as_bytes(), out);
+    put_head(op_field, op_len, out);
+    put_bytes(PATH, path.as_bytes(), out);
     if let Some(data) = data {
-        put_head(2, data.len(), out);
+        put_head(DATA, data.len(), out);
         out.put_slice(data);
     }
-    for (number, value) in last() {
-        put_field(number << 3, value, out);
+    for (field, value) in varints() {
+        put_field(field << 3, value, out);
     }
-    put_number(7, zookeeper, out);
-    put_number(10, creates_parents, out);
+    put_number(TXN_ZOOKEEPER, zookeeper, out);
+    put_number(TXN_CREATES_PARENTS, creates_parents, out);
     Some(())
 }
 
 /// Appends a key and a varint in one call, because each write to a `BytesMut` has a fixed cost.
 fn put_field(key: u8, mut value: u64, out: &mut BytesMut) {
+    // The key, and a varint of up to 10 bytes.
     let mut field = [key; 11];
     let mut last = 1;
     while value >= 0x80 {
@@ -111,6 +135,7 @@ fn put_field(key: u8, mut value: u64, out: &mut BytesMut) {
     out.extend_from_slice(&field[..=last]);
 }
 
+/// Appends the key and the length of the length-delimited field `number`.
 fn put_head(number: u8, length: usize, out: &mut BytesMut) {
     put_field(number << 3 | LENGTH_DELIMITED, length as u64, out);
 }
@@ -134,9 +159,15 @@ fn bytes_len(bytes: &[u8]) -> usize {
 
 /// Returns the encoded size of a bytes field that is written even if it is empty.
 fn present_len(bytes: &[u8]) -> usize {
-    1 + encoded_len_varint(bytes.len() as u64) + bytes.len()
+    field_len(bytes.len())
 }
 
+/// Returns the size of a field with `length` bytes of content: its key, its length and the content.
+fn field_len(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
+}
+
+/// Returns the size of a varint field, including its key.
 fn number_len(value: u64) -> usize {
     1 + encoded_len_varint(value)
 }
@@ -145,18 +176,18 @@ fn number_len(value: u64) -> usize {
 /// of the kind that [`encode`] writes.
 pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let mut command = Fields::new(record.get(..length)?);
-    let mut fields = Fields::new(command.bytes(1)?);
+    let mut fields = Fields::new(command.bytes(COMMAND_SESSION_TXN)?);
     command.end()?;
     let session = session(fields.number(1)).ok()?;
     let epoch = fields.number(2);
     let seq = fields.number(3);
     let acked = fields.number(4);
-    let mut txn = Fields::new(fields.bytes(5)?);
+    let mut txn = Fields::new(fields.bytes(SESSION_TXN)?);
     fields.end()?;
-    let guards = txn.bytes(1);
+    let guards = txn.bytes(TXN_GUARDS);
     let step = step(record, &mut txn)?;
-    let zookeeper = txn.flag(7)?;
-    let creates_parents = txn.flag(10)?;
+    let zookeeper = txn.flag(TXN_ZOOKEEPER)?;
+    let creates_parents = txn.flag(TXN_CREATES_PARENTS)?;
     txn.end()?;
     let fence = match guards {
         Some(guards) => Some(fence(guards, &step.op)?),
@@ -177,8 +208,8 @@ fn fence(guards: &[u8], op: &Op) -> Option<Guard> {
         return None;
     }
     let mut fields = Fields::new(guard);
-    let path = fields.bytes(1)?;
-    let czxid = Zxid::new(fields.maybe_number(4)?);
+    let path = fields.bytes(PATH)?;
+    let czxid = Zxid::new(fields.maybe_number(GUARD_CZXID)?);
     fields.end()?;
     let path = match op {
         // The release of a lock deletes the znode of its fence, whose path is already validated.
@@ -188,13 +219,15 @@ fn fence(guards: &[u8], op: &Op) -> Option<Guard> {
     Some(Guard { path, check: Check::Czxid(czxid) })
 }
 
+/// Decodes the operation that is next in `txn`. Its data shares the memory of `record`.
 fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
-    if let Some(create) = txn.bytes(2) {
+    if let Some(create) = txn.bytes(TXN_CREATE) {
         let mut fields = Fields::new(create);
-        let path = fields.bytes(1)?;
-        let data = fields.bytes(2);
-        let mode = mode_from_code(u32::try_from(fields.number(3)).ok()?, 0, None)?;
-        let acl = fields.flag(7)?.then(Acl::open);
+        let path = fields.bytes(PATH)?;
+        let data = fields.bytes(DATA);
+        // The encoder leaves creates with a TTL or a lease to the generated codec.
+        let mode = mode_from_code(u32::try_from(fields.number(CREATE_MODE)).ok()?, 0, None)?;
+        let acl = fields.flag(CREATE_OPEN)?.then(Acl::open);
         fields.end()?;
         let path = if mode.is_sequential() {
             PathPrefix::from_bytes(path).ok()?
@@ -205,33 +238,33 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         let data = record.slice_ref(data.unwrap_or_default());
         return Some(Step { op: Op::Create { path, data, mode, acl }, null });
     }
-    if let Some(set) = txn.bytes(3) {
+    if let Some(set) = txn.bytes(TXN_SET) {
         let mut fields = Fields::new(set);
-        let path = fields.bytes(1)?;
-        let data = fields.bytes(2);
-        let version = fields.maybe_number(3);
+        let path = fields.bytes(PATH)?;
+        let data = fields.bytes(DATA);
+        let version = fields.maybe_number(SET_VERSION);
         fields.end()?;
         let path = Path::from_bytes(path).ok()?;
         let null = data.is_none();
         let data = record.slice_ref(data.unwrap_or_default());
         return Some(Step { op: Op::Set { path, data, version }, null });
     }
-    if let Some(put) = txn.bytes(8) {
+    if let Some(put) = txn.bytes(TXN_PUT) {
         let mut fields = Fields::new(put);
-        let path = Path::from_bytes(fields.bytes(1)?).ok()?;
-        let data = record.slice_ref(fields.bytes(2).unwrap_or_default());
+        let path = Path::from_bytes(fields.bytes(PATH)?).ok()?;
+        let data = record.slice_ref(fields.bytes(DATA).unwrap_or_default());
         fields.end()?;
         return Some(Op::Put { path, data }.into());
     }
-    if let Some(delete) = txn.bytes(9) {
+    if let Some(delete) = txn.bytes(TXN_DELETE_IF_PRESENT) {
         let mut fields = Fields::new(delete);
-        let path = Path::from_bytes(fields.bytes(1)?).ok()?;
+        let path = Path::from_bytes(fields.bytes(PATH)?).ok()?;
         fields.end()?;
         return Some(Op::DeleteIfPresent { path }.into());
     }
-    let mut fields = Fields::new(txn.bytes(4)?);
-    let path = fields.bytes(1)?;
-    let version = fields.maybe_number(2);
+    let mut fields = Fields::new(txn.bytes(TXN_DELETE)?);
+    let path = fields.bytes(PATH)?;
+    let version = fields.maybe_number(DELETE_VERSION);
     fields.end()?;
     Some(Op::Delete { path: Path::from_bytes(path).ok()?, version }.into())
 }
@@ -300,7 +333,29 @@ fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
+/// The wire type of bytes and of nested records.
 const LENGTH_DELIMITED: u8 = 2;
+
+// The numbers of the fields in proto/quorate.proto, each named by its record and its field.
+const COMMAND_SESSION_TXN: u8 = 1;
+const SESSION_TXN: u8 = 5;
+const TXN_GUARDS: u8 = 1;
+const TXN_CREATE: u8 = 2;
+const TXN_SET: u8 = 3;
+const TXN_DELETE: u8 = 4;
+const TXN_ZOOKEEPER: u8 = 7;
+const TXN_PUT: u8 = 8;
+const TXN_DELETE_IF_PRESENT: u8 = 9;
+const TXN_CREATES_PARENTS: u8 = 10;
+const GUARD_CZXID: u8 = 4;
+const CREATE_MODE: u8 = 3;
+const CREATE_OPEN: u8 = 7;
+const SET_VERSION: u8 = 3;
+const DELETE_VERSION: u8 = 2;
+/// The path of a guard, and of every operation.
+const PATH: u8 = 1;
+/// The data of every operation that has any.
+const DATA: u8 = 2;
 
 #[cfg(test)]
 mod tests {

@@ -3,6 +3,14 @@
 //! An entry has a version, the amount by which the replicated clock advances, and a batch of
 //! commands that is decoded lazily. Decoding validates every field, so the state machine only
 //! receives commands that it can apply.
+//!
+//! A command of an unknown version or kind stops the member, because a later release would apply
+//! it. One with an invalid field is ignored, identically on every member (docs/design/tree.md,
+//! "Entries and commands").
+//!
+//! An `origin` names the member, the boot and the request that the reply belongs to. A session's
+//! commands need none, because the session, its `epoch` and the sequence number `seq` identify
+//! them.
 
 pub(crate) mod access;
 mod fast;
@@ -55,21 +63,15 @@ pub(crate) enum Command {
         session: SessionId,
         epoch: u64,
         seq: u64,
+        /// Every reply up to this sequence number has reached the client.
         acked: u64,
         txn: Txn,
     },
     /// A transaction outside any session.
-    PlainTxn {
-        origin: Origin,
-        identities: Identities,
-        txn: Txn,
-    },
-    OpenSession {
-        origin: Origin,
-        secret: SecretHash,
-        ttl_us: u64,
-        identities: Identities,
-    },
+    PlainTxn { origin: Origin, identities: Identities, txn: Txn },
+    /// Opens a session. A retry has the same secret, and gets the same session.
+    OpenSession { origin: Origin, secret: SecretHash, ttl_us: u64, identities: Identities },
+    /// Moves a session to the member `origin`, if `epoch` is greater than its current one.
     AttachSession {
         origin: Origin,
         session: SessionId,
@@ -78,45 +80,27 @@ pub(crate) enum Command {
         /// These replace the session's previous identities.
         identities: Identities,
     },
-    CloseSession {
-        session: SessionId,
-        epoch: u64,
-        seq: u64,
-    },
+    /// Ends a session after its earlier commands, and deletes its ephemeral znodes.
+    CloseSession { session: SessionId, epoch: u64, seq: u64 },
     /// Keep-alives coalesced by the leader. Each has the highest number that it covers.
     KeepAlives(Vec<KeepAlive>),
     /// Expires a session or a lease if its deadline has passed.
-    Expire {
-        lease: LeaseId,
-    },
+    Expire { lease: LeaseId },
     /// Deletes a container or TTL znode if it still has this `czxid` and is due.
-    ReapNode {
-        path: Path,
-        czxid: Zxid,
-    },
-    /// Records the store of a member whose store is not known yet.
-    PinStore {
-        node: NodeId,
-        store: StoreId,
-    },
+    ReapNode { path: Path, czxid: Zxid },
+    /// Records the id of a member's store, if that is not known yet. From then on, the peers reject
+    /// any other store under that member's id.
+    PinStore { node: NodeId, store: StoreId },
     /// Replaces the cluster's limits, but not its intervals.
-    SetLimits {
-        origin: Origin,
-        limits: Parameters,
-    },
+    SetLimits { origin: Origin, limits: Parameters },
     /// Activates the rules of this release. `origin` is `None` if the leader initiated it.
-    RaiseRelease {
-        origin: Option<Origin>,
-        release: Release,
-    },
+    RaiseRelease { origin: Option<Origin>, release: Release },
     /// Sets the number of voters that a restored cluster needs before it serves clients. 0 puts it
     /// into service.
-    AwaitVoters {
-        count: u32,
-    },
+    AwaitVoters { count: u32 },
     /// Lets keep-alives shorten their sessions (docs/design/sessions.md, "Short sessions").
     AllowShortSessions,
-    /// Changes or removes the setting for automatic recovery (docs/design/recovery.md, "The
+    /// Changes or removes the cluster wait of automatic recovery (docs/design/recovery.md, "The
     /// rules"). It is the only command of its entry.
     SetRecovery(Option<RecoveryWait>),
     /// Makes the members compare their state digests at an earlier entry
@@ -137,6 +121,7 @@ pub(crate) struct KeepAlive {
     /// `None` for the session's own lease.
     pub(crate) lease: Option<LeaseId>,
     pub(crate) epoch: u64,
+    /// Counts the keep-alives of the attachment, so that a delayed one is recognized as stale.
     pub(crate) number: u64,
     /// Every reply up to this sequence number has reached the client.
     pub(crate) acked: u64,
@@ -176,8 +161,10 @@ impl Entry {
             needs_release: Release::OWN.to_u32(),
         };
         let length: usize = commands.iter().map(Bytes::len).sum();
+        // 16 bytes are enough for the key and the length of the commands.
         let mut out = BytesMut::with_capacity(head.encoded_len() + length + 16);
         head.encode_raw(&mut out);
+        // The generated codec would need the commands in one buffer, and copy them again.
         if length > 0 {
             encode_key(ENTRY_COMMANDS_TAG, WireType::LengthDelimited, &mut out);
             encode_varint(length as u64, &mut out);
@@ -285,6 +272,7 @@ impl Command {
                 seq: *seq,
             }),
             Self::KeepAlives(items) => {
+                // The capacity is a guess at the size of a typical keep-alive.
                 let mut bytes = BytesMut::with_capacity(items.len() * 24);
                 for item in items {
                     put_delimited(&mut bytes, &item.to_record());
@@ -454,7 +442,8 @@ fn path(bytes: &[u8]) -> Result<Path, CommandError> {
     Path::from_bytes(bytes).map_err(|_| CommandError::Field("path"))
 }
 
-/// Replaces `block` with one of exactly `bytes` if its capacity is too small.
+/// Replaces `block` with one of exactly `bytes` if its capacity is too small. Growing it instead
+/// could allocate more, which the command would keep alive.
 fn make_room(block: &mut BytesMut, bytes: usize) {
     if block.capacity() < bytes {
         *block = BytesMut::with_capacity(bytes);

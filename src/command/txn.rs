@@ -1,4 +1,10 @@
 //! Conversions between transactions and records.
+//!
+//! The fields and their numeric codes are described in proto/quorate.proto. A [`Step`] is an
+//! operation, with a flag for *null* data, which ZooKeeper clients tell from empty data.
+//!
+//! A decoder returns `UnknownKind` for a value that a later release may have defined, which stops
+//! the member. Any other error makes every member ignore the command.
 
 use std::time::Duration;
 
@@ -30,6 +36,7 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
     }
     let op = match txn.body() {
         Body::One(step) => match step_to_record(step) {
+            // The usual operations have their own fields, which saves a level of nesting.
             op_record::Kind::Create(op) => txn_record::Op::Create(op),
             op_record::Kind::Set(op) => txn_record::Op::Set(op),
             op_record::Kind::Delete(op) => txn_record::Op::Delete(op),
@@ -99,10 +106,11 @@ fn steps_to_bytes(steps: &[Step]) -> Bytes {
     out.freeze()
 }
 
-fn steps_from_bytes(mut bytes: Bytes, before: usize) -> Result<Vec<Step>, CommandError> {
+/// Decodes one branch. The limit is for both branches, and the other one has `earlier_steps`.
+fn steps_from_bytes(mut bytes: Bytes, earlier_steps: usize) -> Result<Vec<Step>, CommandError> {
     let mut steps = Vec::new();
     while bytes.has_remaining() {
-        if (before + steps.len()) as u64 == TXN_OPS_MAX {
+        if (earlier_steps + steps.len()) as u64 == TXN_OPS_MAX {
             return Err(CommandError::Field("operations"));
         }
         let record = proto::OpRecord::decode_length_delimited(&mut bytes)
@@ -262,6 +270,7 @@ pub(crate) fn list_from_record(record: proto::ListRecord) -> Result<List, Comman
         range: NameRange::new(bound(record.start)?, bound(record.end)?),
         is_recursive: record.recursive,
         with_count: record.with_count,
+        // Only the client enforces this limit, so it is not encoded.
         scan_limit: u32::MAX,
     })
 }
@@ -270,11 +279,13 @@ fn create(record: proto::CreateRecord) -> Result<Step, CommandError> {
     let lease = (record.lease != 0).then(|| lease(record.lease)).transpose()?;
     let mode =
         mode_from_code(record.mode, record.ttl_ms, lease).ok_or(CommandError::UnknownKind)?;
+    // The prefix of a sequential znode may end with a slash.
     let path = if mode.is_sequential() {
         PathPrefix::from_bytes(&record.path).map_err(|_| CommandError::Field("path"))?
     } else {
         path(&record.path)?.into()
     };
+    // Without grants and without the flag, the znode inherits its parent's ACL.
     let listed = (!record.acl.is_empty()).then(|| acl_from_bytes(record.acl)).transpose()?;
     let acl = match (listed, record.open) {
         // The open ACL must be encoded with the `open` flag alone.
@@ -292,6 +303,7 @@ fn set(record: proto::SetRecord) -> Result<Step, CommandError> {
     Ok(Step { op: Op::Set { path: path(&record.path)?, data, version: record.version }, null })
 }
 
+/// Returns the code of a mode in records. Its TTL or its lease is a separate field.
 pub(crate) fn mode_code(mode: CreateMode) -> u32 {
     match mode {
         CreateMode::Persistent => 0,
@@ -312,9 +324,11 @@ pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> 
     Some(match code {
         5 if lease.is_none() => CreateMode::Ttl(ttl),
         6 if lease.is_none() => CreateMode::SequentialTtl(ttl),
+        // No mode below has a TTL.
         _ if ttl_ms != 0 => return None,
         7 => CreateMode::Leased(lease?),
         8 => CreateMode::SequentialLeased(lease?),
+        // No mode below has a lease.
         _ if lease.is_some() => return None,
         0 => CreateMode::Persistent,
         1 => CreateMode::Ephemeral,
@@ -327,6 +341,7 @@ pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> 
 
 fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
     use proto::guard_record::Kind as Record;
+    // `AbsentOr` is encoded as a flag on the check that it wraps.
     let kind = match guard.check.if_present() {
         Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => Record::Exists(*exists),
@@ -394,6 +409,7 @@ fn name(bytes: &[u8]) -> Result<String, CommandError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| CommandError::Field("name"))
 }
 
+/// Decodes the start or the end of a range of names.
 fn bound(bytes: Option<Bytes>) -> Result<Option<Box<str>>, CommandError> {
     bytes.map(|bytes| name(&bytes).map(String::into_boxed_str)).transpose()
 }
@@ -402,7 +418,7 @@ fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Indexed by their wire codes.
+/// The fields of a stat that a guard can compare, indexed by their codes in records.
 const FIELDS: [Field; 8] = [
     Field::Version,
     Field::Cversion,

@@ -41,6 +41,8 @@ impl Path {
         let mut name = String::with_capacity(key.len());
         for &byte in key {
             match (byte, escape(byte)) {
+                // `.` is the escape for `/`, so it needs a code too. That also rules out the names
+                // `.` and `..`.
                 (b'.', _) => name.push_str(".-"),
                 (b'/', _) => name.push_str("._"),
                 (_, Some(escape)) => write!(name, "{escape}{byte:02x}").expect("a string grows"),
@@ -62,6 +64,7 @@ impl Path {
                 [b'.', b'_', ..] => (b'/', 2),
                 [first @ (b'!' | b'~'), high, low, ..] => {
                     let byte = digit(high)? * 16 + digit(low)?;
+                    // A byte has only one code, or two names would stand for the same key.
                     if escape(byte) != Some(first.into()) {
                         return None;
                     }
@@ -73,6 +76,7 @@ impl Path {
             key.push(byte);
             rest = &rest[length..];
         }
+        // The empty key is encoded as `EMPTY`, and no key as the empty name.
         if name.is_empty() { None } else { Some(key) }
     }
 }
@@ -86,6 +90,7 @@ fn escape(byte: u8) -> Option<char> {
     }
 }
 
+/// Returns the value of a hexadecimal digit. The encoder writes only lowercase ones.
 fn digit(character: u8) -> Option<u8> {
     match character {
         b'0'..=b'9' => Some(character - b'0'),

@@ -4,7 +4,7 @@
 
 mod key;
 
-use std::{borrow::Borrow, fmt, str, sync::Arc};
+use std::{borrow::Borrow, fmt, ops::Range, str, sync::Arc};
 
 use thiserror::Error;
 
@@ -54,6 +54,7 @@ impl Path {
     ///
     /// Fails if [`Path::new`] would reject `text` with a sequence number appended.
     pub fn sequential_prefix(text: &str) -> Result<PathPrefix, PathError> {
+        // A sequence number is padded to 10 digits.
         const NUMBER: &str = "0000000000";
         // A valid path stays valid with digits appended, so most prefixes need no copy.
         if text.len() + NUMBER.len() > Self::BYTES_MAX || check(text).is_err() {
@@ -119,10 +120,12 @@ impl Path {
         other.0.strip_prefix(&*self.0).is_some_and(|rest| rest.starts_with('/'))
     }
 
+    /// Returns the text, for a map that shares it instead of copying it.
     pub(crate) fn shared(&self) -> &Arc<str> {
         &self.0
     }
 
+    /// Wraps a text that has already been validated, without checking it again.
     pub(crate) fn from_shared_checked(text: Arc<str>) -> Self {
         debug_assert!(check(&text).is_ok(), "the text was checked when it entered the tree");
         Self(text)
@@ -295,7 +298,7 @@ fn is_plain(path: &[u8]) -> bool {
     let mut unusual = 0_u8;
     for (&previous, &byte) in path.iter().zip(&path[1..]) {
         unusual |= u8::from(previous == b'/') & u8::from(matches!(byte, b'.' | b'/'));
-        unusual |= u8::from(!(0x20..0x7f).contains(&byte));
+        unusual |= u8::from(!PRINTABLE_ASCII.contains(&byte));
     }
     unusual == 0
 }
@@ -303,14 +306,16 @@ fn is_plain(path: &[u8]) -> bool {
 /// Returns the parent of the path `text`, or `None` for the root.
 pub(crate) fn above(text: &str) -> Option<&str> {
     match last_slash(text) {
+        // Only the root has one byte.
         _ if text.len() == 1 => None,
         Some(0) | None => Some("/"),
         Some(at) => Some(&text[..at]),
     }
 }
 
-/// Returns the offset of the last `/`. Each write looks for it several times, and the name of a
-/// contender has over 50 bytes, for which `str::rfind` takes longer than the lookup of the znode.
+/// Returns the offset of the last `/`. Each write looks for it several times. The names of the
+/// znodes of locks have over 50 bytes, for which `str::rfind` takes longer than the lookup of the
+/// znode.
 pub(crate) fn last_slash(text: &str) -> Option<usize> {
     let mut rest = text.as_bytes();
     while let Some((before, block)) = rest.split_last_chunk::<16>() {
@@ -323,6 +328,7 @@ pub(crate) fn last_slash(text: &str) -> Option<usize> {
     rest.iter().rposition(|byte| *byte == b'/')
 }
 
+/// Validates a path, and returns the first rule that it violates.
 fn check(text: &str) -> Result<(), PathError> {
     if text.len() > Path::BYTES_MAX {
         return Err(PathError::TooLong { bytes: text.len() });
@@ -339,6 +345,7 @@ fn check(text: &str) -> Result<(), PathError> {
     if text.ends_with('/') {
         return Err(PathError::TrailingSlash);
     }
+    // Only an unusual path needs the slower search for the position of an error.
     if is_plain(text.as_bytes()) {
         return Ok(());
     }
@@ -349,7 +356,7 @@ fn check(text: &str) -> Result<(), PathError> {
             b"." | b".." => return Err(PathError::RelativeComponent { at }),
             _ => {}
         }
-        if !component.iter().all(|byte| (0x20..0x7f).contains(byte)) {
+        if !component.iter().all(|byte| PRINTABLE_ASCII.contains(byte)) {
             check_characters(&text[at..at + component.len()], at)?;
         }
         at += component.len() + 1;
@@ -357,6 +364,7 @@ fn check(text: &str) -> Result<(), PathError> {
     Ok(())
 }
 
+/// Fails if a component has a character that ZooKeeper forbids. `start` is its offset in the path.
 fn check_characters(component: &str, start: usize) -> Result<(), PathError> {
     for (offset, character) in component.char_indices() {
         // Java sees characters above U+FFFF as surrogate pairs, which ZooKeeper forbids. Java
@@ -370,6 +378,9 @@ fn check_characters(component: &str, start: usize) -> Result<(), PathError> {
     }
     Ok(())
 }
+
+/// The bytes from the space to `~`, all of which a path may contain.
+const PRINTABLE_ASCII: Range<u8> = 0x20..0x7f;
 
 #[cfg(test)]
 mod tests {
