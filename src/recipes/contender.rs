@@ -7,6 +7,10 @@
 //!
 //! The first listing is at least as new as the contender's own znode. After that, contenders with a
 //! lower number only disappear, so a stale listing shows too many of them and never too few.
+//!
+//! An *attempt* lasts from a call of `contend` until the contender's znode is deleted. Each attempt
+//! has a new random id in the name of its znode. A session *moves* when it gets another attachment:
+//! its znodes stay, but the responses in flight are lost.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -60,8 +64,9 @@ pub(crate) struct Contender {
     failure: Option<OpError>,
     /// The time before which the session cannot expire.
     lease_until: Duration,
-    /// The newest zxid in the response to a write.
+    /// The newest zxid in the response to a write. A search must not read an older tree.
     newest_zxid: Zxid,
+    /// The current watches: on the contender's own znode, and on its predecessor.
     watched: Vec<Filter>,
     /// The actions that are returned before the request of the current phase.
     actions: VecDeque<Action>,
@@ -86,21 +91,29 @@ pub(crate) enum Phase {
     Parents(usize),
     /// Searches for the znode after a create with an unknown outcome.
     Finding {
+        /// The name after which the next page starts.
         after: Option<String>,
+        /// The zxid that the member must have applied, so that it has the znode if that exists.
         at_least: Zxid,
+        /// The name of the znode, once a page has had it.
         found: Option<String>,
     },
-    /// Reads the znode that the search found.
+    /// Reads the znode that the search found at this zxid, to learn its czxid.
     Adopting(Path, Zxid),
     /// Lists the queue to find the predecessor.
     Listing(Listing),
     /// Watches the predecessor.
     Waiting {
+        /// The number of contenders that this one waits for.
         ahead: usize,
     },
+    /// No contender is ahead, so this one holds the lock or leads.
     Held,
+    /// Deletes the contender's znode.
     Deleting,
+    /// The znode or the session is gone, although the attempt was to go on.
     Lost,
+    /// The cluster has rejected an operation.
     Failed(OpError),
 }
 
@@ -173,7 +186,8 @@ impl Contender {
             Input::Event(event) => self.handle_event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
             Input::SessionOver { moved } => self.session_over(moved),
-            // A holder's session is still the same. Otherwise this may be a new, shorter one.
+            // A holder's session cannot have been replaced, so an earlier guarantee still stands.
+            // In any other phase, this may be a new session with a shorter TTL.
             Input::Renewed(until) if self.phase == Phase::Held => {
                 self.lease_until = self.lease_until.max(until);
             }
@@ -190,7 +204,8 @@ impl Contender {
         }
     }
 
-    /// Answers the pending [`Action::List`] with the position that the listing would show.
+    /// Answers the pending [`Action::List`] with the position that the listing would show. The
+    /// dispatcher takes it from a copy of the queue that its contenders share.
     #[cfg(feature = "driver")]
     pub(crate) fn handle_position(&mut self, position: Position) {
         if self.take_response() {
@@ -253,6 +268,7 @@ impl Contender {
         &self.path
     }
 
+    /// Returns the public state. A holder is suspended once `now` has reached its lease's end.
     pub(super) fn state(&self, now: Duration) -> State {
         match (&self.phase, self.held()) {
             (_, Some(own)) if now < self.lease_until => {
@@ -309,6 +325,7 @@ impl Contender {
         }
     }
 
+    /// Returns whether no attempt is in progress.
     fn is_over(&self) -> bool {
         matches!(self.phase, Phase::Idle | Phase::Lost | Phase::Failed(_))
     }
@@ -414,8 +431,10 @@ impl Contender {
             // A second create could leave two znodes in the queue, of which one is never deleted.
             (Phase::Creating, Err(Failure::Unknown)) => self.start_search(zxid),
             (Phase::Creating, Err(Failure::Op(OpError::NoNode { .. }))) => {
+                // The parent is missing. Level 0 is the lock's own znode.
                 self.phase = Phase::Parents(0);
             }
+            // Creating a parent twice is harmless, so the request is sent again.
             (Phase::Parents(_), Err(Failure::Unknown)) => {}
             (Phase::Parents(levels), Ok(_) | Err(Failure::Op(OpError::NodeExists { .. }))) => {
                 self.owes_child = true;
@@ -441,6 +460,7 @@ impl Contender {
                 self.phase = Phase::Failed(self.failure.take().unwrap_or(error));
                 return;
             }
+            // Success, a missing znode and a failed guard all mean that the znode is gone.
             (Phase::Deleting, _) => {
                 self.own = None;
                 self.phase = Phase::Idle;
@@ -462,6 +482,8 @@ impl Contender {
         result: Result<Outcome, Failure>,
     ) -> Option<Result<Outcome, Failure>> {
         match (std::mem::take(&mut self.timed_out), result) {
+            // The flag is whether this is the response to the transaction without effect. If that
+            // was not done, it shows nothing, and is submitted again.
             (_, Err(Failure::TimedOut)) | (true, Err(Failure::NotDone)) => {
                 self.timed_out = true;
                 self.awaits_response = true;
@@ -495,6 +517,8 @@ impl Contender {
 
     /// Stops contending because the cluster rejected an operation.
     fn fail(&mut self, error: OpError) {
+        // `advance` may have to delete the znode first, which replaces the phase. A contender that
+        // has already left reports no error.
         self.failure = if self.is_wanted { Some(error.clone()) } else { None };
         self.phase = Phase::Failed(error);
         self.is_wanted = false;
@@ -517,6 +541,7 @@ impl Contender {
                 self.fail(error);
                 return self.advance();
             }
+            // The phase stays the same, so the page is requested again.
             Err(_) => return self.advance(),
         };
 
@@ -589,6 +614,7 @@ impl Contender {
                 self.watch(Filter::Node(path), zxid);
             }
             (_, Err(Failure::Op(error))) => self.fail(error),
+            // The phase stays the same, so the read is sent again.
             (_, Err(_)) => {}
             (Phase::Adopting(path, _), Ok(Some((_, stat)))) => {
                 let path = path.clone();

@@ -1,4 +1,8 @@
 //! The transactions that create a contender's znode and its parents.
+//!
+//! `queue` is the path of the lock or election, whose children are the contenders. In Curator's
+//! layout it is a container, which the cluster deletes once it is empty. In kazoo's layout it must
+//! be persistent, because a kazoo client creates it only once.
 
 use bytes::Bytes;
 
@@ -25,7 +29,8 @@ pub(super) fn join(layout: Layout, queue: &Path, prefix: &str, data: &Bytes) -> 
     if data.len() > REPEATED_BYTES_MAX {
         return Some(Txn::new(create));
     }
-    // The cluster would create the queue as a container.
+    // The cluster would create a missing queue as a container. The first branch therefore creates
+    // it as a persistent znode, and the second is for a queue that exists.
     let is_absent = Guard { path: queue.clone(), check: Check::Exists(false) };
     let both = Txn::all([parent(layout, queue, 0)?, create.clone()]);
     Some(both.guard(is_absent).or_else([create]).with_parents(true))

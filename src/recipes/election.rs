@@ -1,4 +1,8 @@
 //! Leader election.
+//!
+//! An election is a lock whose znodes have another name, and whose data is each candidate's
+//! *proposal*: the value that it publishes as the leader, such as its address. The state machine is
+//! [`Contender`].
 
 use std::time::Duration;
 

@@ -23,14 +23,17 @@ pub(crate) struct QueueFollower {
     listed_at: Option<Zxid>,
     /// The zxid of the newest event, or `listed_at`.
     complete_to: Zxid,
-    /// The number that the next child gets, once a creation has been seen.
+    /// The number that the next child gets, once a creation has been seen. It has 128 bits, because
+    /// a name can have 20 digits or a negative number.
     next_number: Option<i128>,
 }
 
 /// The position and freshness of a page to read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PageRequest {
+    /// The name after which the page starts.
     pub(crate) after: Option<String>,
+    /// The zxid that the member must have applied before it serves the page.
     pub(crate) at_least: Zxid,
 }
 
@@ -83,6 +86,7 @@ impl QueueFollower {
             self.listed_at = Some(zxid);
             self.complete_to = zxid;
         }
+        // A later page must not be older, or it could lack a child from before the first event.
         resume.map(|name| PageRequest { after: Some(name), at_least: zxid })
     }
 
@@ -102,6 +106,7 @@ impl QueueFollower {
         if event.zxid <= self.listed_at() {
             return Change::Nothing;
         }
+        // `complete_to` stays behind, because the copy may lack a predecessor of this child.
         if has_gap {
             return Change::JoinedAfterGap;
         }

@@ -61,6 +61,7 @@ impl Layout {
             (Self::Kazoo, _) => "__lock__",
         };
         match self {
+            // Curator writes the UUID with dashes, and kazoo without.
             Self::Curator => ["_c_", &uuid(id, true), mark].concat(),
             Self::Kazoo => [&uuid(id, false), mark].concat(),
         }
@@ -72,7 +73,8 @@ pub(crate) fn is_reader(name: &str) -> bool {
     name.contains("__READ__") || name.contains("__rlock__")
 }
 
-/// Returns whether `name` belongs to a writer in Curator's layout, where a holder can downgrade.
+/// Returns whether `name` belongs to a writer in Curator's layout. Such a holder can *downgrade*:
+/// it creates a reader's znode with its own number, and then deletes its writer's znode.
 pub(crate) fn is_curator_writer(name: &str) -> bool {
     name.contains("__WRIT__")
 }
@@ -98,10 +100,12 @@ pub(crate) fn sequence(name: &str) -> Option<i128> {
 
 /// Formats random bytes as a version 4 UUID.
 fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
+    // Sets the bits of the version and the variant (RFC 9562).
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
     let mut text = String::with_capacity(36);
     for (at, byte) in bytes.iter().enumerate() {
+        // The groups have 4, 2, 2, 2 and 6 bytes.
         if dashes && matches!(at, 4 | 6 | 8 | 10) {
             text.push('-');
         }
@@ -114,7 +118,9 @@ fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
 
 /// The texts that precede the sequence number in the name of a contender.
 const MARKS: [&str; 6] = ["-lock-", "-latch-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
+/// A sequence number is padded to 10 digits.
 const DIGITS_MIN: usize = 10;
+/// The digits of the largest `u64`. The numbers are `i128`, which also holds the negative ones.
 const DIGITS_MAX: usize = 20;
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 //!
 //! Pages are sorted by name, but the queue is ordered by sequence number, so the predecessor can be
 //! on any page. A [`Listing`] keeps only the best candidate so far, and a count.
+//!
+//! The queue of a read-write lock has *readers*, which share the lock, and *writers*.
 
 use crate::{
     id::Zxid,
@@ -32,11 +34,13 @@ pub(crate) struct Listing {
     pub(super) previously_ahead: Option<usize>,
     /// The zxid of the oldest page. Later changes may be missing.
     as_of: Option<Zxid>,
+    /// The number of pages so far.
     pages: usize,
     /// Whether an earlier listing of several pages showed no contender ahead.
     is_confirming: bool,
     /// Whether a page has contained the contender's own znode.
     own_seen: bool,
+    /// The number of earlier contenders so far that this one must wait for.
     ahead: usize,
     /// The number and name of the nearest earlier contender so far.
     predecessor: Option<(i128, String)>,
@@ -68,6 +72,7 @@ impl Listing {
     /// Counts contenders that are ahead, and that [`trim_page`] has removed from a page.
     #[cfg(feature = "driver")]
     pub(super) fn add_omitted(&mut self, count: u64) {
+        // The count comes from another process, and no page has more children than this.
         self.ahead += count.min(crate::op::List::LIMIT_MAX.into()) as usize;
     }
 
@@ -125,7 +130,8 @@ impl Listing {
 }
 
 /// Reduces a page to the names that decide the position of the contender `own`, and sets its count
-/// to the number of removed contenders that are ahead (docs/design/service.md, "Long queues").
+/// to the number of removed contenders that are ahead. A member thus need not send a long queue to
+/// each remote contender (docs/design/service.md, "Long queues").
 pub(crate) fn trim_page(page: &mut Page, own: &str) {
     let whole = summarize(page, own);
     let predecessor = whole.predecessor.as_ref().map(|(_, name)| name.as_str());

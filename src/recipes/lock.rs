@@ -1,4 +1,4 @@
-//! A fair lock.
+//! A fair lock: the public interface of a [`Contender`], which has the state machine.
 
 use std::time::Duration;
 

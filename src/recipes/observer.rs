@@ -30,11 +30,14 @@ use crate::{
 pub struct Observer {
     path: Path,
     phase: Phase,
+    /// Whether a listing or a read is in flight.
     awaits_response: bool,
     watched: Option<Filter>,
+    /// The changes of the watch, which are returned before the request of the current phase.
     actions: VecDeque<Action>,
     /// Responses and events older than this zxid are ignored.
     seen: Zxid,
+    /// The last known leadership. It stays while the observer looks for a successor.
     current: Option<Leadership>,
     /// The czxid and mzxid of the newest leadership reported.
     reported: (Zxid, Zxid),
@@ -103,6 +106,7 @@ impl Observer {
                 return self.handle_read(zxid, result);
             }
             Input::Event(event) => self.handle_event(&event),
+            // The watch may have missed an event, so the observer starts over.
             Input::WatchEnded(filter) if self.watched.as_ref() == Some(&filter) => {
                 self.watched = None;
                 self.phase = NEW_LISTING;
@@ -153,6 +157,8 @@ impl Observer {
         if self.phase != Phase::Watching {
             return;
         }
+        // With a leader, the watched znode is the leader's. Otherwise it is the election's, whose
+        // pzxid is that of the last change to its children.
         let has_changed = match &self.current {
             Some(leadership) => stat.is_none_or(|leader| leader.mzxid > leadership.zxid),
             None => stat.is_some_and(|election| election.pzxid > self.seen),
@@ -227,6 +233,7 @@ impl Observer {
         zxid: Zxid,
         result: Result<Option<(Bytes, Stat)>, Failure>,
     ) -> Option<Leadership> {
+        // The response is older than an event. The phase stays the same, so the read is sent again.
         if zxid < self.seen {
             return None;
         }
@@ -245,14 +252,18 @@ impl Observer {
                 self.watch(Filter::Node(path.clone()), zxid);
                 let leadership = Leadership { path, token: stat.czxid, proposal, zxid: stat.mzxid };
                 self.current = Some(leadership.clone());
+                // A later leader has a greater czxid, and a later proposal of one leader a greater
+                // mzxid.
                 let newest = (stat.czxid, stat.mzxid);
                 if newest > self.reported {
                     self.reported = newest;
                     return Some(leadership);
                 }
             }
+            // The candidate has left since the listing.
             Ok(None) | Err(Failure::Op(OpError::NoNode { .. })) => self.phase = NEW_LISTING,
             Err(Failure::Op(error)) => self.phase = Phase::Failed(error),
+            // The phase stays the same, so the read is sent again.
             Err(_) => {}
         }
         None
@@ -270,6 +281,7 @@ impl Observer {
             return;
         }
         self.phase = match event.kind {
+            // The leader has replaced its proposal. Any other event may mean another leader.
             EventKind::DataChanged => {
                 Phase::Reading { path: event.path.clone(), complete_as_of: None }
             }

@@ -5,6 +5,8 @@
 //!
 //! The copy may contain contenders that have left, but must never miss one. `QueueFollower` decides
 //! what each event means for the copy.
+//!
+//! The queue of a read-write lock has *readers*, which share the lock, and *writers*.
 
 use std::{collections::VecDeque, mem};
 
@@ -28,20 +30,24 @@ pub(crate) struct SharedQueue {
     phase: Phase,
     /// All contenders, sorted by sequence number once the listing is complete.
     entries: VecDeque<Entry>,
-    /// The entries that are not readers.
+    /// The entries that are not readers, which are the only ones that a reader waits for.
     exclusive: VecDeque<Entry>,
     /// The zxid of the last page of the latest listing.
     listed_until: Zxid,
     /// The events that have arrived during the listing.
     backlog: Vec<Event>,
+    /// Whether the watch has been requested. It also serves all later listings.
     is_watching: bool,
     actions: VecDeque<Action>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
+    /// The pages are being read, and events wait in the backlog.
     Listing,
+    /// The copy is complete, and events are applied as they arrive.
     Current,
+    /// The copy is useless, and each contender lists the queue itself.
     Failed,
 }
 
@@ -78,6 +84,7 @@ impl SharedQueue {
         }
     }
 
+    /// Returns the next action to perform. A failed copy drops its remaining actions.
     pub(crate) fn action(&mut self) -> Option<Action> {
         let action = self.actions.pop_front()?;
         if self.has_failed() { None } else { Some(action) }
@@ -199,6 +206,7 @@ impl SharedQueue {
 }
 
 impl Entry {
+    /// Returns `None` if the name is not that of a contender.
     fn new(name: String) -> Option<Self> {
         Some(Self { number: sequence(&name)?, name })
     }

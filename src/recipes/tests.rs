@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use testkit::{length, random::XorShift};
 
-use self::model::{Client, Model, random_id};
+use self::model::{Client, Faults, Model, random_id};
 use super::{Action, Election, Input, Layout, Leadership, Lock, Observer, State};
 use crate::{
     id::Zxid,
@@ -63,7 +63,9 @@ fn check_holders(
     }
 }
 
-fn run_locks(seed: u64, faults: bool) -> usize {
+/// Lets five contenders take random steps on one lock. Returns how often the lock was acquired.
+fn run_locks(seed: u64, faults: Faults) -> usize {
+    // The product spreads small seeds over all bits, and the generator's state must not be 0.
     let mut rng = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut model = Model::new();
     let path: Path = "/a/locks/x".parse().expect("valid");
@@ -77,8 +79,9 @@ fn run_locks(seed: u64, faults: bool) -> usize {
         .collect();
     let mut tokens = Vec::new();
     for step in 0..4_000 {
+        // In the last quarter, nothing fails and no contender joins, so that the queue drains.
         let calm = step > 3_000;
-        let faults = faults && !calm;
+        let faults = if calm { Faults::Off } else { faults };
         let at = rng.below(5) as usize;
         let (client, lock) = &mut clients[at];
         match rng.below(if calm { 4 } else { 14 }) {
@@ -86,7 +89,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
             1 | 12 => client.watch(&model, &mut rng, faults),
             3 => lock.release(),
             4 => lock.acquire(random_id(&mut rng), "me".into()),
-            6 if faults && client.over.is_none() && rng.below(10) == 0 => {
+            6 if faults == Faults::On && client.over.is_none() && rng.below(10) == 0 => {
                 // The session expires. Its znodes are deleted first, and the client learns of it
                 // later.
                 model.expire(client.session);
@@ -96,7 +99,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
                 client.over = Some(OpError::SessionEnded { session });
                 client.inputs.push_back(Input::SessionOver { moved: false });
             }
-            7 if faults && client.over.is_none() && rng.below(10) == 0 => {
+            7 if faults == Faults::On && client.over.is_none() && rng.below(10) == 0 => {
                 // The session moves elsewhere, and keeps its znodes.
                 client.out = None;
                 client.inputs.clear();
@@ -104,7 +107,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
                 client.over = Some(OpError::Moved { session, epoch });
                 client.inputs.push_back(Input::SessionOver { moved: true });
             }
-            8 if faults && rng.below(10) == 0 => {
+            8 if faults == Faults::On && rng.below(10) == 0 => {
                 // Another client deletes the holder's znode.
                 if let Some(fence) = lock.fence() {
                     let delete = Op::Delete { path: fence.path, version: None };
@@ -139,8 +142,8 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
             for (client, lock) in clients.iter_mut() {
-                client.answer(model, rng, false);
-                client.watch(model, rng, false);
+                client.answer(model, rng, Faults::Off);
+                client.watch(model, rng, Faults::Off);
                 while let Some(input) = client.inputs.pop_front() {
                     lock.handle(input);
                 }
@@ -182,8 +185,8 @@ fn one_holder_per_token_tokens_increase_and_every_contender_finishes() {
     let seeds = length::pick(30, 300);
     let mut held = 0;
     for seed in 1..=seeds {
-        held += run_locks(seed, true);
-        held += run_locks(seed, false);
+        held += run_locks(seed, Faults::On);
+        held += run_locks(seed, Faults::Off);
     }
     assert!(held as u64 > 2_000 * seeds / 300, "the schedules do something: {held}");
 }
@@ -197,8 +200,8 @@ fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
         while let Some(action) = lock.action() {
             client.take(action);
         }
-        client.answer(model, &mut rng, false);
-        client.watch(model, &mut rng, false);
+        client.answer(model, &mut rng, Faults::Off);
+        client.watch(model, &mut rng, Faults::Off);
         while let Some(input) = client.inputs.pop_front() {
             events += usize::from(matches!(input, Input::Event(_)));
             lock.handle(input);
@@ -311,8 +314,8 @@ fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
                     }
                 }
                 _ => {
-                    client.answer(&mut model, &mut rng, false);
-                    client.watch(&model, &mut rng, false);
+                    client.answer(&mut model, &mut rng, Faults::Off);
+                    client.watch(&model, &mut rng, Faults::Off);
                     while let Some(input) = client.inputs.pop_front() {
                         election.handle(input);
                     }
@@ -324,8 +327,9 @@ fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
             while let Some(action) = observer.action() {
                 eye.take(action);
             }
-            eye.answer(&mut model, &mut rng, true);
-            eye.watch(&model, &mut rng, step <= 2_000);
+            eye.answer(&mut model, &mut rng, Faults::On);
+            let faults = if step <= 2_000 { Faults::On } else { Faults::Off };
+            eye.watch(&model, &mut rng, faults);
             while let Some(input) = eye.inputs.pop_front() {
                 told.extend(observer.handle(input));
             }

@@ -195,11 +195,12 @@ impl Client {
     }
 
     /// Responds to the pending request, randomly with a failure, a stale tree or small pages.
-    pub(super) fn answer(&mut self, model: &mut Model, rng: &mut XorShift, faults: bool) {
+    pub(super) fn answer(&mut self, model: &mut Model, rng: &mut XorShift, faults: Faults) {
         let Some(action) = self.out.take() else {
             return;
         };
-        let fault = if faults { rng.below(8) } else { 7 };
+        // The values 0 to 2 select a failure, and the others a normal response.
+        let fault = if faults == Faults::On { rng.below(8) } else { 7 };
         let input = match action {
             Action::Submit(txn) => {
                 let result = match fault {
@@ -254,10 +255,10 @@ impl Client {
     }
 
     /// Delivers events up to a randomly advancing point in the history.
-    pub(super) fn watch(&mut self, model: &Model, rng: &mut XorShift, faults: bool) {
+    pub(super) fn watch(&mut self, model: &Model, rng: &mut XorShift, faults: Faults) {
         let upto = self.events_seen + rng.below(3) as usize;
         self.events_seen = upto.min(model.events.len()).max(self.events_seen);
-        if faults && !self.watches.is_empty() && rng.below(20) == 0 {
+        if faults == Faults::On && !self.watches.is_empty() && rng.below(20) == 0 {
             let at = rng.below(self.watches.len() as u64) as usize;
             let (filter, _) = self.watches.swap_remove(at);
             self.inputs.push_back(Input::WatchEnded(filter));
@@ -272,4 +273,11 @@ impl Client {
             *from = (*from).max(self.events_seen as u64);
         }
     }
+}
+
+/// Whether requests fail and watches end at random.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Faults {
+    On,
+    Off,
 }

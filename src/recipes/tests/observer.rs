@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use testkit::random::XorShift;
 
-use super::model::{Client, Model};
+use super::model::{Client, Faults, Model};
 use crate::{
     id::Zxid,
     op::{CreateMode, Op},
@@ -60,7 +60,7 @@ impl BusyElection {
         // A client that has seen all events gets no stale response, whatever the random numbers.
         let mut rng = XorShift(1);
         self.client.events_seen = self.model.events.len();
-        self.client.watch(&self.model, &mut rng, false);
+        self.client.watch(&self.model, &mut rng, Faults::Off);
         self.deliver();
 
         match self.client.out.clone() {
@@ -74,7 +74,7 @@ impl BusyElection {
                 let zxid = Zxid::new(self.model.zxid);
                 self.client.inputs.push_back(Input::Listed { zxid, result: Ok((names, more)) });
             }
-            Some(_) => self.client.answer(&mut self.model, &mut rng, false),
+            Some(_) => self.client.answer(&mut self.model, &mut rng, Faults::Off),
         }
         self.deliver();
         true
