@@ -7,7 +7,7 @@ use crate::wal::{Fault, recover::segment_name};
 fn one_scrub_runs_at_a_time_and_a_poisoned_log_has_no_tasks() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
-    wal.persist(&installed(2, 1, b"two", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Reset)).expect("a sound disk");
     let scrub = wal.scrub().expect("there is a snapshot");
     assert!(wal.scrub().is_none());
     wal.chore_done(scrub.run()).expect("a sound disk");
@@ -46,10 +46,10 @@ fn a_snapshot_that_is_dropped_while_it_is_read_back_is_no_error() {
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");
     run_chores(&mut wal);
-    wal.persist(&installed(1, 1, b"first", false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 1, term: 1 }, b"first", Log::Kept)).expect("a sound disk");
     let verification = wal.chore().expect("the snapshot is new");
     for index in 2..=5 {
-        wal.persist(&installed(index, 1, b"later", false)).expect("a sound disk");
+        wal.persist(&installed(At { index, term: 1 }, b"later", Log::Kept)).expect("a sound disk");
     }
     run_chores(&mut wal);
     let done = verification.run();

@@ -20,7 +20,7 @@ fn small_store() -> (MemoryFs, [Model; 2]) {
     let options = options(4096);
     let open = Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options);
     let (mut wal, _) = open.expect("a new store");
-    let mut install = installed(3, 1, &[8; 600], true);
+    let mut install = installed(At { index: 3, term: 1 }, &[8; 600], Log::Reset);
     install.hard_state = Some(HardState::new(1, 1, 3));
     install.local = Some(Bytes::from_static(b"own record"));
     let mut last = entries(6..=9, 2);
@@ -275,7 +275,7 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     for index in 1..=32 {
         wal.persist(&entries(index..=index, 1)).expect("a sound disk");
     }
-    wal.persist(&installed(5, 1, &[5; 5000], false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 5, term: 1 }, &[5; 5000], Log::Kept)).expect("a sound disk");
     run_chores(&mut wal);
     wal.persist(&Write { entries: vec![entry(33, 1, &[3; 2000])], ..Write::default() })
         .expect("a sound disk");
@@ -327,7 +327,7 @@ fn a_snapshot_that_nothing_can_follow_is_refused() {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
         wal.persist(&entries(1..=3, 1)).expect("a sound disk");
-        wal.persist(&installed(2, 1, b"two", false)).expect("a sound disk");
+        wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Kept)).expect("a sound disk");
         drop(wal);
         let file = renumber(&fs, |file| (file.index, file.serial) = (index, serial));
         let mut manifest = Manifest::read(&fs, dir()).expect("sound").expect("it is there");
@@ -351,7 +351,7 @@ fn a_staged_snapshot_with_the_last_number_is_dropped() {
         drop(wal);
         renumber(&fs, |file| file.serial = serial);
         let (mut wal, _) = open_small(&fs).expect("the log is sound");
-        wal.persist(&installed(2, 1, b"two", false)).expect("a sound disk");
+        wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Kept)).expect("a sound disk");
         drop(wal);
         open_small(&fs).expect("it goes on");
     }

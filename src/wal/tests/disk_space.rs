@@ -3,6 +3,7 @@
 use testkit::length;
 
 use super::{
+    At, Hard, Log,
     crash::check,
     dir, entries, hard, installed,
     model::{Model, script},
@@ -80,7 +81,7 @@ fn chores_without_file_descriptors_are_retried_later() {
     for index in 1..=200 {
         wal.persist(&entries(index..=index, 1)).expect("a sound disk");
     }
-    wal.persist(&installed(150, 1, b"state", false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 150, term: 1 }, b"state", Log::Kept)).expect("a sound disk");
     fs.arm(&[Fault::NoDescriptors(1)]);
     for _ in 0..20 {
         run_chores(&mut wal);
@@ -107,7 +108,7 @@ fn a_snapshot_without_space_is_abandoned_and_the_disk_is_never_filled() {
     wal.persist(&entries(1..=9, 1)).expect("there is room");
     run_chores(&mut wal);
     assert!(!wal.status().no_space);
-    let mut write = installed(5, 1, &vec![5; 5 << 20], false);
+    let mut write = installed(At { index: 5, term: 1 }, &vec![5; 5 << 20], Log::Kept);
     write.entries = entries(10..=12, 1).entries;
     write.compact_to = Some(5);
     let error = wal.persist(&write).expect_err("it is too large");
@@ -122,7 +123,8 @@ fn a_snapshot_without_space_is_abandoned_and_the_disk_is_never_filled() {
     fs.set_capacity(20 << 20);
     drop(wal.scrub());
     assert!(!wal.status().no_space, "it has seen that there is room");
-    wal.persist(&installed(5, 1, &vec![5; 5 << 20], false)).expect("there is room");
+    wal.persist(&installed(At { index: 5, term: 1 }, &vec![5; 5 << 20], Log::Kept))
+        .expect("there is room");
     // A write that depends on a leader's snapshot cannot proceed without it.
     fs.set_capacity(0);
     let steps = staged(90, 1, &[1; 100]);
@@ -161,7 +163,8 @@ fn a_log_is_as_large_as_it_has_to_be() {
         Wal::open(std::sync::Arc::new(fs.clone()), dir(), cluster, node).expect("it opens").0
     };
     let mut wal = open();
-    wal.persist(&installed(1, 1, b"founded", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 1, term: 1 }, b"founded", Log::Reset))
+        .expect("a sound disk");
     run_chores(&mut wal);
     assert!(bytes(&fs) <= 4 << 20, "{} bytes when new", bytes(&fs));
     let (mut written, mut most) = (0, 0);
@@ -187,7 +190,7 @@ fn open_drops_the_segments_that_the_snapshot_covers() {
         for index in round * 20 + 1..=round * 20 + 20 {
             wal.persist(&entries(index..=index, 1)).expect("a sound disk");
         }
-        let mut write = installed(round * 20 + 15, 1, b"state", false);
+        let mut write = installed(At { index: round * 20 + 15, term: 1 }, b"state", Log::Kept);
         write.compact_to = Some(round * 20 + 15);
         wal.persist(&write).expect("a sound disk");
     }
@@ -201,7 +204,7 @@ fn open_drops_the_segments_that_the_snapshot_covers() {
 /// must stay.
 #[test]
 fn an_abandoned_snapshot_is_deleted_only_when_no_manifest_names_it() {
-    let (mut given_up, write) = (0, installed(5, 1, b"state", false));
+    let (mut given_up, write) = (0, installed(At { index: 5, term: 1 }, b"state", Log::Kept));
     for nth in 1.. {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -221,7 +224,8 @@ fn an_abandoned_snapshot_is_deleted_only_when_no_manifest_names_it() {
             fork.crash(keep);
             open_small(&fork).unwrap_or_else(|error| panic!("opening {nth}, {keep:?}: {error}"));
         }
-        wal.persist(&installed(7, 1, b"later", false)).expect("a sound disk");
+        wal.persist(&installed(At { index: 7, term: 1 }, b"later", Log::Kept))
+            .expect("a sound disk");
         run_chores(&mut wal);
         let snapshots = |name: &&String| name.ends_with(".snap");
         let files = fs.list(dir()).expect("a sound disk");
@@ -241,7 +245,7 @@ fn a_disk_recovers_from_full_even_if_the_refused_segment_is_no_longer_needed() {
     fs.set_capacity(1 << 30);
     let used = (1 << 30) - fs.free_bytes(dir()).expect("known");
     fs.set_capacity(used + (1 << 20) + 4096);
-    let mut write = installed(150, 1, b"state", false);
+    let mut write = installed(At { index: 150, term: 1 }, b"state", Log::Kept);
     write.compact_to = Some(150);
     wal.persist(&write).expect("there is room for it");
     let chores: Vec<_> = std::iter::from_fn(|| wal.chore()).collect();
@@ -260,7 +264,7 @@ fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("there is room");
     run_chores(&mut wal);
-    let mut snapshot = installed(5, 1, &vec![5; 5 << 20], false).snapshot;
+    let mut snapshot = installed(At { index: 5, term: 1 }, &vec![5; 5 << 20], Log::Kept).snapshot;
     let install = snapshot.pop();
     let mut write = Write { snapshot, local: Some("me".into()), ..Write::default() };
     wal.persist(&write).expect_err("it is too large");
@@ -279,11 +283,11 @@ fn an_open_that_shortens_the_log_keeps_the_vote() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");
-    wal.persist(&installed(9, 1, b"state", false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 9, term: 1 }, b"state", Log::Kept)).expect("a sound disk");
     fs.record();
     let mut moments = 0;
     for term in 2..60 {
-        wal.persist(&hard(term, 1, 9)).expect("a sound disk");
+        wal.persist(&hard(Hard { term, vote: 1, commit: 9 })).expect("a sound disk");
         for moment in fs.recorded() {
             moment.crash(Keep::Nothing);
             let state = |fs: &MemoryFs| open_small(fs).expect("it opens").1.hard_state;

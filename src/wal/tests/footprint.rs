@@ -1,9 +1,14 @@
 //! Tests of the space that a log takes on disk, and in memory while it is opened.
+//!
+//! A log that is opened with `stream_entries` loads only its end. The committed entries before that
+//! are its *backlog*, which the node reads from the segments in pieces.
 
 use super::*;
 
+const NO_VOTE: u64 = 0;
+
 fn open_streaming(fs: &MemoryFs) -> (Wal, Restored) {
-    let options = WalOptions { stream_entries: true, ..options(8192) };
+    let options = WalOptions { stream_entries: true, ..options(SMALL_SEGMENT_BYTES) };
     Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options).unwrap()
 }
 
@@ -14,16 +19,20 @@ fn a_streamed_log_has_the_same_entries_and_loads_only_its_end() {
     for term in 1..=100 {
         // Each write replaces the uncommitted half of the previous one.
         let commit = 5 * term;
-        let hard_state = Some(HardState::new(term, 0, commit));
+        let hard_state = Some(HardState::new(term, NO_VOTE, commit));
         wal.persist(&Write { hard_state, ..entries(commit - 4..=commit + 5, term) }).unwrap();
     }
-    wal.persist(&installed(52, 11, b"state", false)).unwrap();
+    // Term 11 has committed the entries 51 to 55, so the snapshot ends in the middle of a write.
+    let snapshot_index = 52;
+    wal.persist(&installed(At { index: snapshot_index, term: 11 }, b"state", Log::Kept)).unwrap();
+    // The log ends at 505, and is committed up to 500. These entries stay uncommitted.
     wal.persist(&entries(506..=560, 100)).unwrap();
     drop(wal);
     let (wal, streamed) = open_streaming(&fs);
     assert_eq!(streamed.entries[0].index, 501, "uncommitted entries are always loaded");
     let mut all = Vec::new();
     let mut take = |piece: Vec<LogEntry>| {
+        // The pieces are small, so the backlog is never in memory as a whole.
         assert!((1..=8).contains(&piece.len()));
         all.extend(piece);
     };
@@ -32,7 +41,8 @@ fn a_streamed_log_has_the_same_entries_and_loads_only_its_end() {
     drop(wal);
     let (_, mut loaded) = open_small(&fs).unwrap();
     assert!(loaded.backlog.is_none());
-    loaded.entries.retain(|entry| entry.index > 52);
+    // The backlog omits the entries that the snapshot covers.
+    loaded.entries.retain(|entry| entry.index > snapshot_index);
     assert_eq!(all, loaded.entries);
 }
 
@@ -41,9 +51,10 @@ fn a_segment_that_disappears_before_the_replay_is_an_error() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).unwrap();
     wal.persist(&entries(1..=100, 1)).unwrap();
-    wal.persist(&hard(1, 0, 100)).unwrap();
+    wal.persist(&hard(Hard { term: 1, vote: NO_VOTE, commit: 100 })).unwrap();
     drop(wal);
     let (_wal, restored) = open_streaming(&fs);
+    // The first segment has only committed entries, so they have not been loaded.
     fs.remove(&dir().join("wal-0000000000000001.log")).unwrap();
     assert!(restored.backlog.unwrap().read(&mut drop).is_err());
 }
@@ -52,14 +63,20 @@ fn a_segment_that_disappears_before_the_replay_is_an_error() {
 fn a_small_state_keeps_few_small_segments_after_a_long_log() {
     let fs = MemoryFs::new();
     let (mut wal, _) = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).unwrap();
+    // 40 MiB of entries, in segments of the default size.
     for index in 1..=320 {
         let entries = vec![entry(index, 1, &vec![7; 128 << 10])];
         wal.persist(&Write { entries, ..Write::default() }).unwrap();
         run_chores(&mut wal);
     }
-    wal.persist(&Write { compact_to: Some(320), ..installed(320, 1, b"state", false) }).unwrap();
+    wal.persist(&Write {
+        compact_to: Some(320),
+        ..installed(At { index: 320, term: 1 }, b"state", Log::Kept)
+    })
+    .unwrap();
     run_chores(&mut wal);
     let length = |name: String| fs.open_read(&dir().join(name)).unwrap().len().unwrap();
     let bytes: u64 = fs.list(dir()).unwrap().into_iter().map(length).sum();
+    // The snapshot covers all entries, so most of the 40 MiB must have been freed.
     assert!(bytes < 13 << 20, "{bytes} bytes");
 }

@@ -24,6 +24,7 @@ use crate::{
 };
 
 const DIR: &str = "/store";
+const SMALL_SEGMENT_BYTES: u64 = 8192;
 
 fn dir() -> &'static Path {
     Path::new(DIR)
@@ -37,18 +38,21 @@ fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("tests use small ids")
 }
 
+/// Returns options with fixed entropy, so that each run writes the same bytes.
 fn options(segment_bytes: u64) -> WalOptions {
     WalOptions { entropy: Some([7; 32]), segment_bytes, ..WalOptions::default() }
 }
 
+/// Opens the log with small segments, so that a few entries span several of them.
 fn open_small(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     open_in(Arc::new(fs.clone()), dir())
 }
 
 fn open_in(fs: Arc<dyn Fs>, dir: &Path) -> Result<(Wal, Restored), WalError> {
-    Wal::open_with(fs, dir, cluster(), node(1), options(8192))
+    Wal::open_with(fs, dir, cluster(), node(1), options(SMALL_SEGMENT_BYTES))
 }
 
+/// Returns an entry. Every fifth is a membership entry, so that all tests cover both kinds.
 fn entry(index: u64, term: u64, data: &[u8]) -> LogEntry {
     let kind = match index % 5 {
         0 => EntryKind::Membership,
@@ -57,6 +61,7 @@ fn entry(index: u64, term: u64, data: &[u8]) -> LogEntry {
     LogEntry::new(index, term, kind, Bytes::copy_from_slice(data))
 }
 
+/// Returns a write of the entries with the indexes in `range`, each with 100 bytes of data.
 fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Write {
     Write {
         entries: range.map(|index| entry(index, term, &[index as u8; 100])).collect(),
@@ -64,10 +69,19 @@ fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Write {
     }
 }
 
-fn hard(term: u64, vote: u64, commit: u64) -> Write {
+/// The fields of a hard state. `vote` is a member's id, or 0 for no vote.
+struct Hard {
+    term: u64,
+    vote: u64,
+    commit: u64,
+}
+
+/// Returns a write of only the hard state.
+fn hard(Hard { term, vote, commit }: Hard) -> Write {
     Write { hard_state: Some(HardState::new(term, vote, commit)), ..Write::default() }
 }
 
+/// Returns the steps that write a snapshot in several chunks, without installing it.
 fn staged(index: u64, term: u64, data: &[u8]) -> Vec<SnapshotWrite> {
     let mut steps = vec![SnapshotWrite::Begin { index, term }];
     for (nth, piece) in data.chunks(700).enumerate() {
@@ -80,18 +94,37 @@ fn staged(index: u64, term: u64, data: &[u8]) -> Vec<SnapshotWrite> {
     steps
 }
 
-fn installed(index: u64, term: u64, data: &[u8], reset_log: bool) -> Write {
+/// The last entry that a snapshot covers.
+struct At {
+    index: u64,
+    term: u64,
+}
+
+/// The effect of installing a snapshot on the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Log {
+    /// The entries stay, as after a member's own snapshot.
+    Kept,
+    /// All entries are discarded, as after a snapshot from a leader.
+    Reset,
+}
+
+/// Returns a write that stages a snapshot with `data`, and installs it.
+fn installed(At { index, term }: At, data: &[u8], log: Log) -> Write {
+    let reset_log = log == Log::Reset;
     let mut snapshot = staged(index, term, data);
     snapshot.push(SnapshotWrite::Install { index, term, reset_log });
     Write { snapshot, ..Write::default() }
 }
 
+/// Returns the index, the term and the data of the restored snapshot.
 fn snapshot_bytes(restored: &Restored) -> Option<(u64, u64, Vec<u8>)> {
     let snapshot = restored.snapshot.as_ref()?;
     let bytes = snapshot.chunks.concat();
     Some((snapshot.index, snapshot.term, bytes))
 }
 
+/// Runs the background work that the log has pending.
 fn run_chores(wal: &mut Wal) {
     while let Some(chore) = wal.chore() {
         wal.chore_done(chore.run()).expect("chores on a sound disk");

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{entries, snapshot_bytes, staged};
+use super::{Log, entries, snapshot_bytes, staged};
 use crate::{
     node::{Restored, SnapshotWrite, Write},
     wire::{HardState, LogEntry},
@@ -135,14 +135,14 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
             8 if last > 0 => {
                 commit = floor;
                 let index = floor.max(1);
-                write.snapshot = with_install(&mut random, index, term, false);
+                write.snapshot = with_install(&mut random, index, term, Log::Kept);
                 write.hard_state = Some(HardState::new(term, 1, commit.max(index)));
                 commit = commit.max(index);
             }
             9 if draw(&mut random, 4) == 0 => {
                 let index = last + 1 + draw(&mut random, 20);
                 write = entries(index + 1..=index + draw(&mut random, 3), term);
-                write.snapshot = with_install(&mut random, index, term, true);
+                write.snapshot = with_install(&mut random, index, term, Log::Reset);
                 commit = index;
                 write.hard_state = Some(HardState::new(term, 0, commit));
             }
@@ -164,7 +164,9 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
     writes
 }
 
-fn with_install(random: &mut u64, index: u64, term: u64, reset_log: bool) -> Vec<SnapshotWrite> {
+/// Returns the steps that write a snapshot of a random size, and install it.
+fn with_install(random: &mut u64, index: u64, term: u64, log: Log) -> Vec<SnapshotWrite> {
+    let reset_log = log == Log::Reset;
     let data: Vec<u8> = (0..draw(random, 2500)).map(|at| (at ^ index) as u8).collect();
     let mut steps = staged(index, term, &data);
     steps.push(SnapshotWrite::Install { index, term, reset_log });

@@ -46,7 +46,7 @@ fn the_failure_of_any_operation_is_reported_as_an_io_error() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=3, 1)).expect("a sound disk");
-    wal.persist(&installed(2, 1, b"two", false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Kept)).expect("a sound disk");
     run_chores(&mut wal);
     let sound = fs.fork();
     open_small(&sound).expect("a sound disk");
@@ -100,9 +100,13 @@ fn a_manifest_with_impossible_numbers_is_corrupt() {
 
 #[test]
 fn a_log_that_does_not_reach_its_snapshot_or_its_commit_index_is_corrupt() {
-    assert_corrupt(&store_of(&[entries(1..=3, 1), hard(1, 1, 4)]), "before commit index 4");
+    assert_corrupt(
+        &store_of(&[entries(1..=3, 1), hard(Hard { term: 1, vote: 1, commit: 4 })]),
+        "before commit index 4",
+    );
 
-    let fs = store_of(&[installed(1, 1, b"one", true), entries(2..=3, 1)]);
+    let fs =
+        store_of(&[installed(At { index: 1, term: 1 }, b"one", Log::Reset), entries(2..=3, 1)]);
     let mut manifest = manifest_of(&fs);
     manifest.snapshots.clear();
     manifest.write(&fs, dir()).expect("a sound disk");
@@ -136,8 +140,11 @@ fn an_older_copy_of_the_manifest_is_corrupt() {
 fn a_zeroed_last_batch_is_corruption_if_a_manifest_was_written_after_it() {
     let reopened = store_of(&[entries(1..=1, 1), entries(2..=2, 1)]);
     open_small(&reopened).expect("a sound disk");
-    let snapshotted =
-        store_of(&[entries(1..=1, 1), entries(2..=2, 1), installed(1, 1, b"", false)]);
+    let snapshotted = store_of(&[
+        entries(1..=1, 1),
+        entries(2..=2, 1),
+        installed(At { index: 1, term: 1 }, b"", Log::Kept),
+    ]);
     for fs in [reopened, snapshotted] {
         let mut bytes = fs.contents(&first_segment()).expect("it is there");
         bytes[1024..].fill(0);
@@ -173,7 +180,7 @@ fn a_noted_truncation_is_not_reported_again_after_the_note_was_compacted() {
     let fs = with_damaged_tail();
     let (mut wal, _) = open_small(&fs).expect("the tail is cut");
     wal.persist(&Write { local: Some("noted".into()), ..Write::default() }).expect("a sound disk");
-    wal.persist(&installed(9, 1, b"nine", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 9, term: 1 }, b"nine", Log::Reset)).expect("a sound disk");
     drop(wal);
     assert!(!open_small(&fs).expect("a sound store").1.tail_cut);
 }
@@ -199,7 +206,7 @@ fn a_write_of_any_size_can_follow_a_crash_at_the_start_of_a_segment() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     fs.record();
-    wal.persist(&hard(1, 1, 0)).expect("a sound disk");
+    wal.persist(&hard(Hard { term: 1, vote: 1, commit: 0 })).expect("a sound disk");
     for moment in fs.recorded() {
         // The second size would fill a segment that had no header.
         for (bytes, segments_max) in [(100, 1), (7_800, 2), (20_000, 2)] {

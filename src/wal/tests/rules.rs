@@ -67,9 +67,9 @@ fn missing_files_are_errors() {
     for index in 1..=60 {
         wal.persist(&entries(index..=index, 1)).expect("a sound disk");
     }
-    wal.persist(&installed(10, 1, b"ten", false)).expect("sound");
+    wal.persist(&installed(At { index: 10, term: 1 }, b"ten", Log::Kept)).expect("sound");
     run_chores(&mut wal);
-    wal.persist(&installed(20, 1, b"twenty", false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 20, term: 1 }, b"twenty", Log::Kept)).expect("a sound disk");
     drop(wal);
     let names = fs.list(dir()).expect("a sound disk");
     let counts = |name: &&String| name.starts_with("wal-") || name.starts_with("snap-");
@@ -98,12 +98,13 @@ fn old_snapshots_are_deleted_after_the_new_one_was_read_back() {
         names.iter().filter(|name| name.ends_with(".snap")).count()
     };
     for index in 1..=3 {
-        wal.persist(&installed(index, 1, &[index as u8; 2000], false)).expect("a sound disk");
+        wal.persist(&installed(At { index, term: 1 }, &[index as u8; 2000], Log::Kept))
+            .expect("a sound disk");
     }
     assert_eq!(count(&fs), 3, "nothing goes before a chore");
     run_chores(&mut wal);
     assert_eq!(count(&fs), 2);
-    wal.persist(&installed(4, 1, &[4; 2000], false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 4, term: 1 }, &[4; 2000], Log::Kept)).expect("a sound disk");
     // The newest snapshot is corrupted before it is read back. The log keeps the others, and
     // reports the error.
     let names = fs.list(dir()).expect("a sound disk");
@@ -131,7 +132,8 @@ fn an_install_with_reset_drops_the_log_and_keeps_the_rest() {
     write.local = Some(Bytes::from_static(b"own"));
     wal.persist(&write).expect("a sound disk");
     wal.persist(&entries(10..=10, 1)).expect("a later write has neither record");
-    wal.persist(&installed(100, 3, b"state", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 100, term: 3 }, b"state", Log::Reset))
+        .expect("a sound disk");
     let error = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).expect_err("open");
     assert!(matches!(error, WalError::Locked { .. }));
     wal.persist(&entries(101..=103, 4)).expect("it goes on at 101");
@@ -169,7 +171,7 @@ fn a_gap_is_refused() {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
         wal.persist(&entries(1..=3, 1)).expect("a sound disk");
-        wal.persist(&installed(2, 1, b"two", false)).expect("sound");
+        wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Kept)).expect("sound");
         let error = wal.persist(&wrong).expect_err("a gap, or below the snapshot");
         assert!(matches!(error, WalError::Misuse { .. }), "{error}");
     }
@@ -222,7 +224,8 @@ fn a_scrub_finds_rot_in_the_snapshots_that_are_kept() {
         wal.persist(&entries(1..=9, 1)).expect("a sound disk");
         for index in [4, 8] {
             let state = vec![index as u8; 10 << 20];
-            wal.persist(&installed(index, 1, &state, false)).expect("a sound disk");
+            wal.persist(&installed(At { index, term: 1 }, &state, Log::Kept))
+                .expect("a sound disk");
             run_chores(&mut wal);
         }
         let mut rounds = 0;
@@ -256,11 +259,11 @@ fn a_snapshot_that_is_dropped_while_it_is_scrubbed_is_no_error() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");
-    wal.persist(&installed(2, 1, b"two", false)).expect("a sound disk");
+    wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Kept)).expect("a sound disk");
     run_chores(&mut wal);
     let chore = wal.scrub().expect("a snapshot is at rest");
     for index in [4, 8] {
-        wal.persist(&installed(index, 1, b"later", false)).expect("a sound disk");
+        wal.persist(&installed(At { index, term: 1 }, b"later", Log::Kept)).expect("a sound disk");
         run_chores(&mut wal);
     }
     wal.chore_done(chore.run()).expect("nobody needs it any more");
@@ -304,8 +307,8 @@ fn compaction_drops_whole_segments_and_uses_them_again() {
             wal.persist(&entries(index..=index, 1)).expect("sound");
         }
         let end = round * 20 + 20;
-        wal.persist(&hard(1, 1, end)).expect("a sound disk");
-        let mut write = installed(end - 5, 1, &[round as u8; 100], false);
+        wal.persist(&hard(Hard { term: 1, vote: 1, commit: end })).expect("a sound disk");
+        let mut write = installed(At { index: end - 5, term: 1 }, &[round as u8; 100], Log::Kept);
         write.compact_to = Some(end - 5);
         wal.persist(&write).expect("a sound disk");
         run_chores(&mut wal);
@@ -371,7 +374,7 @@ fn the_log_stays_until_the_snapshot_was_read_back() {
         wal.persist(&entries(index..=index, 1)).expect("a sound disk");
     }
     let segments = wal.status().segments;
-    let mut write = installed(100, 1, b"hundred", false);
+    let mut write = installed(At { index: 100, term: 1 }, b"hundred", Log::Kept);
     write.compact_to = Some(100);
     wal.persist(&write).expect("a sound disk");
     assert_eq!(wal.status().segments, segments);
@@ -390,7 +393,8 @@ fn reading_back_bypasses_the_page_cache() {
     run_chores(&mut wal);
     // The first sync is that of the snapshot's bytes.
     fs.arm(&[Fault::LieSync(1)]);
-    wal.persist(&installed(5, 1, &[5; 9000], false)).expect("a lie is not noticed");
+    wal.persist(&installed(At { index: 5, term: 1 }, &[5; 9000], Log::Kept))
+        .expect("a lie is not noticed");
     fs.arm(&[]);
     let mut chores = std::iter::from_fn(|| wal.chore()).map(crate::wal::Chore::run);
     let done = chores.find(|done| done.result.is_err()).expect("the snapshot is not there");
@@ -417,7 +421,8 @@ fn entries_after_the_last_index_are_a_misuse() {
     for snapshot in [u64::MAX - 1, u64::MAX] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
-        wal.persist(&installed(snapshot, 1, b"last", true)).expect("a sound disk");
+        wal.persist(&installed(At { index: snapshot, term: 1 }, b"last", Log::Reset))
+            .expect("a sound disk");
         let entries = vec![entry(u64::MAX, 1, b""), entry(0, 1, b"")];
         let refused = wal.persist(&Write { entries, ..Write::default() });
         refused.expect_err("no entry follows the last one");
@@ -437,7 +442,10 @@ fn real_segments_hold_all_batches_when_they_are_used_again() {
         wal.persist(&Write { entries: vec![next.clone()], ..Write::default() }).expect("room");
         kept.push(next);
         if index % 20 == 0 {
-            let snapshot = Write { compact_to: Some(index), ..installed(index, 1, b"s", false) };
+            let snapshot = Write {
+                compact_to: Some(index),
+                ..installed(At { index, term: 1 }, b"s", Log::Kept)
+            };
             wal.persist(&snapshot).expect("room");
             kept.clear();
         }

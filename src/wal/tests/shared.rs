@@ -25,7 +25,7 @@ fn populate(wal: &mut Wal) {
         wal.persist(&entries(index..=index, 1)).expect("an entry");
     }
     for index in [1, 2] {
-        wal.persist(&installed(index, 1, b"state", false)).expect("a snapshot");
+        wal.persist(&installed(At { index, term: 1 }, b"state", Log::Kept)).expect("a snapshot");
         run_chores(wal);
     }
     wal.persist(&Write { snapshot: staged(3, 1, b"state"), ..Write::default() }).expect("staged");

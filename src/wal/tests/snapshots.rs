@@ -7,7 +7,7 @@ use crate::{
     id::StoreId,
     wal::{
         Fault, OsFs,
-        snapshot::{self, Staging},
+        snapshot::{self, SnapshotWriter},
     },
 };
 
@@ -27,7 +27,7 @@ fn uninstalled(index: u64, data: &[u8]) -> Write {
 fn a_snapshot_file_has_the_documented_layout() {
     let fs = MemoryFs::new();
     let (mut wal, restored) = open_small(&fs).expect("a new store");
-    wal.persist(&installed(7, 2, b"state", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 7, term: 2 }, b"state", Log::Reset)).expect("a sound disk");
 
     let mut expected = b"QRSNAPS1\x01\0\0\0\0\0\0\0".to_vec();
     expected.extend(restored.store.as_bytes());
@@ -68,7 +68,7 @@ fn steps_that_do_not_match_the_staged_data_are_refused() {
 #[test]
 fn a_snapshot_cannot_be_finished_after_its_sync_has_failed() {
     let fs = MemoryFs::new();
-    let mut staging = Staging::begin(&fs, dir(), STORE, 7, 2, 1).expect("a sound disk");
+    let mut staging = SnapshotWriter::begin(&fs, dir(), STORE, 7, 2, 1).expect("a sound disk");
     staging.chunk(0, &"state".into()).expect("a sound disk");
     fs.arm(&[Fault::FailSync(1)]);
     let crc = crc32c::crc32c(b"state");
@@ -86,7 +86,8 @@ fn a_snapshot_cannot_be_finished_after_its_sync_has_failed() {
 fn a_snapshot_that_is_truncated_while_it_is_read_is_corrupt() {
     let home = tempfile::tempdir().expect("a directory");
     let data = Bytes::from(vec![7; 300 << 10]);
-    let mut staging = Staging::begin(&OsFs, home.path(), STORE, 7, 2, 1).expect("a sound disk");
+    let mut staging =
+        SnapshotWriter::begin(&OsFs, home.path(), STORE, 7, 2, 1).expect("a sound disk");
     staging.chunk(0, &data).expect("a sound disk");
     let finished = staging.finish(&OsFs, home.path(), data.len() as u64, crc32c::crc32c(&data));
     let file = finished.expect("a sound disk");
@@ -106,7 +107,7 @@ fn a_snapshot_that_was_finished_before_a_restart_can_be_written_again() {
     let fs = MemoryFs::new();
     open_small(&fs).expect("a new store").0.persist(&uninstalled(7, b"old")).expect("a sound disk");
     let (mut wal, _) = open_small(&fs).expect("a sound disk");
-    wal.persist(&installed(7, 1, b"new", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 7, term: 1 }, b"new", Log::Reset)).expect("a sound disk");
     run_chores(&mut wal);
     drop(wal);
     let (_, restored) = open_small(&fs).expect("a sound disk");
@@ -118,12 +119,14 @@ fn an_unlisted_snapshot_is_removed_if_it_is_obsolete_or_has_another_name() {
     let obsolete = MemoryFs::new();
     let (mut wal, _) = open_small(&obsolete).expect("a new store");
     wal.persist(&uninstalled(7, b"discarded")).expect("a sound disk");
-    wal.persist(&installed(8, 1, b"current", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 8, term: 1 }, b"current", Log::Reset))
+        .expect("a sound disk");
     drop(wal);
 
     let renamed = MemoryFs::new();
     let (mut wal, _) = open_small(&renamed).expect("a new store");
-    wal.persist(&installed(8, 1, b"current", true)).expect("a sound disk");
+    wal.persist(&installed(At { index: 8, term: 1 }, b"current", Log::Reset))
+        .expect("a sound disk");
     wal.persist(&uninstalled(9, b"renamed")).expect("a sound disk");
     drop(wal);
     let other = dir().join("snap-0000000000000009-0000000000000001-5.snap");

@@ -68,7 +68,7 @@ fn a_watermark_from_another_store_is_ignored() {
             Wal::open_with(Arc::new(OsFs), store.0.path(), cluster(), node(1), options.clone());
         let (mut wal, restored) = opened.expect("the new store");
         assert!(!restored.tail_cut);
-        wal.persist(&hard(1, 1, 0)).expect("a hard state");
+        wal.persist(&hard(Hard { term: 1, vote: 1, commit: 0 })).expect("a hard state");
     }
 }
 
