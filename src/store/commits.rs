@@ -1,4 +1,7 @@
 //! The division of a write into commits of bounded size.
+//!
+//! A commit is one atomic call of [`Store::commit`]. Each ends by rewriting the *header*, the
+//! record that has the hard state and a digest of all other records.
 
 use std::mem;
 
@@ -9,11 +12,13 @@ use super::{Change, Store, StoreError};
 pub(super) struct Commits {
     /// The commits that have their header.
     complete: Vec<Vec<Change>>,
+    /// The commit that is being filled.
     current: Vec<Change>,
     /// The size of the keys and records in `current`.
     current_bytes: usize,
-    /// The size up to which records share a commit.
-    shared_bytes_max: usize,
+    /// The size up to which records share a commit. A single record may exceed it.
+    split_bytes: usize,
+    /// The size of the largest record that the store accepts, and that fits into a commit.
     pub(super) record_bytes_max: usize,
     /// The records that the write has put so far.
     pub(super) written: Amount,
@@ -37,7 +42,7 @@ impl Commits {
             complete: Vec::new(),
             current: Vec::new(),
             current_bytes: 0,
-            shared_bytes_max: commit_bytes_max.min(SHARED_BYTES_MAX),
+            split_bytes: commit_bytes_max.min(SPLIT_BYTES_MAX),
             record_bytes_max,
             written: Amount::default(),
         })
@@ -47,9 +52,10 @@ impl Commits {
         self.complete.is_empty() && self.current.is_empty()
     }
 
-    /// Returns `true` if a record of `bytes` fits into the current commit.
+    /// Returns `true` if a record of `bytes` fits into the current commit. The first always does,
+    /// because a record cannot be split.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.current_bytes == 0 || self.current_bytes + KEY_BYTES + bytes <= self.shared_bytes_max
+        self.current_bytes == 0 || self.current_bytes + KEY_BYTES + bytes <= self.split_bytes
     }
 
     pub(super) fn push(&mut self, change: Change) {
@@ -81,4 +87,6 @@ const KEY_BYTES: usize = 8;
 const HEADER_ROOM_BYTES: usize = 256;
 /// The smallest limit on records with which any configuration works.
 const RECORD_BYTES_MIN: usize = 64 << 10;
-const SHARED_BYTES_MAX: usize = 8 << 20;
+/// The size above which a write is split even if the store declares no limit, so that no
+/// transaction of the store becomes very large.
+const SPLIT_BYTES_MAX: usize = 8 << 20;

@@ -2,6 +2,9 @@
 //!
 //! It gives the same writes to the store under test and to a [`MemoryStore`]. After each step, it
 //! reopens both and compares the recovered states.
+//!
+//! The `MemoryStore` is called the *model*. The steps build on each other, so their log indexes and
+//! terms continue from one to the next.
 
 use std::{
     ops::RangeInclusive,
@@ -57,12 +60,14 @@ pub fn check<S: Store>(mut open: impl FnMut() -> Result<S, BoxError>) -> Result<
     let failed = |step| move |problem| CheckError { step, problem };
     let mut run = Run { open: &mut open, model: MemoryStore::new(), store_id: None, boots: 0 };
     let record_bytes = run.check_empty().map_err(failed("opening an empty store"))?;
+    // Each step reloads all records, so the largest one is left for the end.
     for (step, writes) in steps(record_bytes.min(4 << 20)) {
         run.write(&writes).map_err(failed(step))?;
     }
     run.interrupt_commit().map_err(failed("an interrupted commit"))?;
     run.reopen_without_drop().map_err(failed("reopening without a drop"))?;
-    // The first write fills at least one commit.
+    // Together, these entries exceed the 8 MiB at which a write is split, so they fill at least one
+    // commit.
     let many = entries(45..=204, 9, 60 << 10);
     let largest = entries(205..=205, 9, record_bytes - ENTRY_PREFIX_BYTES);
     run.write(&[many, largest]).map_err(failed("the largest record and commit"))
@@ -80,10 +85,13 @@ pub struct CheckError {
     pub problem: BoxError,
 }
 
+/// The state of one check.
 struct Run<'a, S> {
     open: &'a mut dyn FnMut() -> Result<S, BoxError>,
     model: MemoryStore,
+    /// The id that the first opening has generated. Another one means that the store was emptied.
     store_id: Option<crate::id::StoreId>,
+    /// The number of openings so far, which the store must have counted too.
     boots: u64,
 }
 
@@ -115,6 +123,8 @@ impl<S: Store> Run<'_, S> {
         log.persist(&write)?;
         model.persist(&write)?;
         let loaded = thread::scope(|scope| {
+            // Another thread keeps the first instance open until this closure ends and drops the
+            // sender, or until the timeout frees a lock for which the second instance waits.
             let (_loading, has_loaded) = mpsc::channel::<()>();
             let hold = move || {
                 let _ = has_loaded.recv_timeout(LOCK_TIMEOUT);
@@ -124,6 +134,7 @@ impl<S: Store> Run<'_, S> {
             let _ = thread::Builder::new().spawn_scoped(scope, hold);
             catch_unwind(AssertUnwindSafe(|| (self.open)()?.load()))
         });
+        // A failure or a panic is taken for a lock, which makes this check impossible.
         let Ok(Ok(records)) = loaded else {
             return Ok(());
         };
@@ -136,6 +147,7 @@ impl<S: Store> Run<'_, S> {
         Ok(())
     }
 
+    /// Applies `writes` to the store and the model, and compares them after reopening.
     fn write(&mut self, writes: &[Write]) -> Result<(), BoxError> {
         let (mut log, mut model) = self.reopen()?;
         for write in writes {
@@ -154,6 +166,8 @@ impl<S: Store> Run<'_, S> {
             hard_state: Some(HardState::new(9, 1, 41)),
             ..entries(41..=43, 9, 100)
         };
+        // The model gets the write only once it has succeeded, so each `reopen` checks that the
+        // interrupted attempt has left nothing behind.
         for changes in 0.. {
             let (mut log, mut model) = self.reopen()?;
             let attempt = AssertUnwindSafe(|| log.persist_until(&write, Some(changes)));
@@ -177,7 +191,8 @@ impl<S: Store> Run<'_, S> {
         let cluster = ClusterId::named("conformance");
         let node = NodeId::new(1).expect("1 is a valid id");
         let (log, found) = match StoreLog::open((self.open)()?, cluster, node) {
-            // Its remedy is meant for operators.
+            // The full message has a remedy for operators, which would mislead the author of a
+            // store.
             Err(StoreError::Corrupt { reason }) => return Err(reason.into()),
             opened => opened?,
         };
@@ -196,6 +211,7 @@ impl<S: Store> Run<'_, S> {
     }
 }
 
+/// Describes the first part in which two recovered states differ.
 fn difference(found: &Restored, expected: &Restored) -> Option<&'static str> {
     let parts = [
         (found.entries != expected.entries, "the log entries differ"),
@@ -232,13 +248,14 @@ pub(super) fn steps(record_bytes: usize) -> Vec<(&'static str, Vec<Write>)> {
     ]
 }
 
-/// Returns a write of entries whose data contains every byte value, if it is long enough.
+/// Returns a write of entries with `bytes` of data each. The data contains every byte value, if it
+/// is long enough.
 pub(super) fn entries(indexes: RangeInclusive<u64>, term: u64, bytes: usize) -> Write {
     let entry = |index| LogEntry::new(index, term, EntryKind::Normal, pattern(index + term, bytes));
     Write { entries: indexes.map(entry).collect(), ..Write::default() }
 }
 
-/// Returns the steps that stage and finish a snapshot.
+/// Returns the steps that write and finish a snapshot at `index`, without installing it.
 pub(super) fn stage(index: u64, chunks: u64) -> Vec<SnapshotWrite> {
     let mut steps = vec![SnapshotWrite::Begin { index, term: SNAPSHOT_TERM }];
     let mut crc = 0;
@@ -251,10 +268,14 @@ pub(super) fn stage(index: u64, chunks: u64) -> Vec<SnapshotWrite> {
     steps
 }
 
+/// Returns the step that installs a snapshot. With `reset_log`, it replaces the whole log, as one
+/// from the leader does.
 pub(super) fn install(index: u64, reset_log: bool) -> SnapshotWrite {
     SnapshotWrite::Install { index, term: SNAPSHOT_TERM, reset_log }
 }
 
+/// Returns data that depends on `seed`. Its period is 257, so that pages or blocks of it differ
+/// from their neighbors.
 fn pattern(seed: u64, bytes: usize) -> Bytes {
     let block: Vec<u8> = (0..257).map(|at| (seed + at) as u8).collect();
     let mut data = block.repeat(bytes.div_ceil(block.len()));

@@ -3,6 +3,12 @@
 //! Invariants:
 //! - Every commit rewrites the header, and leaves a prefix of its write's parts.
 //! - The stored entries are consecutive, so obsolete ones are removed oldest first.
+//!
+//! The *header* is the record with the hard state, the position of the snapshot, and the *digest*:
+//! the sum of the checksums of all other records. The *local record* is the member's own
+//! unreplicated data. Snapshots alternate between two key ranges, the *slots*. A record is
+//! *obsolete* if it is a compacted entry or a chunk of a former snapshot. To *seal* a record is to
+//! add its format and checksum. See docs/design/storage.md, "Other stores".
 
 use std::{
     collections::BTreeMap,
@@ -55,24 +61,25 @@ pub struct StoreLog {
     /// Never locked. The mutex makes the log `Sync`, although a store need not be.
     store: Mutex<Box<dyn Store>>,
     header: Header,
-    /// All records except the header.
-    index: BTreeMap<u64, Summary>,
+    /// A summary of each record except the header, by key.
+    summaries: BTreeMap<u64, Summary>,
     staged: Option<Staged>,
     usage: DiskUse,
-    /// The next commits, which `header`, `index` and `usage` already reflect.
+    /// The next commits, which `header`, `summaries` and `usage` already reflect.
     commits: Commits,
     /// The index up to which entries are obsolete.
     compacted: u64,
     /// The number of writes since the last call of `remove_obsolete`.
     recent_writes: usize,
     /// The error of `remove_obsolete`, which the next write returns.
-    failure: Option<String>,
+    removal_failure: Option<String>,
     /// Whether a write has failed, so that the fields above may differ from the store.
     is_poisoned: bool,
     /// Set when the host is dropped. No commit starts afterwards.
     pub(crate) is_closed: Arc<AtomicBool>,
 }
 
+/// The share of one record in the digest and the disk usage.
 #[derive(Clone, Copy, Debug)]
 struct Summary {
     checksum: u32,
@@ -83,6 +90,7 @@ struct Summary {
 #[derive(Debug)]
 struct Staged {
     position: SnapshotPosition,
+    /// The number of records that it occupies so far, from the start of its slot.
     chunks: u64,
     length: u64,
     crc: u32,
@@ -124,14 +132,15 @@ impl StoreLog {
         let boot = Boot { counter: header.boots, nonce };
         let mut log = Self {
             store: Mutex::new(Box::new(store)),
+            // The replay computes the digest again, for the comparison below.
             header: Header { digest: 0, ..header },
-            index: BTreeMap::new(),
+            summaries: BTreeMap::new(),
             staged: None,
             usage: DiskUse::default(),
             commits,
             compacted: header.snapshot_index(),
             recent_writes: 0,
-            failure: None,
+            removal_failure: None,
             is_poisoned: false,
             is_closed,
         };
@@ -141,6 +150,7 @@ impl StoreLog {
                 "records are missing, outdated or left over, so a commit was not applied in full",
             ));
         }
+        // This writes the header with the new boot counter.
         log.commit(None)?;
         Ok((log, restored))
     }
@@ -169,20 +179,24 @@ impl StoreLog {
         }
         self.remove_up_to(IDLE_REMOVAL);
         if !self.commits.is_empty() {
+            // Set first, so that it stays set if the store panics.
             self.is_poisoned = true;
-            self.failure = self.commit(None).err().map(|error| error.to_string());
-            self.is_poisoned = self.failure.is_some();
+            self.removal_failure = self.commit(None).err().map(|error| error.to_string());
+            self.is_poisoned = self.removal_failure.is_some();
         }
     }
 
-    /// Persists a write, but unwinds once the store has taken `interrupt_after` changes.
+    /// Persists a write. For the conformance check, it unwinds once the store has taken
+    /// `interrupt_after` changes.
     pub(super) fn persist_until(
         &mut self,
         write: &Write,
         interrupt_after: Option<usize>,
     ) -> Result<(), StoreError> {
+        // The flag is cleared only at the end, so that every early return and every panic leaves it
+        // set.
         if mem::replace(&mut self.is_poisoned, true) {
-            return Err(match self.failure.take() {
+            return Err(match self.removal_failure.take() {
                 Some(why) => StoreError::Commit(why.into()),
                 None => StoreError::misuse("an earlier write has failed: reopen the store"),
             });
@@ -216,6 +230,8 @@ impl StoreLog {
         Ok(())
     }
 
+    /// Verifies and tracks `records`, and returns the state that they hold. Chunks outside the
+    /// current snapshot's slot are obsolete, and are only tracked.
     fn replay(
         &mut self,
         records: BTreeMap<u64, Bytes>,
@@ -224,20 +240,17 @@ impl StoreLog {
         let mut restored = Restored::new(self.header.store, boot);
         restored.hard_state = self.header.hard_state;
         restored.record_bytes_max = self.commits.record_bytes_max;
+        let snapshot_keys = self.header.snapshot.map(|snapshot| snapshot.slot.keys());
         let mut chunks = Vec::new();
         for (key, record) in records {
             let body = unseal(key, &record)?;
-            self.count(key, &record);
+            self.track(key, &record);
             if key == LOCAL_KEY {
                 restored.local = Some(body);
             } else if ENTRIES.contains(&key) {
                 let malformed = || StoreError::corrupt(format!("record {key} is not a log entry"));
                 restored.entries.push(records::decode_entry(key, body).ok_or_else(malformed)?);
-            } else if self
-                .header
-                .snapshot
-                .is_some_and(|snapshot| snapshot.slot.keys().contains(&key))
-            {
+            } else if snapshot_keys.as_ref().is_some_and(|keys| keys.contains(&key)) {
                 chunks.push(body);
             }
         }
@@ -281,6 +294,8 @@ impl StoreLog {
     }
 
     fn install(&mut self, index: u64, term: u64, reset_log: bool) -> Result<(), StoreError> {
+        // The slot may still have further chunks of an earlier, longer snapshot, which a replay
+        // would append to this one.
         self.remove(self.obsolete_chunks());
         let staged = self.staged.take().map(|staged| staged.position);
         let Some(position) =
@@ -308,9 +323,10 @@ impl StoreLog {
 
     /// Removes obsolete records until either part of `amount` is used up.
     fn remove_up_to(&mut self, mut amount: Amount) {
-        for keys in [self.obsolete_chunks(), ENTRIES.start..ENTRIES.start + self.compacted + 1] {
+        let obsolete_entries = ENTRIES.start..ENTRIES.start + self.compacted + 1;
+        for keys in [self.obsolete_chunks(), obsolete_entries] {
             let mut end = keys.start;
-            for (key, summary) in self.index.range(keys.clone()) {
+            for (key, summary) in self.summaries.range(keys.clone()) {
                 if amount.records == 0 || amount.bytes == 0 {
                     break;
                 }
@@ -334,7 +350,8 @@ impl StoreLog {
                 first.index, last.index
             )));
         }
-        // A truncation shares its commit with the first entry.
+        // A truncation shares its commit with the first entry, so that a crash cannot leave the log
+        // shortened without its replacement.
         self.make_room(records::ENTRY_PREFIX_BYTES + first.data.len());
         self.remove(ENTRIES.start + first.index..ENTRIES.end);
         for (key, record) in entries.iter().map(records::seal_entry) {
@@ -355,18 +372,19 @@ impl StoreLog {
     }
 
     fn last_index(&self) -> u64 {
-        let last = self.index.range(ENTRIES).next_back().map(|(key, _)| key - ENTRIES.start);
+        let last = self.summaries.range(ENTRIES).next_back().map(|(key, _)| key - ENTRIES.start);
         last.unwrap_or(0).max(self.header.snapshot_index())
     }
 
+    /// Adds a record to the pending commits, replacing the one with the same key.
     fn put(&mut self, key: u64, record: Bytes) -> Result<(), StoreError> {
         let max = self.commits.record_bytes_max;
         if record.len() > max {
             return Err(StoreError::TooLarge { bytes: record.len(), max });
         }
         self.make_room(record.len());
-        self.uncount(key);
-        self.count(key, &record);
+        self.untrack(key);
+        self.track(key, &record);
         self.commits.push(Change::Put { key, record });
         Ok(())
     }
@@ -383,28 +401,29 @@ impl StoreLog {
         self.commits.complete(Change::Put { key: HEADER_KEY, record });
     }
 
+    /// Adds the removal of the records in `keys` to the current commit, if there are any.
     fn remove(&mut self, keys: Range<u64>) {
-        let present: Vec<u64> = self.index.range(keys).map(|(&key, _)| key).collect();
+        let present: Vec<u64> = self.summaries.range(keys).map(|(&key, _)| key).collect();
         if let Some((&first, &last)) = present.first().zip(present.last()) {
             for &key in &present {
-                self.uncount(key);
+                self.untrack(key);
             }
             self.commits.push(Change::Remove { keys: first..last + 1 });
         }
     }
 
-    /// Adds a record to the index, the digest and the disk usage.
-    fn count(&mut self, key: u64, record: &[u8]) {
+    /// Adds a record to the summaries, the digest and the disk usage.
+    fn track(&mut self, key: u64, record: &[u8]) {
         let checksum = records::stored_checksum(record);
         let bytes = record.len() as u64;
-        self.index.insert(key, Summary { checksum, bytes });
+        self.summaries.insert(key, Summary { checksum, bytes });
         self.header.digest = self.header.digest.wrapping_add(checksum.into());
         *self.usage_of(key) += bytes;
     }
 
-    /// Removes a record from the index, the digest and the disk usage, if it exists.
-    fn uncount(&mut self, key: u64) {
-        if let Some(Summary { checksum, bytes }) = self.index.remove(&key) {
+    /// Removes a record from the summaries, the digest and the disk usage, if it exists.
+    fn untrack(&mut self, key: u64) {
+        if let Some(Summary { checksum, bytes }) = self.summaries.remove(&key) {
             self.header.digest = self.header.digest.wrapping_sub(checksum.into());
             *self.usage_of(key) -= bytes;
         }
@@ -423,6 +442,7 @@ impl StoreLog {
         self.complete_commit();
         let store = self.store.get_mut().unwrap_or_else(PoisonError::into_inner);
         for changes in self.commits.take() {
+            // The application may have opened the store again for another host.
             if self.is_closed.load(Ordering::Acquire) {
                 return Err(StoreError::misuse("the host was dropped"));
             }

@@ -154,6 +154,7 @@ impl Iterator for Batch {
     type Item = Change;
 
     fn next(&mut self) -> Option<Change> {
+        // The conformance check simulates a crash in the middle of a commit by unwinding from here.
         if let Some(left) = &mut self.interrupt_after {
             *left = left.checked_sub(1).unwrap_or_else(|| conformance::interrupt());
         }

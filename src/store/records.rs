@@ -2,6 +2,9 @@
 //!
 //! Every record starts with a format byte and a CRC32C of its key and body. Numbers are
 //! little-endian.
+//!
+//! To *seal* a body is to add that prefix. The *local record* is the member's own unreplicated
+//! data, and a snapshot is *staged* while it is being written.
 
 use std::ops::Range;
 
@@ -19,6 +22,7 @@ pub(super) struct Header {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) store: StoreId,
+    /// The number of times that the store has been opened.
     pub(super) boots: u64,
     pub(super) hard_state: Option<HardState>,
     pub(super) snapshot: Option<SnapshotPosition>,
@@ -63,9 +67,11 @@ impl Header {
         for number in [state.term, state.vote, state.commit] {
             body.put_u64_le(number);
         }
-        body.put_u8(
-            self.snapshot.map_or(0, |snapshot| if snapshot.slot == Slot::First { 1 } else { 2 }),
-        );
+        body.put_u8(match self.snapshot.map(|snapshot| snapshot.slot) {
+            None => 0,
+            Some(Slot::First) => 1,
+            Some(Slot::Second) => 2,
+        });
         body.put_u64_le(self.snapshot.map_or(0, |snapshot| snapshot.index));
         body.put_u64_le(self.snapshot.map_or(0, |snapshot| snapshot.term));
         body
@@ -75,6 +81,7 @@ impl Header {
         if body.len() != HEADER_BYTES {
             return None;
         }
+        // `get_u128` is big-endian, so this takes 16 bytes in their order.
         let cluster = ClusterId::from_bytes(body.get_u128().to_be_bytes());
         let store = StoreId::from_bytes(body.get_u128().to_be_bytes());
         let node = NodeId::new(body.get_u64_le())?;
@@ -92,6 +99,7 @@ impl Header {
         let term = body.get_u64_le();
         let snapshot = slot.map(|slot| SnapshotPosition { index, term, slot });
         let hard_state = has_state.then_some(state);
+        // Both numbers are added to later, which must not overflow.
         if boots >= INDEX_END || index >= INDEX_END {
             return None;
         }
@@ -150,6 +158,7 @@ pub(super) fn unseal(key: u64, record: &Bytes) -> Result<Bytes, StoreError> {
     let corrupt =
         || StoreError::corrupt(format!("record {key} ({bytes} bytes) fails its checksum"));
     let body = record.get(PREFIX_BYTES..).ok_or_else(corrupt)?;
+    // The checksum comes before the format, so that garbage is not mistaken for a newer format.
     if stored_checksum(record) != checksum(key, &[body]) {
         return Err(corrupt());
     }
@@ -164,6 +173,8 @@ pub(super) fn stored_checksum(record: &[u8]) -> u32 {
     (&record[1..PREFIX_BYTES]).get_u32_le()
 }
 
+/// Computes the checksum of a record. It covers the key, so that a record under the wrong key is
+/// detected.
 fn checksum(key: u64, parts: &[&[u8]]) -> u32 {
     let of_key = crc32c::crc32c(&key.to_le_bytes());
     parts.iter().fold(of_key, |crc, part| crc32c::crc32c_append(crc, part))
@@ -173,9 +184,12 @@ pub(super) const HEADER_KEY: u64 = 0;
 pub(super) const LOCAL_KEY: u64 = 1;
 /// The key of an entry is the start of this range plus its index. The end fits in an `i64`.
 pub(super) const ENTRIES: Range<u64> = 1 << 62..(1 << 62) + INDEX_END;
+/// The exclusive upper bound of log indexes.
 pub(super) const INDEX_END: u64 = (1 << 62) - 1;
 const FORMAT: u8 = 1;
+/// The size of the format byte and the checksum.
 pub(super) const PREFIX_BYTES: usize = 5;
-/// The size of the record of an entry without data.
+/// The size of the record of an entry without data: the prefix, the term (8 bytes) and the kind.
 pub(super) const ENTRY_PREFIX_BYTES: usize = PREFIX_BYTES + 9;
+/// The size of the body that [`Header::encode`] writes.
 const HEADER_BYTES: usize = 98;

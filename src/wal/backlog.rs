@@ -2,6 +2,9 @@
 //!
 //! Recovery verifies the whole log, but keeps only its end. The committed entries before that are
 //! read a second time while the node applies them.
+//!
+//! The end that stays in memory is the *window*. An entry that leaves it is *released*, and the
+//! released entries form the *backlog*.
 
 use std::{collections::VecDeque, mem, path::PathBuf, sync::Arc};
 
@@ -20,14 +23,15 @@ pub(super) struct Window {
     /// The size above which committed entries leave the window.
     bytes_max: usize,
     /// The index of the last entry that has left the window, or 0.
-    pub(super) released: u64,
+    pub(super) last_released: u64,
 }
 
 impl Window {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, bytes_max, released: 0 }
+        Self { entries: VecDeque::new(), bytes: 0, bytes_max, last_released: 0 }
     }
 
+    /// Returns `true` if no entry is ever released, because the log is not streamed.
     pub(super) fn keeps_all(&self) -> bool {
         self.bytes_max == usize::MAX
     }
@@ -42,26 +46,27 @@ impl Window {
             return;
         };
         let kept = self.entries.partition_point(|entry| entry.index < first.index);
-        self.bytes -= self.entries.drain(kept..).map(|entry| weight(&entry)).sum::<usize>();
-        self.bytes += entries.iter().map(weight).sum::<usize>();
+        self.bytes -= self.entries.drain(kept..).map(|entry| memory_bytes(&entry)).sum::<usize>();
+        self.bytes += entries.iter().map(memory_bytes).sum::<usize>();
         self.entries.extend(entries);
     }
 
     /// Removes the oldest entry if the window is too large, and the entry is committed and not the
-    /// last one.
+    /// last one. A later batch may replace an uncommitted entry, and is checked against the last.
     pub(super) fn release(&mut self, commit: u64) -> Option<LogEntry> {
-        let is_final = self.entries.len() > 1 && self.entries[0].index <= commit;
-        if self.bytes <= self.bytes_max || !is_final {
+        let is_releasable = self.entries.len() > 1 && self.entries[0].index <= commit;
+        if self.bytes <= self.bytes_max || !is_releasable {
             return None;
         }
         let entry = self.entries.pop_front()?;
-        self.bytes -= weight(&entry);
-        self.released = entry.index;
+        self.bytes -= memory_bytes(&entry);
+        self.last_released = entry.index;
         Some(entry)
     }
 }
 
-/// Returns a reader for the entries after the current snapshot and up to `last`, if there are any.
+/// Returns a reader for the entries after the current snapshot and up to index `last`, if there are
+/// any. It passes them on in pieces of about `piece_bytes`.
 pub(super) fn backlog(
     fs: Arc<dyn Fs>,
     dir: PathBuf,
@@ -79,18 +84,22 @@ pub(super) fn backlog(
         let mut bytes = 0;
         let mut next = covered + 1;
         let mut add = |entry: LogEntry| {
+            // The snapshot covers the earlier entries, and the node already has those after `last`.
             if entry.index != next || entry.index > last {
                 return;
             }
             next += 1;
-            bytes += weight(&entry);
+            bytes += memory_bytes(&entry);
             piece.push(entry);
             if bytes >= piece_bytes || next > last {
                 bytes = 0;
                 take(mem::take(&mut piece));
             }
         };
-        let rest = recover::recover(&*fs, &dir, &manifest, 0, Window::new(0), &mut add);
+        // An empty window releases every entry as soon as it is committed. The watermark was
+        // checked when the store was opened.
+        let no_watermark = 0;
+        let rest = recover::recover(&*fs, &dir, &manifest, no_watermark, Window::new(0), &mut add);
         // Recovery never releases the last entry or uncommitted ones, so they are still in its
         // window.
         for entry in rest.map_err(|error| error.to_string())?.window.entries {
@@ -105,7 +114,7 @@ pub(super) fn backlog(
 }
 
 /// Returns the memory that an entry keeps alive.
-fn weight(entry: &LogEntry) -> usize {
+fn memory_bytes(entry: &LogEntry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD_BYTES
 }
 

@@ -1,4 +1,8 @@
 //! Background file maintenance, which runs on another thread so that it does not delay log writes.
+//!
+//! A *spare* is a segment file that is ready before the log needs it. To *scrub* a file is to read
+//! it back and verify its checksums, which finds bit rot before a restart depends on the data. A
+//! batch is identified by its log sequence number (LSN).
 
 use std::{
     fmt, io,
@@ -26,6 +30,8 @@ use crate::{
 pub struct Chore {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) dir: PathBuf,
+    /// The store that issued the task. The result returns it, so that a later store in the same
+    /// directory can ignore that result.
     pub(super) store: StoreId,
     pub(super) work: Work,
 }
@@ -35,10 +41,12 @@ pub struct Chore {
 #[must_use = "the log cannot make progress until it receives this result"]
 pub struct ChoreDone {
     pub(super) store: StoreId,
+    /// The task. A scrub has advanced to the position at which the next one continues.
     pub(super) work: Work,
     pub(super) result: Result<(), WalError>,
 }
 
+/// The kind and the arguments of a task.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Work {
     /// Creates a zero-filled spare segment.
@@ -61,9 +69,13 @@ pub(super) enum Scrub {
 /// A batch boundary in a full segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentScrub {
+    /// The number of the segment.
     pub(super) sequence: u64,
+    /// The offset of the next batch, or 0 if the segment header has not been read yet.
     pub(super) offset: u64,
+    /// The LSN of the next batch.
     pub(super) lsn: u64,
+    /// The checksum of the batch before it, which seeds its own.
     pub(super) chain: u32,
     /// The LSN of the first batch after this segment.
     pub(super) end_lsn: u64,
@@ -104,20 +116,21 @@ impl fmt::Debug for Chore {
 /// The blocks are written rather than just allocated, so that overwriting them later changes no
 /// metadata and each `fdatasync` costs a single device write.
 pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Result<(), WalError> {
-    let staged = dir.join(format!("{name}{}", snapshot::STAGED));
+    // The file gets its name only when it is complete, so that a crash leaves no partial spare.
+    let temporary = dir.join(format!("{name}{}", snapshot::TEMPORARY_SUFFIX));
     let path = dir.join(name);
 
     // Check free space first, rather than filling the disk and failing.
     if fs.free_bytes(dir).is_ok_and(|free| free < length.saturating_add(KEPT_FREE_BYTES)) {
-        return Err(WalError::no_space("make", &staged));
+        return Err(WalError::no_space("make", &temporary));
     }
 
-    if let Err(error) = create_zeroed(fs, &staged, length) {
+    if let Err(error) = create_zeroed(fs, &temporary, length) {
         // Free the space, and report the original error even if that fails.
-        let _ = fs.remove(&staged);
+        let _ = fs.remove(&temporary);
         return Err(error);
     }
-    fs.rename(&staged, &path).map_err(|error| WalError::io("rename to", &path, error))?;
+    fs.rename(&temporary, &path).map_err(|error| WalError::io("rename to", &path, error))?;
     fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))
 }
 
@@ -134,7 +147,7 @@ fn create_zeroed(fs: &dyn Fs, path: &Path, length: u64) -> Result<(), WalError> 
         file.write_at(&zeros[..count as usize], at).map_err(|error| io("fill", error))?;
         at += count;
         // Sync in steps, because a concurrent log write queues behind all unsynced data.
-        if at % SYNCED_BYTES == 0 || at == length {
+        if at % SYNC_INTERVAL_BYTES == 0 || at == length {
             file.sync_data().map_err(|error| io("sync", error))?;
         }
     }
@@ -159,6 +172,7 @@ pub(super) fn remove_all(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<()
 fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<(), WalError> {
     let path = dir.join(super::recover::segment_name(place.sequence));
     let file = open_listed(fs, &path)?;
+    // The page cache would hide damage on the device.
     file.drop_cached().map_err(|error| WalError::io("read", &path, error))?;
     let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
     let read = |offset: u64, count: u64| {
@@ -177,29 +191,31 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
         let header = SegmentHeader::decode(&read(0, SECTOR as u64)?)
             .filter(|header| header.first_lsn == place.lsn)
             .ok_or_else(|| rotten(0, place.lsn))?;
-        place.chain = header.chain;
+        place.chain = header.previous_crc;
         place.offset = SECTOR as u64;
     }
     while place.lsn < place.end_lsn && place.offset < stop {
         let header = BatchHeader::decode(&read(place.offset, SECTOR as u64)?)
             .filter(|header| {
-                header.lsn == place.lsn && header.extent() <= length.saturating_sub(place.offset)
+                header.lsn == place.lsn
+                    && header.stored_bytes() <= length.saturating_sub(place.offset)
             })
             .ok_or_else(|| rotten(place.offset, place.lsn))?;
-        let sectors = read(place.offset, header.extent())?;
+        let sectors = read(place.offset, header.stored_bytes())?;
         if checksum(&sectors, place.chain) != header.crc {
             return Err(rotten(place.offset, place.lsn));
         }
         place.chain = header.crc;
-        place.offset += header.extent();
+        place.offset += header.stored_bytes();
         place.lsn += 1;
     }
     Ok(())
 }
 
+/// The size of one write of zeros.
 const ZEROS_BYTES: u64 = 1 << 20;
 /// The bytes of a new segment per sync. With more syncs, a slow disk would fill segments sooner
 /// than it prepares them.
-pub(super) const SYNCED_BYTES: u64 = 4 * ZEROS_BYTES;
+pub(super) const SYNC_INTERVAL_BYTES: u64 = 4 * ZEROS_BYTES;
 /// The number of bytes that one scrub task reads.
 const SCRUB_BYTES: u64 = 4 << 20;

@@ -1,4 +1,15 @@
 //! The open log: appending batches to segments, and scheduling maintenance tasks.
+//!
+//! A *batch* is the unit that one write appends to the log and syncs. Batches are numbered
+//! consecutively by their log sequence number (LSN), and are stored in preallocated files, the
+//! *segments*. The last segment is *active*, the earlier ones are *full*, and a *spare* is a file
+//! that is ready to become the next one. The *manifest* lists the live segments and snapshots.
+//!
+//! A batch holds log entries, Raft's *hard state* (term, vote and commit index) and the *local
+//! record*, which is the member's own unreplicated data. A snapshot is *staged* from the time at
+//! which its file is complete until the manifest lists it. A *chore* is a maintenance task. An
+//! error is *transient* (`is_passing`) if it is a lack of space, descriptors or memory that has
+//! left durable data intact. See docs/design/storage.md.
 
 mod install;
 mod room;
@@ -21,11 +32,12 @@ use crate::{
         manifest::{Manifest, Reservation, SnapshotFile},
         open,
         recover::{Recovered, Segment, follows, segment_name},
-        sector::{SECTOR, Sectors, Stamps, sectors_for},
+        sector::{SECTOR, STAMP, Sectors, Stamps, sectors_for},
         segment::{
-            self, BODY_BYTES_MAX, BatchHeader, Carried, HEADER, SegmentHeader, encode_batch,
+            self, BATCH_HEADER_BYTES, BODY_BYTES_MAX, BatchHeader, Carried, SegmentHeader,
+            encode_batch,
         },
-        snapshot::Staging,
+        snapshot::SnapshotWriter,
         watermark,
     },
 };
@@ -58,21 +70,23 @@ pub struct Wal {
     manifest: Manifest,
     /// The space for the next manifest.
     reservation: Option<Reservation>,
+    /// Computes the stamp with which each sector names the batch that wrote it.
     stamps: Stamps,
     /// The live segments, oldest first. The last one is active.
     segments: VecDeque<Segment>,
+    /// `None` until the first segment of a new store is started.
     active: Option<Active>,
     /// The log sequence number (LSN) of the next batch.
     next_lsn: u64,
     /// The checksum of the last batch, which seeds the next batch's checksum.
-    chain: u32,
+    previous_crc: u32,
     /// The latest hard state and local record, which the first batch of each segment repeats.
     carried: Carried,
     /// The index of the last entry. Invariant: it is durable, and never below the current
     /// snapshot's index.
     last_index: u64,
     /// The snapshot that is being written.
-    staging: Option<Staging>,
+    snapshot_writer: Option<SnapshotWriter>,
     /// The snapshot that is finished but not installed.
     staged: Option<SnapshotFile>,
     /// Whether the manifest on disk may refer to the staged snapshot, although not durably.
@@ -81,31 +95,35 @@ pub struct Wal {
     /// The number of names that spare segments were given in this boot.
     spares_made: u64,
     /// Whether the current snapshot has been read back and verified since it was written.
-    verified: bool,
+    is_snapshot_verified: bool,
     /// The index up to which the node no longer needs the entries.
     compact_to: u64,
     /// Files that the next maintenance task can remove.
     garbage: Vec<String>,
-    /// Files that can be removed after the next manifest write.
-    future_garbage: Vec<String>,
+    /// Files that can be removed after the next manifest write. Until then, the manifest on disk
+    /// may list them.
+    garbage_after_manifest: Vec<String>,
     /// The maintenance tasks that were handed out and have not reported their result.
     running_chores: Vec<Work>,
     /// The position at which the next scrub continues.
     scrub_next: Option<Scrub>,
     /// Whether the last attempt to create a spare segment failed for lack of space.
-    spare_refused: bool,
+    spare_lacked_space: bool,
     /// Whether preparing and verifying are paused until the next scrub, after a transient error.
     chores_paused: bool,
     /// The free disk space when it was last measured, or `u64::MAX` if no limit is known.
     free_bytes: u64,
     /// The estimated size of a snapshot that could not be completed for lack of space.
-    snapshot_wanted: u64,
+    failed_snapshot_bytes: u64,
+    /// The write that has failed with a transient error, and must be retried before any other.
     interrupted: Option<Interrupted>,
     /// The error after which the log refuses all further writes.
     poisoned: Option<String>,
+    /// The encoding of the current batch, kept for its allocation.
     buffer: Sectors,
-    /// A moving average of the size of a batch.
+    /// A moving average of the size of a batch, on which the size of new segments depends.
     usual_batch_bytes: u64,
+    /// The number of batches that were synced since the log was opened.
     syncs: u64,
 }
 
@@ -113,6 +131,7 @@ pub struct Wal {
 #[derive(Debug)]
 pub(super) struct Active {
     file: Box<dyn FsFile>,
+    /// The position of the next batch, or 0 while not even the segment header is written.
     offset: u64,
 }
 
@@ -174,6 +193,8 @@ impl Wal {
         staged: Option<SnapshotFile>,
         spares: Vec<Spare>,
     ) -> Result<Self, WalError> {
+        // The manifest was written before this snapshot was begun, and would issue its serial
+        // again.
         if let Some(staged) = &staged {
             manifest.next_serial = manifest.next_serial.max(staged.serial + 1);
         }
@@ -189,24 +210,25 @@ impl Wal {
             segments: recovered.segments.into(),
             active,
             next_lsn: recovered.next_lsn,
-            chain: recovered.chain,
+            previous_crc: recovered.previous_crc,
             carried: recovered.carried,
             last_index: recovered.last_index.max(snapshot),
-            staging: None,
+            snapshot_writer: None,
             staged,
             staged_may_be_listed: false,
             spares,
             spares_made: 0,
-            verified: true,
+            // Opening has just read the whole snapshot.
+            is_snapshot_verified: true,
             compact_to: 0,
             garbage: Vec::new(),
-            future_garbage: Vec::new(),
+            garbage_after_manifest: Vec::new(),
             running_chores: Vec::new(),
             scrub_next: None,
-            spare_refused: false,
+            spare_lacked_space: false,
             chores_paused: false,
             free_bytes: u64::MAX,
-            snapshot_wanted: 0,
+            failed_snapshot_bytes: 0,
             interrupted: None,
             poisoned: None,
             buffer: Sectors::default(),
@@ -217,7 +239,7 @@ impl Wal {
         log.refresh_free_bytes();
         if log.active.is_none() && log.spares.is_empty() {
             // Preallocate a segment for a new store, so that the first write does not wait for it.
-            log.make_spare(log.next_length())?;
+            log.make_spare(log.next_segment_bytes())?;
         }
         log.reserve_manifest()?;
         Ok(log)
@@ -262,6 +284,7 @@ impl Wal {
             self.append(write)?;
             progress.appended = true;
         }
+        // The compaction relies on the snapshot, so it is skipped together with that.
         match write.compact_to {
             Some(index) if !progress.without_snapshot => self.compact(index),
             _ => Ok(()),
@@ -277,10 +300,12 @@ impl Wal {
         let is_preparing = is_running(|work| matches!(work, Work::Prepare { .. }));
         let is_verifying = is_running(|work| matches!(work, Work::Verify(_)));
 
+        // A spare comes first, because a write would have to wait for its creation. Removals are
+        // never paused, because they free space.
         let current = self.manifest.snapshots.first().copied();
         let work = if self.spares.is_empty() && !is_preparing && !self.chores_paused {
-            Work::Prepare { name: self.spare_name(), length: self.next_length() }
-        } else if !self.verified && !self.chores_paused && !is_verifying {
+            Work::Prepare { name: self.spare_name(), length: self.next_segment_bytes() }
+        } else if !self.is_snapshot_verified && !self.chores_paused && !is_verifying {
             Work::Verify(current?)
         } else if !self.garbage.is_empty() {
             Work::Remove(std::mem::take(&mut self.garbage))
@@ -303,8 +328,12 @@ impl Wal {
         if busy || self.poisoned.is_some() {
             return None;
         }
+        // A pass covers the full segments and then the snapshots. It starts over when it is
+        // complete, or when its file has become obsolete.
         let next = self.scrub_next.take().filter(|place| self.is_live(place));
-        let place = next.or_else(|| self.scrub_segment(0)).or_else(|| self.scrub_snapshot(0))?;
+        let place = next
+            .or_else(|| self.start_segment_scrub(0))
+            .or_else(|| self.start_snapshot_scrub(0))?;
         Some(self.hand_out(Work::Scrub(place)))
     }
 
@@ -330,10 +359,10 @@ impl Wal {
             match (done.work, done.result) {
                 (work, Err(error)) if error.is_passing() => {
                     log.chores_paused = true;
-                    log.spare_refused |= matches!(error, WalError::NoSpace { .. });
+                    log.spare_lacked_space |= matches!(error, WalError::NoSpace { .. });
                     match work {
                         // Retry the removal after the next manifest write.
-                        Work::Remove(names) => log.future_garbage.extend(names),
+                        Work::Remove(names) => log.garbage_after_manifest.extend(names),
                         Work::Scrub(place) => log.scrub_next = Some(place),
                         Work::Prepare { .. } | Work::Verify(_) => {}
                     }
@@ -345,11 +374,12 @@ impl Wal {
                 (_, Err(error)) => Err(error),
                 (Work::Prepare { name, length }, Ok(())) => {
                     log.spares.push(Spare { name, length });
-                    log.spare_refused = false;
+                    log.spare_lacked_space = false;
                     Ok(())
                 }
                 (Work::Verify(file), Ok(())) => log.snapshot_verified(&file),
                 (Work::Remove(_), Ok(())) => {
+                    // The paused tasks may succeed with the space that is now free.
                     log.chores_paused = false;
                     Ok(())
                 }
@@ -401,26 +431,29 @@ impl Wal {
     /// segment if the batch does not fit into the active one.
     fn append(&mut self, write: &Write) -> Result<(), WalError> {
         self.check_entries(write)?;
-        let bytes = |carried: &Carried| {
+        let batch_bytes = |carried: &Carried| {
             let body = segment::body_bytes(write, carried);
             if body > BODY_BYTES_MAX {
                 let reason = format!("write of {body} bytes exceeds the limit of {BODY_BYTES_MAX}");
                 return Err(WalError::misuse(reason));
             }
-            Ok((sectors_for(HEADER + body) * SECTOR) as u64)
+            Ok((sectors_for(BATCH_HEADER_BYTES + body) * SECTOR) as u64)
         };
+        // An empty segment counts as having no room here, because its first batch is larger.
         let room = match (&self.active, self.segments.back()) {
             (Some(active), Some(segment)) if active.offset > 0 => segment.length - active.offset,
             _ => 0,
         };
-        if room < bytes(&Carried::default())? {
-            self.fresh_segment(SECTOR as u64 + bytes(&self.carried)?)?;
+        if room < batch_bytes(&Carried::default())? {
+            // The first batch of a segment follows its header sector, and repeats the carried
+            // state.
+            self.ensure_empty_segment(SECTOR as u64 + batch_bytes(&self.carried)?)?;
         }
         self.write_batch(write)
     }
 
     /// Ensures that the active segment is empty and at least `bytes` long.
-    fn fresh_segment(&mut self, bytes: u64) -> Result<(), WalError> {
+    fn ensure_empty_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let is_unused = matches!(self.active, Some(Active { offset: 0, .. }));
         match self.segments.back() {
             Some(segment) if is_unused && segment.length >= bytes => return Ok(()),
@@ -471,11 +504,12 @@ impl Wal {
                 sequence: segment.sequence,
                 length: segment.length,
                 first_lsn: self.next_lsn,
-                chain: self.chain,
+                previous_crc: self.previous_crc,
             };
-            self.buffer.put(&header.encode(stamp)[8..]);
+            self.buffer.put(&header.encode(stamp)[STAMP..]);
         }
 
+        // `encode_batch` fills in `records` and `crc`.
         let header = BatchHeader {
             body_bytes: segment::body_bytes(write, carried) as u32,
             records: 0,
@@ -483,10 +517,10 @@ impl Wal {
             sequence: segment.sequence,
             synced_index: self.last_index,
             offset: active.offset + self.buffer.as_slice().len() as u64,
-            chain: self.chain,
+            previous_crc: self.previous_crc,
             crc: 0,
         };
-        let chain = encode_batch(&mut self.buffer, header, write, carried);
+        let crc = encode_batch(&mut self.buffer, header, write, carried);
 
         let bytes = self.buffer.as_slice();
         let path = || self.dir.join(segment_name(segment.sequence));
@@ -497,9 +531,10 @@ impl Wal {
         active.file.sync_data().map_err(|error| WalError::io("sync", &path(), error))?;
 
         active.offset += bytes.len() as u64;
+        // The newest batch has a weight of one eighth.
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes.len() as u64) / 8;
         self.syncs += 1;
-        self.chain = chain;
+        self.previous_crc = crc;
         self.next_lsn += 1;
         if let Some(last) = write.entries.last() {
             self.last_index = last.index;
@@ -510,6 +545,8 @@ impl Wal {
         }
         if let Some(local) = &write.local {
             self.carried.local = Some(local.clone());
+            // If opening has truncated a batch that may have been acknowledged, the node's local
+            // record now says that it must not vote, so the manifest no longer has to.
             self.manifest.tail_cut_lsn = 0;
         }
         watermark::write(&*self.lock, &self.dir, &self.manifest, self.next_lsn - 1)
@@ -524,12 +561,12 @@ impl Wal {
         if !self.spares.iter().any(fits) {
             // The write waits while the spare is created, so choose a length that needs only one
             // sync.
-            self.make_spare(bytes.max(self.next_length().min(chore::SYNCED_BYTES)))?;
+            self.make_spare(bytes.max(self.next_segment_bytes().min(chore::SYNC_INTERVAL_BYTES)))?;
         }
         let sequence = self.manifest.active_segment + 1;
         let dir = self.dir.clone();
         let name = segment_name(sequence);
-        let path = dir.join(segment_name(sequence));
+        let path = dir.join(&name);
         let Some(at) = self.spares.iter().position(fits) else {
             return Err(WalError::misuse("the preallocated spare segment is missing"));
         };
@@ -554,6 +591,7 @@ impl Wal {
             return Err(error);
         }
 
+        debug_assert!(length >= bytes, "the new segment must hold its first batch");
         self.spares.swap_remove(at);
         self.active = Some(Active::new(file, 0));
         self.segments.push_back(Segment {
@@ -561,11 +599,12 @@ impl Wal {
             length,
             index_max: 0,
             first_lsn: self.next_lsn,
-            first_chain: self.chain,
+            previous_crc: self.previous_crc,
         });
         Ok(())
     }
 
+    /// Creates a spare segment of at least `bytes` on this thread.
     fn make_spare(&mut self, bytes: u64) -> Result<(), WalError> {
         let name = self.spare_name();
         let length = bytes.next_multiple_of(SECTOR as u64);
@@ -574,6 +613,8 @@ impl Wal {
         Ok(())
     }
 
+    /// Returns a new name for a spare. The boot counter distinguishes it from those of earlier
+    /// boots.
     fn spare_name(&mut self) -> String {
         self.spares_made += 1;
         let boot = self.manifest.boot.counter;
@@ -585,7 +626,7 @@ impl Wal {
     fn write_manifest(&mut self) -> Result<(), WalError> {
         self.manifest.synced_lsn = self.next_lsn - 1;
         self.manifest.write_reserved(&*self.fs, &self.dir, self.reservation.take())?;
-        self.garbage.append(&mut self.future_garbage);
+        self.garbage.append(&mut self.garbage_after_manifest);
         self.reserve_manifest()
     }
 
@@ -608,7 +649,7 @@ impl Wal {
     }
 
     /// Starts a scrub of the first full segment numbered `sequence` or higher.
-    fn scrub_segment(&self, sequence: u64) -> Option<Scrub> {
+    fn start_segment_scrub(&self, sequence: u64) -> Option<Scrub> {
         let full = self.segments.len().saturating_sub(1);
         let mut segments = self.segments.iter().enumerate().take(full);
         let (nth, segment) = segments.find(|(_, segment)| segment.sequence >= sequence)?;
@@ -616,13 +657,13 @@ impl Wal {
             sequence: segment.sequence,
             offset: 0,
             lsn: segment.first_lsn,
-            chain: segment.first_chain,
+            chain: segment.previous_crc,
             end_lsn: self.segments.get(nth + 1)?.first_lsn,
         }))
     }
 
     /// Starts a scrub of the oldest snapshot numbered `serial` or higher.
-    fn scrub_snapshot(&self, serial: u64) -> Option<Scrub> {
+    fn start_snapshot_scrub(&self, serial: u64) -> Option<Scrub> {
         let snapshots = self.manifest.snapshots.iter().filter(|file| file.serial >= serial);
         let file = *snapshots.min_by_key(|file| file.serial)?;
         Some(Scrub::Snapshot(SnapshotScrub { file, at: 0, crc: 0 }))
@@ -632,11 +673,11 @@ impl Wal {
     fn scrub_after(&self, place: Scrub) -> Option<Scrub> {
         match place {
             Scrub::Segment(segment) if segment.lsn < segment.end_lsn => Some(place),
-            Scrub::Segment(segment) => {
-                self.scrub_segment(segment.sequence + 1).or_else(|| self.scrub_snapshot(0))
-            }
+            Scrub::Segment(segment) => self
+                .start_segment_scrub(segment.sequence + 1)
+                .or_else(|| self.start_snapshot_scrub(0)),
             Scrub::Snapshot(snapshot) if snapshot.at < snapshot.file.length => Some(place),
-            Scrub::Snapshot(snapshot) => self.scrub_snapshot(snapshot.file.serial + 1),
+            Scrub::Snapshot(snapshot) => self.start_snapshot_scrub(snapshot.file.serial + 1),
         }
     }
 

@@ -1,5 +1,8 @@
 //! The manifest: a small file that lists the store's live files. For the layout, see
 //! docs/design/storage.md, "Manifest".
+//!
+//! The log is a series of *batches*, each appended by one write and numbered by its log sequence
+//! number (LSN). They are stored in numbered files, the *segments*.
 
 use std::{io, path::Path};
 
@@ -19,7 +22,8 @@ pub(super) struct Manifest {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) store: StoreId,
-    /// The key from which sector stamps are derived.
+    /// The random key of the stamps, with which each sector of a segment names the batch that wrote
+    /// it.
     pub(super) key: u64,
     pub(super) boot: Boot,
     /// The first live segment. Earlier ones are obsolete.
@@ -28,10 +32,12 @@ pub(super) struct Manifest {
     pub(super) first_lsn: u64,
     /// The segment being appended to, or `first_segment - 1` if there is none yet.
     pub(super) active_segment: u64,
+    /// The length of the active segment's file, by which recovery detects a truncated file.
     pub(super) active_length: u64,
     /// The LSN of the last batch known to be durable.
     pub(super) synced_lsn: u64,
-    /// The LSN of a truncated batch that may have been acknowledged, or 0.
+    /// The LSN of a damaged last batch that opening has truncated although it may have been
+    /// acknowledged, or 0. It is kept until the node has recorded that it must not vote.
     pub(super) tail_cut_lsn: u64,
     /// The serial number for the next snapshot file.
     pub(super) next_serial: u64,
@@ -42,10 +48,13 @@ pub(super) struct Manifest {
 /// The metadata of a finished snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotFile {
+    /// The index of the last entry that the snapshot covers.
     pub(super) index: u64,
     pub(super) term: u64,
+    /// The size of the content, without the file's header.
     pub(super) length: u64,
     pub(super) crc: u32,
+    /// Distinguishes the files of snapshots with the same index and term.
     pub(super) serial: u64,
 }
 
@@ -83,10 +92,10 @@ impl Manifest {
     /// Allocates the temporary file for the next write, so that this write succeeds even if another
     /// process has filled the disk.
     pub(super) fn reserve(&self, fs: &dyn Fs, dir: &Path) -> Result<Reservation, WalError> {
-        let staged = dir.join(MANIFEST_STAGED);
+        let temporary = dir.join(MANIFEST_TEMPORARY);
         let bytes = self.encode();
-        let file = create(fs, &staged)?;
-        file.write_at(&bytes, 0).map_err(|error| WalError::io("write", &staged, error))?;
+        let file = create(fs, &temporary)?;
+        file.write_at(&bytes, 0).map_err(|error| WalError::io("write", &temporary, error))?;
         Ok(Reservation { length: bytes.len() })
     }
 
@@ -98,21 +107,24 @@ impl Manifest {
         reservation: Option<Reservation>,
     ) -> Result<(), WalError> {
         let path = dir.join(MANIFEST);
-        let staged = dir.join(MANIFEST_STAGED);
+        let temporary = dir.join(MANIFEST_TEMPORARY);
         let bytes = self.encode();
-        // A file cannot be truncated, so a longer one is unusable.
-        let reserved =
-            reservation.filter(|reserved| reserved.length <= bytes.len()).map(|_| fs.open(&staged));
+        // `FsFile` cannot truncate, so a reserved file that is longer than this manifest is
+        // unusable.
+        let reserved = reservation
+            .filter(|reserved| reserved.length <= bytes.len())
+            .map(|_| fs.open(&temporary));
         let file = match reserved {
             Some(Ok(file)) => file,
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(WalError::io("open", &staged, error));
+                return Err(WalError::io("open", &temporary, error));
             }
-            _ => create(fs, &staged)?,
+            // There is no usable reservation, or another program has removed its file.
+            _ => create(fs, &temporary)?,
         };
-        file.write_at(&bytes, 0).map_err(|error| WalError::io("write", &staged, error))?;
-        file.sync_data().map_err(|error| WalError::io("sync", &staged, error))?;
-        fs.rename(&staged, &path).map_err(|error| WalError::io("replace", &path, error))?;
+        file.write_at(&bytes, 0).map_err(|error| WalError::io("write", &temporary, error))?;
+        file.sync_data().map_err(|error| WalError::io("sync", &temporary, error))?;
+        fs.rename(&temporary, &path).map_err(|error| WalError::io("replace", &path, error))?;
         if Mutant::DirectoryNotSynced.active() {
             return Ok(());
         }
@@ -120,7 +132,7 @@ impl Manifest {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(FIXED + self.snapshots.len() * SNAPSHOT);
+        let mut out = Vec::with_capacity(FIXED_BYTES + self.snapshots.len() * SNAPSHOT_BYTES);
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         out.extend_from_slice(&[0; 4]); // the checksum
@@ -142,7 +154,7 @@ impl Manifest {
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        debug_assert_eq!(out.len(), FIXED);
+        debug_assert_eq!(out.len(), FIXED_BYTES);
         for snapshot in &self.snapshots {
             for number in [
                 snapshot.index,
@@ -165,10 +177,12 @@ impl Manifest {
         if bytes.get(..8) != Some(MAGIC) {
             return Err(corrupt("invalid manifest magic number"));
         }
-        let mut unsealed = bytes.to_vec();
+        // The checksum comes before the version, so that a damaged version field is not mistaken
+        // for a newer format.
+        let mut without_crc = bytes.to_vec();
         let crc = u32_at(bytes, CRC_AT).ok_or_else(short)?;
-        unsealed[CRC_AT..CRC_AT + 4].fill(0);
-        if crc != crc32c::crc32c(&unsealed) {
+        without_crc[CRC_AT..CRC_AT + 4].fill(0);
+        if crc != crc32c::crc32c(&without_crc) {
             return Err(corrupt("checksum mismatch"));
         }
         let found = u32_at(bytes, 8).ok_or_else(short)?;
@@ -180,14 +194,17 @@ impl Manifest {
             });
         }
         let id = |at: usize| bytes.get(at..)?.first_chunk::<16>().copied();
+        // The numbers are in the order in which `encode` writes them.
         let number = |place: usize| u64_at(bytes, NUMBERS_AT + 8 * place).ok_or_else(short);
-        let count = number(11)?;
-        if count > SNAPSHOTS_MAX as u64 || bytes.len() != FIXED + count as usize * SNAPSHOT {
+        let count = number(FIXED_NUMBERS - 1)?;
+        if count > SNAPSHOTS_MAX as u64
+            || bytes.len() != FIXED_BYTES + count as usize * SNAPSHOT_BYTES
+        {
             return Err(corrupt("the snapshot count does not match the file length"));
         }
         let snapshots = (0..count as usize)
             .map(|nth| {
-                let field = |place: usize| number(12 + nth * SNAPSHOT / 8 + place);
+                let field = |place: usize| number(FIXED_NUMBERS + nth * SNAPSHOT_NUMBERS + place);
                 Ok(SnapshotFile {
                     index: field(0)?,
                     term: field(1)?,
@@ -235,15 +252,21 @@ pub(super) fn open_listed(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, W
 }
 
 pub(crate) const MANIFEST: &str = "MANIFEST";
-pub(super) const MANIFEST_STAGED: &str = "MANIFEST.tmp";
-/// The maximum number of snapshots in a manifest, including the current one.
+pub(super) const MANIFEST_TEMPORARY: &str = "MANIFEST.tmp";
+/// The maximum number of snapshots in a manifest, including the current one. The log retains two,
+/// but drops the older ones only after it has verified the newest.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
 
 const MAGIC: &[u8; 8] = b"QRMANIF1";
 const CRC_AT: usize = 12;
+/// The offset from which the manifest consists of 64-bit numbers.
 const NUMBERS_AT: usize = 48;
-const FIXED: usize = NUMBERS_AT + 12 * 8;
-const SNAPSHOT: usize = 5 * 8;
+/// The numbers before the list of snapshots. The last of them is the length of that list.
+const FIXED_NUMBERS: usize = 12;
+const FIXED_BYTES: usize = NUMBERS_AT + FIXED_NUMBERS * 8;
+/// The numbers that describe one snapshot.
+const SNAPSHOT_NUMBERS: usize = 5;
+const SNAPSHOT_BYTES: usize = SNAPSHOT_NUMBERS * 8;
 /// The maximum length of a manifest of any format version. A newer manifest must be reported as
 /// such, not as corrupt, even if it is longer than this release's.
 const BYTES_MAX: u64 = 1 << 20;

@@ -7,6 +7,9 @@
 //! **Once `persist` returns `Ok`, the write survives a crash, or `open` fails with a typed error.**
 //! After an error that is not transient, the state of the disk is unknown: the log is poisoned, and
 //! all later writes fail.
+//!
+//! The log is stored in preallocated files, the *segments*, and a *manifest* lists the live
+//! segments and snapshots. An error is *transient* if [`WalError::is_passing`] says so.
 
 mod backlog;
 mod chore;

@@ -2,6 +2,9 @@
 //!
 //! A data directory can be shared with other programs, so an entry belongs to the store only if
 //! its whole name is one that the log generates.
+//!
+//! A *segment* is a file of the log, and a *spare* is a preallocated file that will become one. The
+//! *manifest* lists the live segments and snapshots. See docs/design/storage.md, "Files".
 
 use crate::wal::{
     log::SPARE_PREFIX,
@@ -25,7 +28,7 @@ pub(super) enum FileKind {
 impl FileKind {
     /// Returns the kind of the file called `name`, or `None` if the log does not use that name.
     pub(super) fn of(name: &str) -> Option<Self> {
-        let Some(finished) = name.strip_suffix(snapshot::STAGED) else {
+        let Some(finished) = name.strip_suffix(snapshot::TEMPORARY_SUFFIX) else {
             return Self::of_finished(name);
         };
         match Self::of_finished(finished)? {
@@ -39,6 +42,7 @@ impl FileKind {
         if name == MANIFEST {
             return Some(Self::Manifest);
         }
+        // The arrays have the width to which each number in the name is padded.
         if let Some([sequence]) = numbers(name, SEGMENT_PREFIX, [16], SEGMENT_SUFFIX) {
             return Some(Self::Segment(sequence));
         }
@@ -77,6 +81,7 @@ fn numbers<const N: usize>(
     for (number, width) in numbers.iter_mut().zip(widths) {
         let field = fields.next()?;
         *number = u64::from_str_radix(field, 16).ok()?;
+        // Parsing also accepts a sign, capitals and further zeros, which the log never writes.
         if format!("{number:0width$x}") != field {
             return None;
         }

@@ -1,4 +1,12 @@
 //! Opening a store: locking, verifying and syncing it, and incrementing its boot counter.
+//!
+//! A *batch* is the unit that one write appends to the log and syncs. Batches are numbered
+//! consecutively by their log sequence number (LSN), and are stored in preallocated files, the
+//! *segments*. The *manifest* lists the live segments and snapshots, and the *watermark* in the
+//! lock file is the LSN of a batch that is known to have been synced. The *tail* is the end of the
+//! last segment, where a crash may have left an incomplete batch. Opening *cuts* that off. A
+//! *spare* is an unused segment file, and a snapshot is *staged* if it is complete but not listed.
+//! See docs/design/storage.md, "Opening".
 
 use std::{io, path::Path, sync::Arc};
 
@@ -44,32 +52,38 @@ pub(super) fn open(
 
     let snapshot = read_snapshot(&*fs, dir, &manifest)?;
     let watermark = watermark::read(&*lock, dir, &manifest)?;
-    let window = Window::new(options.loaded_bytes());
-    let mut first = None;
-    let mut released = |entry: LogEntry| first = first.or(Some(entry.index));
+    let window = Window::new(options.window_bytes());
+    // Recovery keeps only the end of a long log, the window, and releases the earlier entries.
+    let mut first_released = None;
+    let mut released = |entry: LogEntry| first_released = first_released.or(Some(entry.index));
     let mut recovered = recover::recover(&*fs, dir, &manifest, watermark, window, &mut released)?;
-    let first = first.or(recovered.window.entries.front().map(|entry| entry.index));
+    let first = first_released.or(recovered.window.entries.front().map(|entry| entry.index));
     check_state(dir, &manifest, &recovered, first)?;
-    check_leftovers(&*fs, dir, &manifest, &recovered, &names)?;
-    if Mutant::TailCutTooFar.active() && !recovered.cut.is_empty() {
+    check_not_rolled_back(&*fs, dir, &manifest, &recovered, &names)?;
+    if Mutant::TailCutTooFar.active() && !recovered.cut_sectors.is_empty() {
         recovered.window.entries.pop_back();
     }
 
     // The store has passed all checks. Only the code below modifies it.
     make_room(&*fs, dir, &names)?;
-    if recovered.ambiguous {
+    if recovered.is_cut_ambiguous {
+        // The cut batch may have been acknowledged, so the member must not vote yet. Record that
+        // before zeroing the batch, or a crash in between would leave a log that looks intact.
         manifest.tail_cut_lsn = recovered.next_lsn;
         manifest.write(&*fs, dir)?;
     } else if recovered.local_after_cut {
+        // The node's own record of an earlier cut is in the log, and takes over from the manifest.
         manifest.tail_cut_lsn = 0;
     }
     make_tail_durable(&*fs, dir, &manifest, &recovered)?;
     drop_covered(&mut manifest, &mut recovered.segments, recovered.next_lsn);
     manifest.synced_lsn = recovered.next_lsn - 1;
     manifest.boot.counter += 1;
-    manifest.boot.nonce = u64::from_le_bytes(draw(&options, "nonce", manifest.boot.counter)?);
+    manifest.boot.nonce =
+        u64::from_le_bytes(random_bytes(&options, "nonce", manifest.boot.counter)?);
     manifest.write(&*fs, dir)?;
-    let sizing = Sizing::new(&options, &manifest, recovered.segments.iter(), 0);
+    let usual_batch_bytes = 0; // Unknown before the first write.
+    let sizing = Sizing::new(&options, &manifest, recovered.segments.iter(), usual_batch_bytes);
     let (staged, spares) = remove_unreferenced(&*fs, dir, &manifest, &names, sizing)?;
 
     let mut restored = Restored::new(manifest.store, manifest.boot);
@@ -78,8 +92,10 @@ pub(super) fn open(
     restored.snapshot = snapshot;
     restored.tail_cut = manifest.tail_cut_lsn != 0;
     restored.entries = std::mem::take(&mut recovered.window.entries).into();
-    let piece_bytes = options.loaded_bytes() / 4;
-    let released = recovered.window.released;
+    // The node applies the released entries in pieces, which should add little to the window's
+    // memory.
+    let piece_bytes = options.window_bytes() / 4;
+    let released = recovered.window.last_released;
     restored.backlog =
         backlog(Arc::clone(&fs), dir.to_path_buf(), manifest.clone(), released, piece_bytes);
 
@@ -129,8 +145,8 @@ fn new_manifest(
     Ok(Manifest {
         cluster,
         node,
-        store: StoreId::from_bytes(draw(options, "store", 0)?),
-        key: u64::from_le_bytes(draw(options, "key", 0)?),
+        store: StoreId::from_bytes(random_bytes(options, "store", 0)?),
+        key: u64::from_le_bytes(random_bytes(options, "key", 0)?),
         boot: Boot { counter: 0, nonce: 0 },
         first_segment: 1,
         first_lsn: 1,
@@ -182,6 +198,7 @@ fn check_owner(
         .flat_map(|snapshot| [snapshot.index, snapshot.term, snapshot.serial]);
     let in_range = numbers.into_iter().chain(snapshots).all(|number| number < NUMBER_END);
     let begins = manifest.first_segment >= 1 && manifest.first_lsn >= 1;
+    // A store without segments has `active_segment == first_segment - 1`.
     if !in_range || !begins || manifest.active_segment + 1 < manifest.first_segment {
         return Err(WalError::corrupt(&path, 0, "a number is out of range"));
     }
@@ -240,7 +257,7 @@ fn check_state(
 
 /// Checks that no segment after the active one has new records, which would mean that the manifest
 /// was replaced by an older copy.
-fn check_leftovers(
+fn check_not_rolled_back(
     fs: &dyn Fs,
     dir: &Path,
     manifest: &Manifest,
@@ -253,10 +270,12 @@ fn check_leftovers(
             continue;
         }
         let path = dir.join(name);
+        // A crash while a segment was being started leaves such a file too, but without new
+        // sectors.
         let mut sector = [0; SECTOR];
         let file = fs.open_read(&path).map_err(|error| WalError::io("open", &path, error))?;
         file.read_at(&mut sector, 0).map_err(|error| WalError::io("read", &path, error))?;
-        if recover::is_ahead(&sector, manifest.key, log.next_lsn) {
+        if recover::is_beyond_log(&sector, manifest.key, log.next_lsn) {
             let reason = "the manifest is older than this segment, so it was rolled back";
             return Err(WalError::corrupt(&path, 0, reason));
         }
@@ -288,6 +307,7 @@ fn make_tail_durable(
     log: &Recovered,
 ) -> Result<(), WalError> {
     fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
+    // The store has no segment yet.
     if manifest.active_segment < manifest.first_segment {
         return Ok(());
     }
@@ -296,10 +316,10 @@ fn make_tail_durable(
     let write = |bytes: &[u8], at| {
         file.write_at(bytes, at).map_err(|error| WalError::io("write", &path, error))
     };
-    for place in &log.cut {
+    for place in &log.cut_sectors {
         write(&[0; SECTOR], *place)?;
     }
-    if let Some((offset, bytes)) = &log.last {
+    if let Some((offset, bytes)) = &log.last_batch {
         write(bytes, *offset)?;
     }
     file.sync_data().map_err(|error| WalError::io("sync", &path, error))
@@ -312,6 +332,7 @@ fn make_tail_durable(
 /// and the local record.
 fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: u64) {
     let snapshot = manifest.snapshots.first().map_or(0, |file| file.index);
+    // The last segment that has a batch stays, even if the snapshot covers it.
     let written = segments.iter().filter(|segment| segment.first_lsn < next_lsn).count();
     let full = written.saturating_sub(1);
     let covered =
@@ -355,6 +376,7 @@ fn remove_unreferenced(
                 keep
             }
             Some(FileKind::Snapshot) if !is_listed(manifest, name) => {
+                // The node may still install a snapshot that it had finished before the restart.
                 staged = staged.or(verified_staged_snapshot(fs, dir, manifest, &path)?);
                 staged.is_some_and(|file| snapshot::file_name(&file) == *name)
             }
@@ -399,9 +421,10 @@ fn reopen(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, WalError> {
 }
 
 /// Generates random bytes, from the configured entropy if set, or else from the operating system.
-fn draw<const N: usize>(
+/// `purpose` and `counter` make the values from one entropy differ.
+fn random_bytes<const N: usize>(
     options: &WalOptions,
-    what: &str,
+    purpose: &str,
     counter: u64,
 ) -> Result<[u8; N], WalError> {
     let Some(entropy) = options.entropy else {
@@ -409,7 +432,7 @@ fn draw<const N: usize>(
     };
     let hash = Sha256::new()
         .chain_update(entropy)
-        .chain_update(what)
+        .chain_update(purpose)
         .chain_update(counter.to_le_bytes())
         .finalize();
     let mut out = [0; N];
@@ -419,6 +442,7 @@ fn draw<const N: usize>(
     Ok(out)
 }
 
+/// The name of the file that is locked while the store is open.
 pub(crate) const LOCK: &str = "LOCK";
 /// The exclusive upper bound for numbers in a manifest.
 pub(crate) const NUMBER_END: u64 = 1 << 62;

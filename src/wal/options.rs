@@ -59,9 +59,10 @@ pub struct WalStatus {
 }
 
 impl WalOptions {
-    /// Returns the size above which recovery does not keep committed entries.
-    pub(super) fn loaded_bytes(&self) -> usize {
-        if self.stream_entries { self.segment_bytes.min(LOADED_BYTES) as usize } else { usize::MAX }
+    /// Returns the size above which recovery does not keep committed entries in memory. Small
+    /// segments lower it, so that a short log can be streamed too.
+    pub(super) fn window_bytes(&self) -> usize {
+        if self.stream_entries { self.segment_bytes.min(WINDOW_BYTES) as usize } else { usize::MAX }
     }
 
     pub(super) fn check(&self) -> Result<(), WalError> {
@@ -89,6 +90,7 @@ impl Default for WalOptions {
 }
 
 pub(super) const SEGMENT_BYTES_DEFAULT: u64 = 32 << 20;
-const LOADED_BYTES: u64 = 2 << 20;
+/// The size of the committed entries that recovery keeps in memory with `stream_entries`.
+const WINDOW_BYTES: u64 = 2 << 20;
 const SEGMENT_BYTES_MIN: u64 = 4096;
 const SEGMENT_BYTES_MAX: u64 = 1 << 40;

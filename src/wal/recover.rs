@@ -1,5 +1,10 @@
 //! Log recovery: reads the segments and classifies a damaged tail, without modifying any file.
 //!
+//! A *batch* is the unit that one write appends to the log and syncs. Batches are numbered
+//! consecutively by their log sequence number (LSN), and are stored in preallocated files, the
+//! *segments*. Every sector has a *stamp* that names the batch that wrote it. The *tail* is all
+//! that follows the last valid batch of the last, *active* segment.
+//!
 //! **Each batch is written and synced before the next one starts.** A sector of batch `n + 1`
 //! therefore proves that batch `n` was durable. If batch `n` is then invalid, it is corrupt, and
 //! recovery fails with a typed error.
@@ -8,7 +13,8 @@
 //! If all its sectors were written but the checksum fails, or if a sector has an invalid stamp, the
 //! batch may have been acknowledged. It is truncated, and `tail_cut` reports this.
 //!
-//! The watermark can prove that a batch was durable although it looks torn or was never written.
+//! The *watermark*, an LSN that is recorded outside the segments after each sync, can prove that a
+//! batch was durable although it looks torn or was never written.
 
 use std::path::PathBuf;
 
@@ -20,7 +26,7 @@ use crate::{
         manifest::{Manifest, open_listed},
         sector::{SECTOR, STAMP, Stamps, Written},
         segment::{
-            Batch, BatchHeader, Carried, SegmentHeader, checksum, decode_batch, stamps_hold,
+            Batch, BatchHeader, Carried, SegmentHeader, checksum, decode_batch, has_stamps_of,
         },
     },
     wire::LogEntry,
@@ -29,13 +35,15 @@ use crate::{
 /// A live segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Segment {
+    /// The number of the segment, which is part of its file name.
     pub(super) sequence: u64,
     pub(super) length: u64,
     /// The highest entry index in the segment, including overwritten entries, or 0 if it has none.
     pub(super) index_max: u64,
-    /// The LSN of the first batch. `first_chain` is the checksum of the batch before it.
+    /// The LSN of the first batch.
     pub(super) first_lsn: u64,
-    pub(super) first_chain: u32,
+    /// The checksum of the batch before the first.
+    pub(super) previous_crc: u32,
 }
 
 /// The state recovered from the segments.
@@ -46,18 +54,22 @@ pub(super) struct Recovered {
     /// The append offset in the active segment, or 0 if its header has not been written.
     pub(super) offset: u64,
     pub(super) next_lsn: u64,
-    pub(super) chain: u32,
+    /// The checksum of the last valid batch, which seeds that of the next.
+    pub(super) previous_crc: u32,
+    /// The newest entries, which stay in memory.
     pub(super) window: Window,
     /// The index of the last entry, or 0 if there is none.
     pub(super) last_index: u64,
+    /// The latest hard state and local record (the member's own unreplicated data).
     pub(super) carried: Carried,
     /// The offset and raw bytes of the last batch in the active segment.
-    pub(super) last: Option<(u64, Vec<u8>)>,
+    pub(super) last_batch: Option<(u64, Vec<u8>)>,
     /// The offsets of the sectors of a truncated batch in the active segment.
-    pub(super) cut: Vec<u64>,
+    pub(super) cut_sectors: Vec<u64>,
     /// Whether the truncated batch may have been acknowledged.
-    pub(super) ambiguous: bool,
-    /// Whether the node wrote its local record after an earlier truncation.
+    pub(super) is_cut_ambiguous: bool,
+    /// Whether the node has written its local record since the truncation that the manifest
+    /// records. That record then says whether the member may vote.
     pub(super) local_after_cut: bool,
 }
 
@@ -75,13 +87,13 @@ pub(super) fn recover(
         segments: Vec::new(),
         offset: 0,
         next_lsn: manifest.first_lsn,
-        chain: 0,
+        previous_crc: 0,
         window,
         last_index: 0,
         carried: Carried::default(),
-        last: None,
-        cut: Vec::new(),
-        ambiguous: false,
+        last_batch: None,
+        cut_sectors: Vec::new(),
+        is_cut_ambiguous: false,
         local_after_cut: false,
     };
     let sequences = manifest.first_segment..=manifest.active_segment;
@@ -107,8 +119,9 @@ pub(super) fn recover(
             return Err(WalError::corrupt(&reader.path, reader.length, reason));
         }
         log.offset = 0;
-        log.last = None;
+        log.last_batch = None;
         let begun = log.begin_segment(&reader, manifest, sequence)?;
+        // A segment is listed before its first batch is written, so only the last may lack one.
         if !begun && !active {
             let (path, offset) = previous_end.unwrap_or_else(|| (reader.path.clone(), 0));
             let reason = format!(
@@ -142,22 +155,23 @@ impl Recovered {
         let stamps = Stamps::new(manifest.key);
         let sector = reader.read(0, SECTOR as u64)?;
         let header = SegmentHeader::decode(&sector).filter(|header| {
+            // The batch before the first live segment is gone, so its checksum cannot be compared.
             let first = self.segments.is_empty();
-            stamps_hold(&sector, stamps, self.next_lsn)
+            has_stamps_of(&sector, stamps, self.next_lsn)
                 && header.store == manifest.store
                 && header.sequence == sequence
                 && header.length == reader.length
                 && header.first_lsn == self.next_lsn
-                && (first || header.chain == self.chain)
+                && (first || header.previous_crc == self.previous_crc)
         });
-        let chain = header.map_or(self.chain, |header| header.chain);
-        self.chain = chain;
+        let previous_crc = header.map_or(self.previous_crc, |header| header.previous_crc);
+        self.previous_crc = previous_crc;
         self.segments.push(Segment {
             sequence,
             length: reader.length,
             index_max: 0,
             first_lsn: self.next_lsn,
-            first_chain: chain,
+            previous_crc,
         });
         if header.is_some() {
             self.offset = SECTOR as u64;
@@ -172,6 +186,7 @@ impl Recovered {
         manifest: &Manifest,
         sequence: u64,
     ) -> Result<bool, WalError> {
+        // The segment is full.
         if self.offset + SECTOR as u64 > reader.length {
             return Ok(false);
         }
@@ -180,29 +195,30 @@ impl Recovered {
             header.lsn == self.next_lsn
                 && header.sequence == sequence
                 && header.offset == self.offset
-                && header.chain == self.chain
-                && header.extent() <= reader.length - self.offset
+                && header.previous_crc == self.previous_crc
+                && header.stored_bytes() <= reader.length - self.offset
         }) else {
             return Ok(false);
         };
-        let sectors = reader.read(self.offset, header.extent())?;
-        if !stamps_hold(&sectors, Stamps::new(manifest.key), header.lsn)
-            || checksum(&sectors, self.chain) != header.crc
+        let sectors = reader.read(self.offset, header.stored_bytes())?;
+        if !has_stamps_of(&sectors, Stamps::new(manifest.key), header.lsn)
+            || checksum(&sectors, self.previous_crc) != header.crc
         {
             return Ok(false);
         }
+        // The checksum is right, so a defect from here on is not the result of a torn write.
         let corrupt = |reason| WalError::corrupt(&reader.path, self.offset, reason);
         let batch = decode_batch(&sectors, &header).map_err(corrupt)?;
         self.check(&batch, &header).map_err(corrupt)?;
         self.apply(batch, &header, manifest);
         // The segment header is written together with the first batch, so include it.
-        self.last = Some(if self.offset == SECTOR as u64 {
-            let all = reader.read(0, SECTOR as u64 + header.extent())?;
+        self.last_batch = Some(if self.offset == SECTOR as u64 {
+            let all = reader.read(0, SECTOR as u64 + header.stored_bytes())?;
             (0, all)
         } else {
             (self.offset, sectors)
         });
-        self.offset += header.extent();
+        self.offset += header.stored_bytes();
         Ok(true)
     }
 
@@ -217,11 +233,12 @@ impl Recovered {
         }
         let first = batch.entries.first().map(|entry| entry.index);
         let gap = first.zip(last).is_some_and(|(first, last)| first > last.saturating_add(1));
-        let pairs = batch.entries.windows(2);
-        if gap || first == Some(0) || pairs.clone().any(|pair| !follows(&pair[0], &pair[1])) {
+        let is_consecutive = batch.entries.windows(2).all(|pair| follows(&pair[0], &pair[1]));
+        // Entries are numbered from 1.
+        if gap || first == Some(0) || !is_consecutive {
             return Err(format!("batch {} leaves a gap after entry {last:?}", header.lsn));
         }
-        if let Some(first) = first.filter(|first| *first <= self.window.released) {
+        if let Some(first) = first.filter(|first| *first <= self.window.last_released) {
             return Err(format!("batch {} replaces the committed entry {first}", header.lsn));
         }
         Ok(())
@@ -241,7 +258,7 @@ impl Recovered {
         }
         self.carried.local = batch.local.or(self.carried.local.take());
         self.next_lsn = header.lsn + 1;
-        self.chain = header.crc;
+        self.previous_crc = header.crc;
     }
 
     /// Classifies the data after the last valid batch of the active segment.
@@ -256,40 +273,45 @@ impl Recovered {
         let tail = self.scan_tail(reader, Stamps::new(manifest.key), start)?;
         let corrupt = |reason| Err(WalError::corrupt(&reader.path, start, reason));
         let expected = self.next_lsn;
-        if let Some(place) = tail.later {
+        if let Some(offset) = tail.later {
             return corrupt(format!(
-                "batch {expected} is damaged, but a later batch exists at byte {place}"
+                "batch {expected} is damaged, but a later batch exists at byte {offset}"
             ));
         }
-        // The loss of only the last batch is handled below, like any other damage to that batch.
+        // The manifest proves that the missing batch was durable, or the watermark that a later one
+        // was. If the watermark names the missing batch itself, that is handled below, like any
+        // other damage to the last batch.
         if expected <= manifest.synced_lsn || expected < watermark {
             return corrupt(format!(
                 "the log ends before batch {expected}, but batch {} was durable",
                 manifest.synced_lsn.max(watermark)
             ));
         }
-        let end = self.extent_end(reader, start)?;
+        let end = self.batch_end(reader, start)?;
         // Damage that extends beyond one batch is corruption, not an incomplete last write.
         let beyond = match end {
-            Some(end) => tail.damaged.iter().find(|place| **place >= end),
+            Some(end) => tail.damaged.iter().find(|offset| **offset >= end),
+            // Without a header the size of the batch is unknown, so only one sector is attributed
+            // to it.
             None => tail.damaged.get(1),
         };
-        if let Some(place) = beyond {
+        if let Some(offset) = beyond {
             return corrupt(format!(
-                "batch {expected} is damaged, and so is byte {place} outside that batch"
+                "batch {expected} is damaged, and so is byte {offset} outside that batch"
             ));
         }
-        let is_written = |place: u64| tail.written.binary_search(&place).is_ok();
-        let sectors = |end| (start..end).step_by(SECTOR);
-        let torn = tail.written.is_empty()
-            || match end {
-                Some(end) => sectors(end).any(|place| !is_written(place)),
-                // The header is unreadable. The batch is torn if the header was never written.
-                None => sectors(start.max(SECTOR as u64) + 1).any(|place| !is_written(place)),
-            };
-        self.ambiguous = !tail.damaged.is_empty() || !torn || expected == watermark;
-        self.cut = tail.written;
-        self.cut.extend(tail.damaged);
+        let is_written = |offset: u64| tail.written.binary_search(&offset).is_ok();
+        // If the batch header is unreadable, only the sectors up to its own are known to belong to
+        // the batch.
+        let header_at = start.max(SECTOR as u64);
+        let known_end = end.unwrap_or(header_at + 1);
+        let is_torn = tail.written.is_empty()
+            || (start..known_end).step_by(SECTOR).any(|offset| !is_written(offset));
+        // Only an unwritten sector shows that the batch was never acknowledged. A damaged sector
+        // may have been written, and the watermark shows that the sync had completed.
+        self.is_cut_ambiguous = !tail.damaged.is_empty() || !is_torn || expected == watermark;
+        self.cut_sectors = tail.written;
+        self.cut_sectors.extend(tail.damaged);
         self.offset = start;
         Ok(())
     }
@@ -301,12 +323,13 @@ impl Recovered {
         while at < reader.length {
             let piece = reader.read(at, (reader.length - at).min(PIECE_BYTES))?;
             for (nth, sector) in piece.chunks(SECTOR).enumerate() {
-                let place = at + (nth * SECTOR) as u64;
+                let offset = at + (nth * SECTOR) as u64;
                 match stamps.classify(sector, self.next_lsn) {
+                    // Zeros, or the old contents of a recycled file.
                     Written::Never | Written::Earlier => {}
-                    Written::This => tail.written.push(place),
-                    Written::Damaged => tail.damaged.push(place),
-                    Written::Later => tail.later = tail.later.or(Some(place)),
+                    Written::This => tail.written.push(offset),
+                    Written::Damaged => tail.damaged.push(offset),
+                    Written::Later => tail.later = tail.later.or(Some(offset)),
                 }
             }
             at += piece.len() as u64;
@@ -315,14 +338,15 @@ impl Recovered {
     }
 
     /// Returns the end offset of the batch at `start`, if its header is valid.
-    fn extent_end(&self, reader: &Reader, start: u64) -> Result<Option<u64>, WalError> {
+    fn batch_end(&self, reader: &Reader, start: u64) -> Result<Option<u64>, WalError> {
+        // The first sector of a segment is its own header.
         let first = start.max(SECTOR as u64);
         if first >= reader.length {
             return Ok(None);
         }
         let sector = reader.read(first, SECTOR as u64)?;
         let header = BatchHeader::decode(&sector).filter(|header| header.lsn == self.next_lsn);
-        Ok(header.map(|header| first.saturating_add(header.extent()).min(reader.length)))
+        Ok(header.map(|header| first.saturating_add(header.stored_bytes()).min(reader.length)))
     }
 }
 
@@ -348,6 +372,7 @@ impl Reader {
     fn open(fs: &dyn Fs, path: PathBuf) -> Result<Self, WalError> {
         let file = open_listed(fs, &path)?;
         let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
+        // The smallest segment has its header and a batch of one sector.
         if length % SECTOR as u64 != 0 || length < 2 * SECTOR as u64 {
             let reason = format!("invalid segment length of {length} bytes");
             return Err(WalError::corrupt(&path, length, reason));
@@ -362,14 +387,14 @@ impl Reader {
         let mut at = SECTOR as u64;
         while at + SECTOR as u64 <= self.length {
             let header = BatchHeader::decode(&self.read(at, SECTOR as u64)?).filter(|header| {
-                let fits = header.extent() <= self.length - at;
-                header.sequence == sequence && fits && header.is_possible()
+                let fits = header.stored_bytes() <= self.length - at;
+                header.sequence == sequence && fits && header.has_possible_record_count()
             });
             let Some(header) = header else {
                 break;
             };
             records += header.records as usize;
-            at += header.extent();
+            at += header.stored_bytes();
         }
         Ok(records)
     }
@@ -393,7 +418,7 @@ impl Reader {
 }
 
 /// Returns `true` if a sector outside the log belongs to batch `next_lsn` or a later one.
-pub(super) fn is_ahead(sector: &[u8], key: u64, next_lsn: u64) -> bool {
+pub(super) fn is_beyond_log(sector: &[u8], key: u64, next_lsn: u64) -> bool {
     sector.len() >= STAMP
         && matches!(Stamps::new(key).classify(sector, next_lsn), Written::This | Written::Later)
 }
@@ -409,4 +434,5 @@ pub(super) fn segment_name(sequence: u64) -> String {
 
 pub(super) const SEGMENT_PREFIX: &str = "wal-";
 pub(super) const SEGMENT_SUFFIX: &str = ".log";
+/// The size of one read while the tail is scanned.
 const PIECE_BYTES: u64 = 1 << 20;

@@ -7,13 +7,16 @@
 //! Recovery can therefore distinguish a sector that a crash left unwritten (zeros, or an older
 //! batch) from a corrupt one. This separates a torn write, which was never acknowledged, from
 //! corruption.
+//!
+//! A *batch* is the unit that one write appends to a segment, a file of the log. See
+//! docs/design/storage.md, "Segments".
 
 /// The number of bytes that the disk is assumed to write atomically.
 pub(super) const SECTOR: usize = 512;
 /// The size of the stamp at the start of each sector.
 pub(super) const STAMP: usize = 8;
 /// The payload size of a sector.
-pub(super) const ROOM: usize = SECTOR - STAMP;
+pub(super) const PAYLOAD_BYTES: usize = SECTOR - STAMP;
 
 /// An encoder and decoder for the stamps of one store.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +26,7 @@ pub(super) struct Stamps {
 
 impl Stamps {
     pub(super) fn new(key: u64) -> Self {
+        // The high bit keeps every stamp from being 0, which marks an unwritten sector.
         Self { key: key | 1 << 63 }
     }
 
@@ -88,7 +92,7 @@ impl Sectors {
             let used = self.bytes.len() % SECTOR;
             let room = if used == 0 {
                 self.bytes.extend_from_slice(&self.stamp);
-                ROOM
+                PAYLOAD_BYTES
             } else {
                 SECTOR - used
             };
@@ -128,7 +132,7 @@ pub(super) fn strip(sectors: &[u8], skip: usize, length: usize) -> Vec<u8> {
 
 /// Returns the number of sectors needed for a payload of `bytes`.
 pub(super) fn sectors_for(bytes: usize) -> usize {
-    bytes.div_ceil(ROOM)
+    bytes.div_ceil(PAYLOAD_BYTES)
 }
 
 /// Applies the SplitMix64 finalizer, a bijection in which each input bit flips about half of the
@@ -141,6 +145,8 @@ fn mix(number: u64) -> u64 {
 
 /// Inverts [`mix`].
 fn unmix(number: u64) -> u64 {
+    // Undo the steps in reverse. The inverse of `x ^ (x >> n)` adds the shifts by all multiples of
+    // `n`.
     let number = number ^ (number >> 31) ^ (number >> 62);
     let number = number.wrapping_mul(MIX_B_INVERSE);
     let number = number ^ (number >> 27) ^ (number >> 54);
@@ -160,6 +166,8 @@ const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// Returns the inverse of an odd number modulo 2^64. Each Newton step doubles the correct bits.
 const fn inverse(odd: u64) -> u64 {
+    // An odd number is its own inverse modulo 8, and five steps turn these 3 bits into more than
+    // 64.
     let mut inverse = odd;
     let mut step = 0;
     while step < 5 {

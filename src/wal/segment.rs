@@ -1,12 +1,17 @@
 //! The encoding of segment headers and record batches. For the layout, see
 //! docs/design/storage.md, "Segments".
+//!
+//! A *segment* is a file of the log. A *batch* is the unit that one write appends to it, and is
+//! numbered by its log sequence number (LSN). Its *records* are log entries, Raft's hard state and
+//! the *local record*, which is the member's own unreplicated data. Each sector starts with a
+//! *stamp* that names its batch.
 
 use bytes::Bytes;
 
 use crate::{
     id::StoreId,
     node::Write,
-    wal::sector::{ROOM, SECTOR, STAMP, Sectors, Stamps, strip},
+    wal::sector::{PAYLOAD_BYTES, SECTOR, STAMP, Sectors, Stamps, strip},
     wire::{EntryKind, HardState, LogEntry},
 };
 
@@ -14,26 +19,31 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHeader {
     pub(super) store: StoreId,
+    /// The number of the segment.
     pub(super) sequence: u64,
+    /// The length of the segment's file.
     pub(super) length: u64,
     pub(super) first_lsn: u64,
     /// The checksum of the batch that precedes the segment.
-    pub(super) chain: u32,
+    pub(super) previous_crc: u32,
 }
 
 /// The header that precedes the records of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BatchHeader {
+    /// The encoded size of the records, without stamps.
     pub(super) body_bytes: u32,
+    /// The number of records.
     pub(super) records: u32,
     pub(super) lsn: u64,
+    /// The number of the segment that holds the batch.
     pub(super) sequence: u64,
     /// The index of the last entry that was durable before this batch.
     pub(super) synced_index: u64,
     /// The byte offset of the batch in the segment. All preceding bytes were already durable.
     pub(super) offset: u64,
     /// The checksum of the previous batch.
-    pub(super) chain: u32,
+    pub(super) previous_crc: u32,
     /// The checksum of this batch.
     pub(super) crc: u32,
 }
@@ -65,7 +75,7 @@ impl SegmentHeader {
         out[32..40].copy_from_slice(&self.sequence.to_le_bytes());
         out[40..48].copy_from_slice(&self.length.to_le_bytes());
         out[48..56].copy_from_slice(&self.first_lsn.to_le_bytes());
-        out[56..60].copy_from_slice(&self.chain.to_le_bytes());
+        out[56..60].copy_from_slice(&self.previous_crc.to_le_bytes());
         let crc = crc32c::crc32c(&out[..SECTOR - 4]);
         out[SECTOR - 4..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -85,14 +95,14 @@ impl SegmentHeader {
             sequence: u64_at(sector, 32)?,
             length: u64_at(sector, 40)?,
             first_lsn: u64_at(sector, 48)?,
-            chain: u32_at(sector, 56)?,
+            previous_crc: u32_at(sector, 56)?,
         })
     }
 }
 
 impl BatchHeader {
-    fn encode(&self) -> [u8; HEADER] {
-        let mut out = [0; HEADER];
+    fn encode(&self) -> [u8; BATCH_HEADER_BYTES] {
+        let mut out = [0; BATCH_HEADER_BYTES];
         out[..4].copy_from_slice(BATCH_MAGIC);
         out[8..12].copy_from_slice(&self.body_bytes.to_le_bytes());
         out[12..16].copy_from_slice(&self.records.to_le_bytes());
@@ -100,7 +110,9 @@ impl BatchHeader {
         out[24..32].copy_from_slice(&self.sequence.to_le_bytes());
         out[32..40].copy_from_slice(&self.synced_index.to_le_bytes());
         out[40..48].copy_from_slice(&self.offset.to_le_bytes());
-        out[48..52].copy_from_slice(&self.chain.to_le_bytes());
+        out[48..52].copy_from_slice(&self.previous_crc.to_le_bytes());
+        // The header has a checksum of its own, so that recovery can trust the size of a torn
+        // batch. `encode_batch` fills in the last four bytes, the checksum of the whole batch.
         let crc = crc32c::crc32c(&out[8..52]);
         out[4..8].copy_from_slice(&crc.to_le_bytes());
         out
@@ -108,7 +120,7 @@ impl BatchHeader {
 
     /// Decodes the header in `sector`, or returns `None` if its magic or header checksum is wrong.
     pub(super) fn decode(sector: &[u8]) -> Option<Self> {
-        let bytes = sector.get(STAMP..STAMP + HEADER)?;
+        let bytes = sector.get(STAMP..STAMP + BATCH_HEADER_BYTES)?;
         if bytes.get(..4)? != BATCH_MAGIC || u32_at(bytes, 4)? != crc32c::crc32c(&bytes[8..52]) {
             return None;
         }
@@ -119,31 +131,32 @@ impl BatchHeader {
             sequence: u64_at(bytes, 24)?,
             synced_index: u64_at(bytes, 32)?,
             offset: u64_at(bytes, 40)?,
-            chain: u32_at(bytes, 48)?,
+            previous_crc: u32_at(bytes, 48)?,
             crc: u32_at(bytes, 52)?,
         })
     }
 
     /// Returns `true` if the body is large enough for the declared number of records.
-    pub(super) fn is_possible(&self) -> bool {
-        self.records as usize <= self.body_bytes as usize / RECORD
+    pub(super) fn has_possible_record_count(&self) -> bool {
+        self.records as usize <= self.body_bytes as usize / RECORD_HEADER_BYTES
     }
 
     /// Returns the number of bytes that the batch occupies in its segment.
-    pub(super) fn extent(&self) -> u64 {
-        let bytes = HEADER as u64 + u64::from(self.body_bytes);
-        bytes.div_ceil(ROOM as u64) * SECTOR as u64
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let bytes = BATCH_HEADER_BYTES as u64 + u64::from(self.body_bytes);
+        bytes.div_ceil(PAYLOAD_BYTES as u64) * SECTOR as u64
     }
 }
 
 /// Returns the encoded size of the records of `write` and `carried`.
 pub(super) fn body_bytes(write: &Write, carried: &Carried) -> usize {
-    let entries: usize = write.entries.iter().map(|entry| RECORD + entry.data.len()).sum();
+    let entries: usize =
+        write.entries.iter().map(|entry| RECORD_HEADER_BYTES + entry.data.len()).sum();
     let hard_state = write.hard_state.is_some() || carried.hard_state.is_some();
     let local = write.local.as_ref().or(carried.local.as_ref());
     entries
-        + if hard_state { RECORD + 8 } else { 0 }
-        + local.map_or(0, |local| RECORD + local.len())
+        + if hard_state { RECORD_HEADER_BYTES + VOTE_BYTES } else { 0 }
+        + local.map_or(0, |local| RECORD_HEADER_BYTES + local.len())
 }
 
 /// Appends a batch to `out` (local record, entries, hard state) and returns its checksum.
@@ -163,7 +176,7 @@ pub(super) fn encode_batch(
     out.put(&header.encode());
     if let Some(local) = local {
         let carried = u8::from(write.local.is_none());
-        out.put(&record(KIND_LOCAL, carried, local.len(), 0, 0));
+        out.put(&record_header(KIND_LOCAL, carried, local.len(), 0, 0));
         out.put(local);
     }
     for entry in &write.entries {
@@ -171,49 +184,51 @@ pub(super) fn encode_batch(
             EntryKind::Normal => 0,
             EntryKind::Membership => 1,
         };
-        out.put(&record(KIND_ENTRY, kind, entry.data.len(), entry.index, entry.term));
+        out.put(&record_header(KIND_ENTRY, kind, entry.data.len(), entry.index, entry.term));
         out.put(&entry.data);
     }
     if let Some(state) = hard_state {
-        out.put(&record(KIND_HARD_STATE, 0, 8, state.commit, state.term));
+        // The record header has the commit index and the term, and the content is the vote.
+        out.put(&record_header(KIND_HARD_STATE, 0, VOTE_BYTES, state.commit, state.term));
         out.put(&state.vote.to_le_bytes());
     }
     out.pad();
     let bytes = &mut out.as_mut_slice()[start..];
-    let crc = checksum(bytes, header.chain);
+    let crc = checksum(bytes, header.previous_crc);
     bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     crc
 }
 
 /// Computes the checksum of a batch's sectors, seeded with the previous batch's checksum and
 /// excluding the checksum field.
-pub(super) fn checksum(sectors: &[u8], chain: u32) -> u32 {
+pub(super) fn checksum(sectors: &[u8], previous_crc: u32) -> u32 {
     let (before, rest) = sectors.split_at(CRC_AT.min(sectors.len()));
-    let crc = crc32c::crc32c_append(chain, before);
+    let crc = crc32c::crc32c_append(previous_crc, before);
     crc32c::crc32c_append(crc, rest.get(4..).unwrap_or_default())
 }
 
 /// Returns `true` if every sector has the stamp of batch `lsn`.
-pub(super) fn stamps_hold(sectors: &[u8], stamps: Stamps, lsn: u64) -> bool {
+pub(super) fn has_stamps_of(sectors: &[u8], stamps: Stamps, lsn: u64) -> bool {
     let stamp = stamps.of(lsn).to_le_bytes();
     sectors.chunks(SECTOR).all(|sector| sector.get(..STAMP) == Some(&stamp))
 }
 
 /// Decodes the records of a batch whose checksum is valid. The error describes the malformation.
 pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch, String> {
-    let body = Bytes::from(strip(sectors, HEADER, header.body_bytes as usize));
+    let body = Bytes::from(strip(sectors, BATCH_HEADER_BYTES, header.body_bytes as usize));
     let mut batch = Batch::default();
-    if header.is_possible() {
+    // A count from the disk must not cause an allocation that the body cannot fill.
+    if header.has_possible_record_count() {
         batch.entries.reserve_exact(header.records as usize);
     }
     let mut at = 0;
     for number in 0..header.records {
         let bad = |what: &str| format!("record {number} of batch {}: {what}", header.lsn);
-        let head = body.get(at..at + RECORD).ok_or_else(|| bad("truncated"))?;
+        let head = body.get(at..at + RECORD_HEADER_BYTES).ok_or_else(|| bad("truncated"))?;
         let length = u32_at(head, 4).unwrap_or_default() as usize;
         let index = u64_at(head, 8).unwrap_or_default();
         let term = u64_at(head, 16).unwrap_or_default();
-        let from = at + RECORD;
+        let from = at + RECORD_HEADER_BYTES;
         if length > body.len() - from {
             return Err(bad("extends past the end of the batch"));
         }
@@ -244,8 +259,16 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch
     Ok(batch)
 }
 
-fn record(kind: u8, variant: u8, length: usize, index: u64, term: u64) -> [u8; RECORD] {
-    let mut out = [0; RECORD];
+/// Encodes the header of a record whose content has `length` bytes. `variant` is the kind of an
+/// entry, or 1 for a local record that is only carried over.
+fn record_header(
+    kind: u8,
+    variant: u8,
+    length: usize,
+    index: u64,
+    term: u64,
+) -> [u8; RECORD_HEADER_BYTES] {
+    let mut out = [0; RECORD_HEADER_BYTES];
     out[0] = kind;
     out[1] = variant;
     out[4..8].copy_from_slice(&(length as u32).to_le_bytes());
@@ -263,12 +286,15 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 /// The size of a batch header, excluding the preceding stamp.
-pub(super) const HEADER: usize = 56;
+pub(super) const BATCH_HEADER_BYTES: usize = 56;
 /// The size of a record header.
-const RECORD: usize = 24;
+const RECORD_HEADER_BYTES: usize = 24;
+/// The size of the content of a hard state record.
+const VOTE_BYTES: usize = 8;
 /// The offset of the batch checksum in the batch's first sector.
 const CRC_AT: usize = STAMP + 52;
-const _: () = assert!(HEADER < ROOM);
+// A batch header is decoded from a single sector.
+const _: () = assert!(BATCH_HEADER_BYTES < PAYLOAD_BYTES);
 /// The format version of all files in a store.
 pub(super) const FORMAT_VERSION: u32 = 1;
 /// The maximum total size of the records in one batch.

@@ -1,4 +1,7 @@
-//! Staging, finishing and verifying snapshot files.
+//! Writing, finishing and verifying snapshot files (docs/design/storage.md, "Snapshot files").
+//!
+//! A snapshot is written to a temporary file. *Finishing* adds the header, syncs the file and gives
+//! it its final name. It becomes the current snapshot only when the manifest lists it.
 
 use std::{
     io,
@@ -20,17 +23,19 @@ use crate::{
 
 /// A snapshot that is being written to a temporary file.
 #[derive(Debug)]
-pub(super) struct Staging {
+pub(super) struct SnapshotWriter {
     file: Box<dyn FsFile>,
+    /// The present name of the file, which is temporary until `finish` has renamed it.
     path: PathBuf,
     store: StoreId,
+    /// Its length and checksum cover the chunks written so far.
     snapshot: SnapshotFile,
     unsynced_bytes: u64,
     /// Whether a sync has failed, so that staged data may be lost.
     is_lost: bool,
 }
 
-impl Staging {
+impl SnapshotWriter {
     pub(super) fn begin(
         fs: &dyn Fs,
         dir: &Path,
@@ -40,7 +45,7 @@ impl Staging {
         serial: u64,
     ) -> Result<Self, WalError> {
         let snapshot = SnapshotFile { index, term, length: 0, crc: 0, serial };
-        let path = dir.join(format!("{}{STAGED}", file_name(&snapshot)));
+        let path = dir.join(format!("{}{TEMPORARY_SUFFIX}", file_name(&snapshot)));
         let file = fs.create(&path).map_err(|error| WalError::io("create", &path, error))?;
         Ok(Self { file, path, store, snapshot, unsynced_bytes: 0, is_lost: false })
     }
@@ -55,12 +60,12 @@ impl Staging {
             )));
         }
         self.file
-            .write_at(bytes, HEADER as u64 + offset)
+            .write_at(bytes, HEADER_BYTES as u64 + offset)
             .map_err(|error| WalError::io("write", &self.path, error))?;
         self.snapshot.length += bytes.len() as u64;
         self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, bytes);
         self.unsynced_bytes += bytes.len() as u64;
-        if self.unsynced_bytes >= SYNC_BYTES {
+        if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
             return self.sync();
         }
         // Log writes wait for the next periodic sync of this file, so that sync should find little
@@ -79,18 +84,19 @@ impl Staging {
         crc: u32,
     ) -> Result<SnapshotFile, WalError> {
         self.check_not_lost()?;
-        let staged = self.snapshot;
-        if (length, crc) != (staged.length, staged.crc) {
+        let written = self.snapshot;
+        if (length, crc) != (written.length, written.crc) {
             return Err(WalError::misuse(format!(
                 "snapshot `Finish` declares {length} bytes with CRC {crc:08x}, but {} bytes with \
                  CRC {:08x} are staged",
-                staged.length, staged.crc
+                written.length, written.crc
             )));
         }
-        let path = dir.join(file_name(&staged));
+        let path = dir.join(file_name(&written));
+        // A retry finds the file already renamed if only the sync of the directory has failed.
         if self.path != path {
             self.file
-                .write_at(&encode_header(self.store, &staged), 0)
+                .write_at(&encode_header(self.store, &written), 0)
                 .map_err(|error| WalError::io("write", &self.path, error))?;
             if !Mutant::SnapshotNotSynced.active() {
                 self.sync()?;
@@ -100,7 +106,7 @@ impl Staging {
             self.path = path;
         }
         fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
-        Ok(staged)
+        Ok(written)
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -128,16 +134,17 @@ impl Staging {
     }
 }
 
-/// Reads and verifies a finished snapshot, passing each chunk to `keep`.
+/// Reads and verifies a finished snapshot, passing each chunk to `consume`.
 pub(super) fn read(
     fs: &dyn Fs,
     dir: &Path,
     store: StoreId,
     expected: &SnapshotFile,
-    keep: impl FnMut(Bytes),
+    consume: impl FnMut(Bytes),
 ) -> Result<(), WalError> {
     let (file, path) = open(fs, dir, store, expected)?;
-    read_from(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, PIECE_BYTES, keep)
+    // From the start, with an empty checksum, to the end.
+    read_from(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, PIECE_BYTES, consume)
 }
 
 /// Verifies a whole finished snapshot, reading from the device rather than the page cache.
@@ -179,12 +186,12 @@ fn open(
     let file = open_listed(fs, &path)?;
     let io = |op, error| WalError::io(op, &path, error);
     let length = file.len().map_err(|error| io("measure", error))?;
-    if length.checked_sub(HEADER as u64) != Some(expected.length) {
-        let wanted = expected.length.saturating_add(HEADER as u64);
+    if length.checked_sub(HEADER_BYTES as u64) != Some(expected.length) {
+        let wanted = expected.length.saturating_add(HEADER_BYTES as u64);
         let reason = format!("{length} bytes long, expected {wanted}");
         return Err(WalError::corrupt(&path, 0, reason));
     }
-    let mut header = [0; HEADER];
+    let mut header = [0; HEADER_BYTES];
     file.read_at(&mut header, 0).map_err(|error| io("read", error))?;
     if header != encode_header(store, expected) {
         let reason = "the snapshot header does not match the manifest";
@@ -193,7 +200,7 @@ fn open(
     Ok((file, path))
 }
 
-/// Reads up to `bytes_max` bytes from offset `at`, and passes them to `keep` in pieces. Advances
+/// Reads up to `bytes_max` bytes from offset `at`, and passes them to `consume` in pieces. Advances
 /// `at` and the running checksum `crc`, which is verified at the end of the snapshot.
 fn read_from(
     file: &dyn FsFile,
@@ -202,13 +209,13 @@ fn read_from(
     (at, crc): (&mut u64, &mut u32),
     bytes_max: u64,
     piece_bytes: u64,
-    mut keep: impl FnMut(Bytes),
+    mut consume: impl FnMut(Bytes),
 ) -> Result<(), WalError> {
     let end = expected.length.min(at.saturating_add(bytes_max));
     while *at < end {
         let mut piece = vec![0; (end - *at).min(piece_bytes) as usize];
         let count = file
-            .read_at(&mut piece, HEADER as u64 + *at)
+            .read_at(&mut piece, HEADER_BYTES as u64 + *at)
             .map_err(|error| WalError::io("read", path, error))?;
         if count < piece.len() {
             let reason = "the file was truncated while it was being read";
@@ -216,11 +223,11 @@ fn read_from(
         }
         *crc = crc32c::crc32c_append(*crc, &piece);
         *at += count as u64;
-        keep(piece.into());
+        consume(piece.into());
     }
     if *at == expected.length && *crc != expected.crc {
         let reason = format!("the checksum is {crc:08x}, expected {:08x}", expected.crc);
-        return Err(WalError::corrupt(path, HEADER as u64, reason));
+        return Err(WalError::corrupt(path, HEADER_BYTES as u64, reason));
     }
     Ok(())
 }
@@ -233,7 +240,7 @@ pub(super) fn peek(
     store: StoreId,
 ) -> Result<Option<SnapshotFile>, WalError> {
     let file = fs.open_read(path).map_err(|error| WalError::io("open", path, error))?;
-    let mut header = [0; HEADER];
+    let mut header = [0; HEADER_BYTES];
     let count = file.read_at(&mut header, 0).map_err(|error| WalError::io("read", path, error))?;
     let snapshot = (|| {
         Some(SnapshotFile {
@@ -244,8 +251,9 @@ pub(super) fn peek(
             crc: u32_at(&header, 64)?,
         })
     })();
+    // Encoding the fields again checks the magic, the version, the store and the checksum at once.
     let is_valid = |found: &SnapshotFile| {
-        count == HEADER
+        count == HEADER_BYTES
             && header == encode_header(store, found)
             && path.file_name().and_then(|name| name.to_str()) == Some(&file_name(found))
     };
@@ -256,8 +264,9 @@ pub(super) fn file_name(snapshot: &SnapshotFile) -> String {
     format!("{PREFIX}{:016x}-{:016x}-{:x}{SUFFIX}", snapshot.index, snapshot.term, snapshot.serial)
 }
 
-fn encode_header(store: StoreId, snapshot: &SnapshotFile) -> [u8; HEADER] {
-    let mut out = [0; HEADER];
+/// Encodes the first sector of a snapshot file. `peek` reads the same offsets.
+fn encode_header(store: StoreId, snapshot: &SnapshotFile) -> [u8; HEADER_BYTES] {
+    let mut out = [0; HEADER_BYTES];
     out[..8].copy_from_slice(MAGIC);
     out[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     out[16..32].copy_from_slice(store.as_bytes());
@@ -266,20 +275,20 @@ fn encode_header(store: StoreId, snapshot: &SnapshotFile) -> [u8; HEADER] {
     out[48..56].copy_from_slice(&snapshot.length.to_le_bytes());
     out[56..64].copy_from_slice(&snapshot.serial.to_le_bytes());
     out[64..68].copy_from_slice(&snapshot.crc.to_le_bytes());
-    let crc = crc32c::crc32c(&out[..HEADER - 4]);
-    out[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
+    let crc = crc32c::crc32c(&out[..HEADER_BYTES - 4]);
+    out[HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
     out
 }
 
 pub(super) const PREFIX: &str = "snap-";
 pub(super) const SUFFIX: &str = ".snap";
 /// The suffix of a temporary file.
-pub(super) const STAGED: &str = ".tmp";
+pub(super) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 const MAGIC: &[u8; 8] = b"QRSNAPS1";
-const HEADER: usize = 512;
+const HEADER_BYTES: usize = 512;
 /// The number of staged bytes between syncs.
-const SYNC_BYTES: u64 = 4 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 /// The size of a read at startup. The decoder needs a buffer of this size beside the tree.
 const PIECE_BYTES: u64 = 256 << 10;
 /// The size of a read while the log is in use. A log write may have to wait for one such read.

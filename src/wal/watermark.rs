@@ -1,4 +1,5 @@
-//! The LSN of the last synced batch, recorded outside the segments.
+//! The watermark: the log sequence number (LSN) of the last synced batch, recorded outside the
+//! log's files, the segments. A batch is the data of one write.
 //!
 //! Zeros at the end of a segment look the same whether a batch was never written or was destroyed
 //! later. The watermark tells the two apart. It is written to the lock file after each sync and is
@@ -30,7 +31,8 @@ pub(super) fn write(
 pub(super) fn read(lock: &dyn FsFile, dir: &Path, manifest: &Manifest) -> Result<u64, WalError> {
     let mut bytes = [0; BYTES];
     lock.read_at(&mut bytes, 0).map_err(|error| WalError::io("read", &dir.join(LOCK), error))?;
-    Ok(u64_at(&bytes, 32).filter(|lsn| bytes == encode(manifest, *lsn)).unwrap_or(0))
+    // Encoding the LSN again checks the store, the boot and the checksum at once.
+    Ok(u64_at(&bytes, LSN_AT).filter(|lsn| bytes == encode(manifest, *lsn)).unwrap_or(0))
 }
 
 fn encode(manifest: &Manifest, lsn: u64) -> [u8; BYTES] {
@@ -38,10 +40,12 @@ fn encode(manifest: &Manifest, lsn: u64) -> [u8; BYTES] {
     out[..16].copy_from_slice(manifest.store.as_bytes());
     out[16..24].copy_from_slice(&manifest.boot.counter.to_le_bytes());
     out[24..32].copy_from_slice(&manifest.boot.nonce.to_le_bytes());
-    out[32..40].copy_from_slice(&lsn.to_le_bytes());
+    out[LSN_AT..40].copy_from_slice(&lsn.to_le_bytes());
     let crc = crc32c::crc32c(&out[..40]);
     out[40..].copy_from_slice(&crc.to_le_bytes());
     out
 }
 
+const LSN_AT: usize = 32;
+/// The size of the record: the store id, the boot, the LSN and a checksum.
 const BYTES: usize = 44;

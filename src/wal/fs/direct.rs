@@ -12,10 +12,10 @@ use crate::platform;
 pub(super) struct Direct {
     /// The initial file length. Zero padding never extends the file beyond it.
     length: u64,
-    /// The end offset of the last write, or `None` if that write failed.
-    end: Option<u64>,
-    /// The bytes from the last block boundary up to `end`.
-    head: Vec<u8>,
+    /// The end offset of the last write, or `None` before the first and after a failed one.
+    written_to: Option<u64>,
+    /// The bytes from the last block boundary up to `written_to`, which the next write repeats.
+    partial_block: Vec<u8>,
     /// A scratch buffer, one block longer than needed so that an aligned slice fits in it.
     buffer: Vec<u8>,
 }
@@ -25,7 +25,7 @@ impl Direct {
     pub(super) fn begin(file: &File) -> Option<Self> {
         let length = file.metadata().ok()?.len();
         platform::file::set_direct(file, true).ok()?;
-        Some(Self { length, end: None, head: Vec::new(), buffer: Vec::new() })
+        Some(Self { length, written_to: None, partial_block: Vec::new(), buffer: Vec::new() })
     }
 
     /// Switches the file back to buffered I/O.
@@ -36,34 +36,40 @@ impl Direct {
     /// Writes `bytes` at `offset`. Fails with `InvalidInput` if this write cannot use direct I/O.
     pub(super) fn write_at(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
+        // The padding would make the file longer than a buffered write does, and recovery checks
+        // the length of a segment.
         if end.next_multiple_of(BLOCK as u64) > self.length.max(end) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let mut block_at = offset - offset % BLOCK as u64;
-        if self.end.take() != Some(offset) {
-            self.read_head(file, block_at, (offset - block_at) as usize)?;
+        // `partial_block` is valid only for a write that continues the previous one. Taking the
+        // offset invalidates it in case this write fails.
+        if self.written_to.take() != Some(offset) {
+            self.read_partial_block(file, block_at, (offset - block_at) as usize)?;
         }
         for piece in bytes.chunks(PIECE_BYTES) {
-            let filled = self.head.len() + piece.len();
+            debug_assert!(self.partial_block.len() < BLOCK, "whole blocks are never repeated");
+            let filled = self.partial_block.len() + piece.len();
             let blocks = aligned(&mut self.buffer, filled.next_multiple_of(BLOCK));
-            blocks[..self.head.len()].copy_from_slice(&self.head);
-            blocks[self.head.len()..filled].copy_from_slice(piece);
+            blocks[..self.partial_block.len()].copy_from_slice(&self.partial_block);
+            blocks[self.partial_block.len()..filled].copy_from_slice(piece);
             blocks[filled..].fill(0);
             platform::file::write_all_at(file, blocks, block_at)?;
             let whole = filled - filled % BLOCK;
-            blocks[whole..filled].clone_into(&mut self.head);
+            blocks[whole..filled].clone_into(&mut self.partial_block);
             block_at += whole as u64;
         }
-        self.end = Some(end);
+        self.written_to = Some(end);
         Ok(())
     }
 
-    fn read_head(&mut self, file: &File, block_at: u64, bytes: usize) -> io::Result<()> {
+    /// Loads the first `bytes` of the block at offset `block_at` into `partial_block`.
+    fn read_partial_block(&mut self, file: &File, block_at: u64, bytes: usize) -> io::Result<()> {
         let block = aligned(&mut self.buffer, BLOCK);
         if bytes > 0 && platform::file::read_at(file, block, block_at)? < bytes {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        block[..bytes].clone_into(&mut self.head);
+        block[..bytes].clone_into(&mut self.partial_block);
         Ok(())
     }
 }
@@ -71,6 +77,7 @@ impl Direct {
 /// Returns a block-aligned slice of `buffer` of length `bytes`, growing the buffer if needed.
 fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     buffer.resize(buffer.len().max(bytes + BLOCK), 0);
+    // The distance from the buffer's address to the next multiple of `BLOCK`.
     let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
     &mut buffer[start..start + bytes]
 }

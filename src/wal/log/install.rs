@@ -2,6 +2,10 @@
 //!
 //! Invariant: renaming the manifest is the commit point for a new snapshot or a new first segment.
 //! The files that they replace are removed only afterwards.
+//!
+//! A snapshot is written in chunks, is *staged* once its file is complete, and becomes *current*
+//! when the manifest lists it first. A snapshot from the leader also *resets* the log: it replaces
+//! all entries. A *spare* is an unused segment file. See docs/design/storage.md, "Manifest".
 
 use crate::{
     node::{SnapshotWrite, Write},
@@ -11,36 +15,39 @@ use crate::{
         manifest::{SNAPSHOTS_MAX, SnapshotFile},
         recover::segment_name,
         sector::{SECTOR, sectors_for},
-        segment::{self, HEADER},
-        snapshot::{self, Staging},
+        segment::{self, BATCH_HEADER_BYTES},
+        snapshot::{self, SnapshotWriter},
     },
 };
 
 impl Wal {
+    /// Performs one step of writing or installing a snapshot.
     pub(super) fn snapshot_step(&mut self, step: &SnapshotWrite) -> Result<(), WalError> {
         match step {
             SnapshotWrite::Begin { index, term } => {
-                self.discard();
+                self.discard_snapshot();
                 let serial = self.manifest.next_serial;
                 self.manifest.next_serial += 1;
                 let fs = &*self.fs;
                 let store = self.manifest.store;
-                let staging = Staging::begin(fs, &self.dir, store, *index, *term, serial)?;
-                self.staging = Some(staging);
+                let snapshot_writer =
+                    SnapshotWriter::begin(fs, &self.dir, store, *index, *term, serial)?;
+                self.snapshot_writer = Some(snapshot_writer);
                 Ok(())
             }
             SnapshotWrite::Chunk { offset, bytes } => {
-                self.check_staging(bytes.len())?;
-                match &mut self.staging {
-                    Some(staging) => staging.chunk(*offset, bytes),
+                self.check_chunk_space(bytes.len())?;
+                match &mut self.snapshot_writer {
+                    Some(snapshot_writer) => snapshot_writer.chunk(*offset, bytes),
                     None => Err(WalError::misuse("a snapshot `Chunk` must follow a `Begin`")),
                 }
             }
-            SnapshotWrite::Finish { length, crc } => match &mut self.staging {
-                Some(staging) => {
-                    self.staged = Some(staging.finish(&*self.fs, &self.dir, *length, *crc)?);
-                    self.staging = None;
-                    self.snapshot_wanted = 0;
+            SnapshotWrite::Finish { length, crc } => match &mut self.snapshot_writer {
+                Some(snapshot_writer) => {
+                    self.staged =
+                        Some(snapshot_writer.finish(&*self.fs, &self.dir, *length, *crc)?);
+                    self.snapshot_writer = None;
+                    self.failed_snapshot_bytes = 0;
                     Ok(())
                 }
                 None => Err(WalError::misuse("a snapshot `Finish` must follow a `Begin`")),
@@ -49,21 +56,25 @@ impl Wal {
                 self.install(*index, *term, *reset_log)
             }
             SnapshotWrite::Discard => {
-                self.discard();
+                self.discard_snapshot();
                 Ok(())
             }
         }
     }
 
-    /// Discards the staged snapshot. Its file is removed later.
-    pub(super) fn discard(&mut self) {
-        if let Some(staging) = self.staging.take() {
-            let name = staging.path().file_name().and_then(|name| name.to_str());
+    /// Discards the snapshot that is being written, and the staged one. Their files are removed
+    /// later.
+    pub(super) fn discard_snapshot(&mut self) {
+        if let Some(snapshot_writer) = self.snapshot_writer.take() {
+            let name = snapshot_writer.path().file_name().and_then(|name| name.to_str());
             self.garbage.extend(name.map(str::to_owned));
         }
+        // After a failed installation, the manifest on disk may list the file. Removing it before
+        // the next manifest write would leave a store that cannot be opened.
         let may_be_listed = std::mem::take(&mut self.staged_may_be_listed);
         if let Some(staged) = self.staged.take() {
-            let files = if may_be_listed { &mut self.future_garbage } else { &mut self.garbage };
+            let files =
+                if may_be_listed { &mut self.garbage_after_manifest } else { &mut self.garbage };
             files.push(snapshot::file_name(&staged));
         }
     }
@@ -96,15 +107,19 @@ impl Wal {
             snapshot::verify(&*self.fs, &self.dir, self.manifest.store, &newest)?;
             self.forget_older_snapshots();
         }
+        // The state to return to if the manifest cannot be written, so that a retry starts afresh.
         let mut before = self.manifest.clone();
         let last_index = self.last_index;
         if reset_log {
             // The first batch of the new log carries over the hard state and the local record.
             let body = segment::body_bytes(&Write::default(), &self.carried);
-            let sectors = 1 + sectors_for(HEADER + body);
-            self.fresh_segment((sectors * SECTOR) as u64)?;
+            let header_sectors = 1;
+            let sectors = header_sectors + sectors_for(BATCH_HEADER_BYTES + body);
+            self.ensure_empty_segment((sectors * SECTOR) as u64)?;
             let first_lsn = self.next_lsn;
             self.write_batch(&Write::default())?;
+            // The new segment is durably listed by now, and stays active even if the installation
+            // fails.
             before = self.manifest.clone();
             self.manifest.first_segment = self.manifest.active_segment;
             self.manifest.first_lsn = first_lsn;
@@ -115,12 +130,12 @@ impl Wal {
             self.manifest = before;
             self.last_index = last_index;
             // If only the directory sync failed, the new manifest is already in place.
-            self.staged_may_be_listed |= error.is_of(&self.dir);
+            self.staged_may_be_listed |= error.is_shortage_at(&self.dir);
             return Err(error);
         }
         self.staged = None;
         self.staged_may_be_listed = false;
-        self.verified = false;
+        self.is_snapshot_verified = false;
         if reset_log {
             self.compact_to = 0;
             self.drop_segments();
@@ -134,14 +149,14 @@ impl Wal {
         if self.manifest.snapshots.first() != Some(file) {
             return Ok(());
         }
-        self.verified = true;
+        self.is_snapshot_verified = true;
         self.drop_obsolete()
     }
 
     /// Drops the snapshots and segments that the current snapshot makes obsolete.
     fn drop_obsolete(&mut self) -> Result<(), WalError> {
         let before = self.manifest.clone();
-        let garbage_before = self.future_garbage.len();
+        let garbage_before = self.garbage_after_manifest.len();
         self.forget_older_snapshots();
         self.raise_first_segment();
         if self.manifest == before {
@@ -152,8 +167,8 @@ impl Wal {
             Err(error) if error.is_passing() => {
                 // Roll back, and retry after the snapshot has been verified again.
                 self.manifest = before;
-                self.future_garbage.truncate(garbage_before);
-                self.verified = false;
+                self.garbage_after_manifest.truncate(garbage_before);
+                self.is_snapshot_verified = false;
                 self.chores_paused = true;
             }
             Err(error) => return Err(error),
@@ -165,9 +180,10 @@ impl Wal {
     fn forget_older_snapshots(&mut self) {
         let kept = SNAPSHOTS_KEPT.min(self.manifest.snapshots.len());
         let older = self.manifest.snapshots.split_off(kept);
-        self.future_garbage.extend(older.iter().map(snapshot::file_name));
+        self.garbage_after_manifest.extend(older.iter().map(snapshot::file_name));
     }
 
+    /// Lets the log drop the segments that have no entries after `index`.
     pub(super) fn compact(&mut self, index: u64) -> Result<(), WalError> {
         if index > self.snapshot_index() {
             return Err(WalError::misuse(format!(
@@ -177,11 +193,12 @@ impl Wal {
         }
         self.compact_to = self.compact_to.max(index);
         // Keep the log until the snapshot is verified: it is needed to rebuild a corrupt snapshot.
-        if self.verified { self.drop_obsolete() } else { Ok(()) }
+        if self.is_snapshot_verified { self.drop_obsolete() } else { Ok(()) }
     }
 
     /// Advances the manifest's first segment past all segments that are fully compacted.
     fn raise_first_segment(&mut self) {
+        // The last segment is being appended to, and always stays.
         let full = self.segments.len().saturating_sub(1);
         let compacted = self
             .segments
@@ -206,12 +223,12 @@ impl Wal {
             }
             self.segments.pop_front();
             let name = segment_name(segment.sequence);
-            let wanted = self.sizing().wants_spare(segment.length, self.spares.len());
+            let is_reusable = self.sizing().wants_spare(segment.length, self.spares.len());
             let spare = self.spare_name();
             let from = self.dir.join(&name);
             let to = self.dir.join(&spare);
             // The rename need not be durable: recovery ignores segments before the first one.
-            if wanted && self.fs.rename(&from, &to).is_ok() {
+            if is_reusable && self.fs.rename(&from, &to).is_ok() {
                 self.spares.push(Spare { name: spare, length: segment.length });
             } else {
                 self.garbage.push(name);

@@ -3,6 +3,9 @@
 //! Invariant: an operation that fails with a transient error has not changed any live state, so it
 //! can be retried as if it had never been attempted. The exception is a failed sync of a staged
 //! snapshot: that snapshot can only be skipped, and a retry of it fails with an I/O error.
+//!
+//! Such a lack is a *transient* error. A *spare* is a preallocated segment file, and a *chore* is a
+//! background task, such as the creation of a spare.
 
 use crate::{
     node::{SnapshotWrite, Write},
@@ -79,7 +82,8 @@ impl Wal {
             return false;
         };
         let left = write.snapshot.get(progress.steps..).unwrap_or_default();
-        // A local record in the same write may state that the snapshot is installed.
+        // The entries after a snapshot that resets the log depend on it. So may a local record in
+        // the same write, which can state that the snapshot is installed.
         let needed = |step: &SnapshotWrite| match step {
             SnapshotWrite::Install { reset_log, .. } => *reset_log || write.local.is_some(),
             _ => false,
@@ -89,7 +93,7 @@ impl Wal {
         }
         progress.steps = write.snapshot.len();
         progress.without_snapshot = true;
-        self.discard();
+        self.discard_snapshot();
         true
     }
 
@@ -101,20 +105,25 @@ impl Wal {
 
     /// Refreshes the cached amount of free disk space.
     pub(super) fn refresh_free_bytes(&mut self) {
+        // The value is only an estimate, so the previous one will do after an error.
         if let Ok(free) = self.fs.free_bytes(&self.dir) {
             self.free_bytes = free;
         }
     }
 
     /// Returns `true` if there is space for a snapshot of the expected size, the next segment and
-    /// the manifest.
+    /// the manifest. Otherwise the node stops accepting proposals.
     pub(super) fn has_room(&self) -> bool {
-        let spare = if self.spares.is_empty() { self.next_length() } else { 0 };
-        let last = self.manifest.snapshots.first().map_or(0, |file| file.length);
-        let staged = self.staging.as_ref().map_or(0, |staging| staging.length());
-        let snapshot = last.max(self.snapshot_wanted).saturating_sub(staged);
-        let refused = self.spare_refused && self.spares.is_empty();
-        !refused && !self.waits_for_space() && self.free_bytes >= spare + snapshot + KEPT_FREE_BYTES
+        let spare_bytes = if self.spares.is_empty() { self.next_segment_bytes() } else { 0 };
+        let last_snapshot_bytes = self.manifest.snapshots.first().map_or(0, |file| file.length);
+        let written_bytes = self.snapshot_writer.as_ref().map_or(0, |writer| writer.length());
+        let snapshot_bytes =
+            last_snapshot_bytes.max(self.failed_snapshot_bytes).saturating_sub(written_bytes);
+        // A failed write counts even if the file system reports free space, as it does under a
+        // quota.
+        let lacks_spare = self.spare_lacked_space && self.spares.is_empty();
+        let needed_bytes = spare_bytes + snapshot_bytes + KEPT_FREE_BYTES;
+        !lacks_spare && !self.waits_for_space() && self.free_bytes >= needed_bytes
     }
 
     /// Returns the number of bytes that can be appended without allocating more disk space.
@@ -130,9 +139,9 @@ impl Wal {
         spares + active
     }
 
-    /// Checks that staging `bytes` more of a snapshot leaves enough space for the manifest.
-    pub(super) fn check_staging(&mut self, bytes: usize) -> Result<(), WalError> {
-        let Some(staging) = &self.staging else {
+    /// Checks that writing `bytes` more of a snapshot leaves [`KEPT_FREE_BYTES`] free.
+    pub(super) fn check_chunk_space(&mut self, bytes: usize) -> Result<(), WalError> {
+        let Some(snapshot_writer) = &self.snapshot_writer else {
             return Ok(());
         };
         let free = self.fs.free_bytes(&self.dir).unwrap_or(u64::MAX);
@@ -140,12 +149,12 @@ impl Wal {
             return Ok(());
         }
         // The final size is unknown, so require more free space for each new attempt.
-        self.snapshot_wanted = (staging.length() + bytes as u64) * 3 / 2;
-        Err(WalError::no_space("write", staging.path()))
+        self.failed_snapshot_bytes = (snapshot_writer.length() + bytes as u64) * 3 / 2;
+        Err(WalError::no_space("write", snapshot_writer.path()))
     }
 
-    pub(super) fn next_length(&self) -> u64 {
-        self.sizing().next_length
+    pub(super) fn next_segment_bytes(&self) -> u64 {
+        self.sizing().next_segment_bytes
     }
 
     pub(super) fn sizing(&self) -> Sizing {

@@ -1,4 +1,9 @@
 //! The contents of a simulated file, and the effect of a power cut on them.
+//!
+//! A write changes the blocks at once, as it would the page cache, and leaves an *undo record* with
+//! the previous contents. A sync discards these records, and a crash applies some of them. A sector
+//! is *dirty* while it has one, and *lost* if a failed sync has dropped it without writing the
+//! sector.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,10 +14,11 @@ use crate::collections::CollectOrdered;
 
 /// The inode of a simulated file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Node {
+pub(super) struct Inode {
     /// The data blocks. A block is `None` if it has only ever contained zeros.
     pub(super) blocks: Vec<Option<Arc<[u8]>>>,
     pub(super) length: u64,
+    /// The length as of the last sync.
     pub(super) durable_length: u64,
     /// The undo records of unsynced writes, oldest first.
     pub(super) undo: Vec<Undo>,
@@ -25,13 +31,15 @@ pub(super) struct Node {
 pub(super) struct Undo {
     /// The disk-wide sequence number of the write.
     pub(super) write: u64,
+    /// The number of the first sector that the write touched.
     pub(super) sector: u64,
+    /// The number of sectors that it touched.
     pub(super) sectors: u64,
     /// The previous bytes, or `None` if they were all zeros.
     pub(super) before: Option<Vec<u8>>,
 }
 
-impl Node {
+impl Inode {
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
         let count = self.length.saturating_sub(offset).min(buffer.len() as u64) as usize;
         self.read_blocks(&mut buffer[..count], offset);
@@ -49,6 +57,7 @@ impl Node {
         }
     }
 
+    /// Writes without syncing. `write` is the disk-wide sequence number of this write.
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64, write: u64) {
         if bytes.is_empty() {
             return;
@@ -70,6 +79,7 @@ impl Node {
         self.length = self.length.max(end);
     }
 
+    /// Changes the blocks, without an undo record and without changing the length.
     pub(super) fn write_blocks(&mut self, bytes: &[u8], offset: u64) {
         for (block, within, piece) in pieces(offset, bytes.len()) {
             let source = &bytes[piece];
@@ -86,6 +96,8 @@ impl Node {
         }
     }
 
+    /// Makes the length and the dirty sectors durable. A lost sector stays lost unless it was
+    /// written again.
     pub(super) fn sync(&mut self) {
         self.durable_length = self.length;
         if !self.lost.is_empty() {
@@ -102,6 +114,7 @@ impl Node {
     pub(super) fn mark_clean(&mut self) {
         for undo in std::mem::take(&mut self.undo) {
             for (sector, before) in undo.sectors() {
+                // The oldest record of a sector has its durable contents.
                 self.lost.entry(sector).or_insert(before);
             }
         }
@@ -120,6 +133,8 @@ impl Node {
         }
     }
 
+    /// Simulates a power cut. `survives` decides for each unsynced sector write, and for an
+    /// unsynced length, whether it has reached the device.
     pub(super) fn crash(&mut self, survives: &mut impl FnMut() -> bool) {
         let mut kept = BTreeSet::new();
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
@@ -148,6 +163,7 @@ impl Node {
 }
 
 impl Undo {
+    /// Returns the number and the previous contents of each sector.
     pub(super) fn sectors(&self) -> impl Iterator<Item = (u64, Vec<u8>)> + '_ {
         (0..self.sectors).map(|nth| {
             let from = (nth * SECTOR) as usize;
@@ -185,6 +201,7 @@ fn pieces(
     })
 }
 
+/// The unit in which a crash tears a write.
 pub(super) const SECTOR: u64 = 512;
 /// The unit of copy-on-write sharing between copies of a disk.
 const BLOCK: usize = 1 << 12;

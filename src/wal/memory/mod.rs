@@ -20,7 +20,7 @@ use std::{
 
 use self::{
     disk::{Counts, Disk, NameChange, power_cut},
-    file::Node,
+    file::Inode,
 };
 use crate::wal::{Fs, FsFile};
 
@@ -100,7 +100,7 @@ impl MemoryFs {
         let mut disk = self.disk();
         disk.faults = faults.to_vec();
         disk.counts = Counts::default();
-        disk.lying = false;
+        disk.ignores_syncs = false;
     }
 
     /// Limits the total size of all files to `bytes`. The default is unlimited.
@@ -118,35 +118,36 @@ impl MemoryFs {
             Keep::Random { seed } => seed,
             _ => 0,
         };
+        // `Keep::First` chooses its survivors below, and all other changes are lost.
         let mut survives = || match keep {
             Keep::Nothing | Keep::First { .. } => false,
             Keep::Everything => true,
             Keep::Random { .. } => next_random(&mut random) & 1 == 1,
         };
-        let mut names = 0;
-        if let Keep::First { sectors, names: first } = keep {
-            names = first;
+        let mut kept_names = 0;
+        if let Keep::First { sectors, names } = keep {
+            kept_names = names;
             disk.keep_first(sectors);
         }
-        for node in disk.nodes.values_mut() {
-            node.crash(&mut survives);
+        for inode in disk.inodes.values_mut() {
+            inode.crash(&mut survives);
         }
-        for (nth, change) in (0..).zip(std::mem::take(&mut disk.renames)) {
-            if nth < names || survives() {
+        for (nth, change) in (0..).zip(std::mem::take(&mut disk.unsynced_names)) {
+            if nth < kept_names || survives() {
                 change.apply(&mut disk.durable_names);
             }
         }
         disk.names = disk.durable_names.clone();
-        disk.forget_nameless();
-        disk.calm();
-        disk.life += 1;
+        disk.free_unlinked();
+        disk.clear_locks_and_faults();
+        disk.crashes += 1;
     }
 
     /// Returns the number of changes that a power cut could lose now.
     pub fn unsynced(&self) -> Unsynced {
         let disk = self.disk();
-        let sectors = disk.nodes.values().flat_map(|node| &node.undo).map(|undo| undo.sectors);
-        Unsynced { sectors: sectors.sum(), names: disk.renames.len() as u64 }
+        let sectors = disk.inodes.values().flat_map(|inode| &inode.undo).map(|undo| undo.sectors);
+        Unsynced { sectors: sectors.sum(), names: disk.unsynced_names.len() as u64 }
     }
 
     /// Starts recording a copy of the disk after each write, sync, file creation, rename and
@@ -167,15 +168,16 @@ impl MemoryFs {
     /// # Ok::<(), quorate::wal::WalError>(())
     /// ```
     pub fn record(&self) {
-        self.disk().moments = Some(Vec::new());
+        self.disk().recorded_copies = Some(Vec::new());
     }
 
     /// Takes the copies made since [`record`](Self::record) or the previous call, oldest first.
     /// They have no open handles or armed faults.
     pub fn recorded(&self) -> Vec<Self> {
-        let moments = self.disk().moments.as_mut().map(std::mem::take).unwrap_or_default();
+        let recorded_copies =
+            self.disk().recorded_copies.as_mut().map(std::mem::take).unwrap_or_default();
         let disk = |disk| Self { disk: Arc::new(Mutex::new(disk)) };
-        moments.into_iter().map(disk).collect()
+        recorded_copies.into_iter().map(disk).collect()
     }
 
     /// Returns the number of file system operations since the last call of [`arm`](Self::arm). A
@@ -187,19 +189,19 @@ impl MemoryFs {
     /// Returns the current contents of a file, or `None` if it does not exist.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.disk();
-        let node = disk.nodes.get(disk.names.get(path)?)?;
-        let mut bytes = vec![0; node.length as usize];
-        node.read(&mut bytes, 0);
+        let inode = disk.inodes.get(disk.names.get(path)?)?;
+        let mut bytes = vec![0; inode.length as usize];
+        inode.read(&mut bytes, 0);
         Some(bytes)
     }
 
     /// Durably creates or replaces a file, to simulate corruption or an operator's action.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         let mut disk = self.disk();
-        let mut node = Node::default();
-        node.write(bytes, 0, 0);
-        node.sync();
-        let number = disk.add(node);
+        let mut inode = Inode::default();
+        inode.write(bytes, 0, 0);
+        inode.sync();
+        let number = disk.add(inode);
         disk.names.insert(path.to_path_buf(), number);
         disk.durable_names.insert(path.to_path_buf(), number);
     }
@@ -231,12 +233,13 @@ impl fmt::Debug for MemoryFs {
 
 impl Fs for MemoryFs {
     fn create_dir(&self, _: &Path) -> io::Result<()> {
-        self.disk().quiet_operation()
+        // Directories are implicit in the paths of their files.
+        self.disk().begin_operation()
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut disk = self.disk();
-        disk.quiet_operation()?;
+        disk.begin_operation()?;
         let inside = disk.names.keys().filter(|path| path.parent() == Some(dir));
         let names = inside.filter_map(|path| path.file_name()?.to_str());
         Ok(names.map(str::to_owned).collect())
@@ -244,7 +247,7 @@ impl Fs for MemoryFs {
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let mut disk = self.disk();
-        disk.quiet_operation()?;
+        disk.begin_operation()?;
         disk.take_descriptor()?;
         let number = *disk.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(self.handle(&disk, number, None))
@@ -252,34 +255,35 @@ impl Fs for MemoryFs {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.begin_change()?;
         disk.take_descriptor()?;
         if disk.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+        // A full disk has no room even for an empty file.
         disk.take_space(1)?;
-        let number = disk.add(Node::default());
+        let number = disk.add(Inode::default());
         disk.change_names(None, Some((path.to_path_buf(), number)));
-        disk.lit()?;
+        disk.check_power()?;
         Ok(self.handle(&disk, number, None))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.begin_change()?;
         let number = *disk.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         disk.change_names(Some(from.to_path_buf()), Some((to.to_path_buf(), number)));
-        disk.lit()
+        disk.check_power()
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.begin_change()?;
         if !disk.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
         disk.change_names(Some(path.to_path_buf()), None);
-        disk.lit()
+        disk.check_power()
     }
 
     fn free_bytes(&self, _: &Path) -> io::Result<u64> {
@@ -288,33 +292,32 @@ impl Fs for MemoryFs {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.quiet_operation()?;
+        disk.begin_operation()?;
         disk.take_descriptor()?;
         let disk = &mut *disk;
         let inside = |path: &Path| path.parent() == Some(dir);
-        let (now, later) = std::mem::take(&mut disk.renames)
+        let (synced, others): (Vec<NameChange>, _) = std::mem::take(&mut disk.unsynced_names)
             .into_iter()
             .partition(|change: &NameChange| change.paths().any(inside));
-        disk.renames = later;
-        let now: Vec<NameChange> = now;
-        for change in now {
+        disk.unsynced_names = others;
+        for change in synced {
             change.apply(&mut disk.durable_names);
         }
-        disk.forget_nameless();
-        disk.changed();
+        disk.free_unlinked();
+        disk.record_copy();
         Ok(())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let mut disk = self.disk();
-        disk.quiet_operation()?;
+        disk.begin_operation()?;
         if !disk.locked.insert(path.to_path_buf()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let number = match disk.names.get(path) {
             Some(number) => *number,
             None => {
-                let number = disk.add(Node::default());
+                let number = disk.add(Inode::default());
                 disk.change_names(None, Some((path.to_path_buf(), number)));
                 number
             }
@@ -324,8 +327,8 @@ impl Fs for MemoryFs {
 }
 
 impl MemoryFs {
-    fn handle(&self, disk: &Disk, node: u64, lock: Option<PathBuf>) -> Box<dyn FsFile> {
-        Box::new(MemoryFile { disk: Arc::clone(&self.disk), life: disk.life, node, lock })
+    fn handle(&self, disk: &Disk, inode: u64, lock: Option<PathBuf>) -> Box<dyn FsFile> {
+        Box::new(MemoryFile { disk: Arc::clone(&self.disk), crashes: disk.crashes, inode, lock })
     }
 }
 
@@ -333,8 +336,10 @@ impl MemoryFs {
 #[derive(Debug)]
 struct MemoryFile {
     disk: Arc<Mutex<Disk>>,
-    life: u64,
-    node: u64,
+    /// The disk's number of crashes when the file was opened.
+    crashes: u64,
+    inode: u64,
+    /// The path that this handle keeps locked.
     lock: Option<PathBuf>,
 }
 
@@ -342,7 +347,7 @@ impl MemoryFile {
     /// Locks the disk. Fails if it has crashed since the file was opened.
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
-        if disk.life != self.life {
+        if disk.crashes != self.crashes {
             return Err(power_cut());
         }
         Ok(disk)
@@ -352,52 +357,52 @@ impl MemoryFile {
 impl FsFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut disk = self.disk()?;
-        disk.quiet_operation()?;
+        disk.begin_operation()?;
         disk.counts.reads += 1;
         let reads = disk.counts.reads;
-        if disk.armed(|fault| *fault == Fault::FailRead(reads)) {
+        if disk.is_armed(|fault| *fault == Fault::FailRead(reads)) {
             return Err(io::Error::other("unreadable sector (injected)"));
         }
-        Ok(disk.node(self.node).read(buffer, offset))
+        Ok(disk.inode(self.inode).read(buffer, offset))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut disk = self.disk()?;
-        disk.operation()?;
+        disk.begin_change()?;
         disk.counts.writes += 1;
         let writes = disk.counts.writes;
-        if disk.armed(|fault| matches!(fault, Fault::NoSpace(from) if *from <= writes)) {
+        if disk.is_armed(|fault| matches!(fault, Fault::NoSpace(from) if *from <= writes)) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let end = offset + bytes.len() as u64;
-        let growth = end.saturating_sub(disk.node(self.node).length);
+        let growth = end.saturating_sub(disk.inode(self.inode).length);
         disk.take_space(growth)?;
-        let fails = disk.armed(|fault| *fault == Fault::FailWrite(writes));
+        let fails = disk.is_armed(|fault| *fault == Fault::FailWrite(writes));
         disk.written += 1;
         let number = disk.written;
         let bytes = if fails { &bytes[..bytes.len() / 2] } else { bytes };
-        disk.node(self.node).write(bytes, offset, number);
-        disk.changed();
+        disk.inode(self.inode).write(bytes, offset, number);
+        disk.record_copy();
         if fails {
             return Err(io::Error::other("the write failed (injected)"));
         }
-        disk.lit()
+        disk.check_power()
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut disk = self.disk()?;
-        disk.quiet_operation()?;
+        disk.begin_operation()?;
         disk.counts.syncs += 1;
         let syncs = disk.counts.syncs;
-        let fails = disk.armed(|fault| *fault == Fault::FailSync(syncs));
-        disk.lying |= disk.armed(|fault| *fault == Fault::LieSync(syncs));
-        let lies = disk.lying;
+        let fails = disk.is_armed(|fault| *fault == Fault::FailSync(syncs));
+        disk.ignores_syncs |= disk.is_armed(|fault| *fault == Fault::LieSync(syncs));
+        let lies = disk.ignores_syncs;
         if !fails && !lies {
-            disk.node(self.node).sync();
-            disk.changed();
+            disk.inode(self.inode).sync();
+            disk.record_copy();
             return Ok(());
         }
-        disk.node(self.node).mark_clean();
+        disk.inode(self.inode).mark_clean();
         if fails {
             return Err(io::Error::other("the sync failed (injected)"));
         }
@@ -405,19 +410,21 @@ impl FsFile for MemoryFile {
     }
 
     fn drop_cached(&self) -> io::Result<()> {
-        self.disk()?.node(self.node).drop_cached();
+        self.disk()?.inode(self.inode).drop_cached();
         Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
         let mut disk = self.disk()?;
-        disk.quiet_operation()?;
-        Ok(disk.node(self.node).length)
+        disk.begin_operation()?;
+        Ok(disk.inode(self.inode).length)
     }
 }
 
 impl Drop for MemoryFile {
     fn drop(&mut self) {
+        // After a crash, `disk` fails: the lock was released then, and may now belong to another
+        // handle.
         if let Some((path, mut disk)) = self.lock.take().zip(self.disk().ok()) {
             disk.locked.remove(&path);
         }
