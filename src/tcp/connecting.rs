@@ -1,4 +1,9 @@
 //! Name resolution, and staggered connection attempts to the addresses of a name (RFC 8305).
+//!
+//! A *dial* reaches one `host:port`, and consists of one *attempt* for each socket address of that
+//! name. The next attempt starts after [`STAGGER`], or as soon as one fails, while the earlier ones
+//! stay open. With `Streams`, the application dials instead, and there is a single attempt without
+//! an address.
 
 use std::{
     collections::VecDeque,
@@ -23,17 +28,20 @@ pub(super) type Lookup = BlockingTask<io::Result<Vec<SocketAddr>>>;
 pub(super) struct Connecting {
     /// Identifies the dial to the event loop. The numbers of its sockets are derived from it.
     dial: usize,
+    /// The lookup of the name, until it has completed.
     lookup: Option<Lookup>,
+    /// The addresses that have no attempt yet, in the order in which they get one.
     untried: VecDeque<SocketAddr>,
     failed: FailedAddresses,
     /// The attempts in the order of their starts, including those that have failed.
     attempts: Vec<Attempt>,
     /// The time from which the next address is tried beside the open attempts.
-    next_at: Duration,
+    next_attempt_at: Duration,
     /// The error of the last attempt that has failed.
     fault: DialFault,
 }
 
+/// An attempt to connect to one socket address.
 #[derive(Debug)]
 struct Attempt {
     /// `None` for a stream of the application.
@@ -58,7 +66,8 @@ pub(super) enum Progress {
     Connected(Stream, Option<SocketAddr>),
 }
 
-/// The number under which a socket is registered with the event loop.
+/// The parts of the number under which a socket is registered with the event loop. Each dial has
+/// [`ADDRESSES_MAX`] consecutive numbers, one for each attempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SocketNumber {
     pub(super) dial: usize,
@@ -77,6 +86,8 @@ impl Connecting {
         if let Some(streams) = &options.streams {
             let mut stream = streams.dial(address)?;
             stream.register(registration, SocketNumber::first_of(dial))?;
+            // A local socket is connected at once. The handshake's timeout covers the application's
+            // dial.
             let attempt = Attempt { address: None, stream: Some(stream), until: Duration::MAX };
             connecting.attempts.push(attempt);
         } else if let Ok(address) = address.parse() {
@@ -100,7 +111,7 @@ impl Connecting {
             untried: addresses.into_iter().take(ADDRESSES_MAX).collect(),
             failed: FailedAddresses::default(),
             attempts: Vec::new(),
-            next_at: Duration::ZERO,
+            next_attempt_at: Duration::ZERO,
             fault: DialFault::NoAddress,
         }
     }
@@ -124,7 +135,8 @@ impl Connecting {
         Ok(())
     }
 
-    /// Checks the open attempts, and starts the next one if it is due.
+    /// Checks the open attempts, and starts the next one if it is due. `timeout` applies to each
+    /// attempt. Fails with the last error once all have failed.
     pub(super) fn step(
         &mut self,
         timeout: Duration,
@@ -132,6 +144,7 @@ impl Connecting {
         now: Duration,
     ) -> Result<Progress, DialFault> {
         if let Some(lookup) = &mut self.lookup {
+            // The lookup wakes the service when it completes.
             let Some(found) = lookup.poll(registration.service_waker()) else {
                 return Ok(Progress::Waiting(Duration::MAX));
             };
@@ -142,21 +155,22 @@ impl Connecting {
             if let Some(connected) = self.check_attempts(now) {
                 return Ok(connected);
             }
-            if now < self.next_at {
+            if now < self.next_attempt_at {
                 break;
             }
             let Some(address) = self.untried.pop_front() else { break };
             self.start(address, now.saturating_add(timeout), registration, now);
         }
-        let timeouts = self.open().map(|attempt| attempt.until);
-        let next = timeouts.chain(self.untried.front().map(|_| self.next_at)).min();
+        // Without an open attempt or an untried address, the dial has failed.
+        let timeouts = self.open_attempts().map(|attempt| attempt.until);
+        let next = timeouts.chain(self.untried.front().map(|_| self.next_attempt_at)).min();
         next.map(Progress::Waiting)
             .ok_or_else(|| mem::replace(&mut self.fault, DialFault::NoAddress))
     }
 
     /// Returns whether an attempt is waiting for its peer.
     pub(super) fn is_open(&self) -> bool {
-        self.open().next().is_some()
+        self.open_attempts().next().is_some()
     }
 
     /// Returns the longest time by which the last attempt starts after the first, in a dial that
@@ -174,10 +188,13 @@ impl Connecting {
 
     /// Returns the addresses that could still connect.
     pub(super) fn remaining(&self) -> Vec<SocketAddr> {
-        self.open().filter_map(|attempt| attempt.address).chain(self.untried.clone()).collect()
+        self.open_attempts()
+            .filter_map(|attempt| attempt.address)
+            .chain(self.untried.clone())
+            .collect()
     }
 
-    fn open(&self) -> impl Iterator<Item = &Attempt> {
+    fn open_attempts(&self) -> impl Iterator<Item = &Attempt> {
         self.attempts.iter().filter(|attempt| attempt.stream.is_some())
     }
 
@@ -194,7 +211,8 @@ impl Connecting {
                 None => io::Error::from(io::ErrorKind::TimedOut).into(),
                 Some(Err(error)) => error.into(),
             };
-            self.next_at = now;
+            // After a failure, the next address need not wait.
+            self.next_attempt_at = now;
         }
         None
     }
@@ -206,6 +224,7 @@ impl Connecting {
         registration: &Registration,
         now: Duration,
     ) {
+        debug_assert!(self.attempts.len() < ADDRESSES_MAX, "the next number is another dial's");
         let number = SocketNumber::first_of(self.dial) + self.attempts.len();
         let stream = match connect(address, number, registration) {
             Ok(stream) => Some(stream),
@@ -217,7 +236,7 @@ impl Connecting {
         let is_next_failed = self.untried.front().is_some_and(|next| self.failed.0.contains(next));
         // A frozen process that is near would otherwise overtake a sound one that is far.
         let stagger = if is_next_failed { STAGGER_BEFORE_FAILED } else { STAGGER };
-        self.next_at = if stream.is_some() { now.saturating_add(stagger) } else { now };
+        self.next_attempt_at = if stream.is_some() { now.saturating_add(stagger) } else { now };
         self.attempts.push(Attempt { address: Some(address), stream, until });
     }
 }

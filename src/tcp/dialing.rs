@@ -23,6 +23,7 @@ use crate::{id::NodeId, net::Stream};
 pub(crate) struct OutboundHandshake {
     pub(crate) stream: Stream,
     pub(crate) until: Duration,
+    /// The hello as it was sent. The proof of the secret covers these bytes.
     hello: [u8; HELLO_BYTES],
     /// The challenge and the proof, once the challenge is answered.
     transcript: Option<Transcript>,
@@ -64,13 +65,15 @@ impl OutboundHandshake {
     /// Advances the handshake: answers the peer's challenge, if it sends one, and reads its
     /// welcome. Returns `None` until the welcome has arrived in full.
     ///
-    /// If the peer refuses the hello because it has another id, that id is stored in `answerer`.
+    /// If the peer refuses the hello because it has another id, that id is stored in
+    /// `other_member`.
     pub(crate) fn advance(
         &mut self,
         options: &TcpOptions,
-        answerer: &mut Option<NodeId>,
+        other_member: &mut Option<NodeId>,
     ) -> Result<Option<Welcome>, DialFault> {
         let Self { stream, received, .. } = self;
+        // The first four bytes tell a challenge from a welcome.
         match fill(stream, received, CHALLENGE_MAGIC.len()) {
             Ok(false) => return Ok(None),
             Ok(true) => {}
@@ -101,7 +104,7 @@ impl OutboundHandshake {
         let welcome = received.first_chunk().ok_or(TcpRefusal::Garbage).and_then(Welcome::decode);
         let welcome = welcome.map_err(DialFault::InvalidResponse)?;
         if welcome.verdict == Err(TcpRefusal::OtherReceiver) {
-            *answerer = Some(welcome.from);
+            *other_member = Some(welcome.from);
         }
         welcome.verdict.map_err(DialFault::Refused)?;
 
@@ -112,8 +115,8 @@ impl OutboundHandshake {
                 if !fill(stream, received, WELCOME_BYTES + HMAC_BYTES)? {
                     return Ok(None);
                 }
-                let (welcome, sum) = received.split_at(WELCOME_BYTES);
-                if !secret.verify_welcome(transcript, welcome, sum) {
+                let (welcome, mac) = received.split_at(WELCOME_BYTES);
+                if !secret.verify_welcome(transcript, welcome, mac) {
                     return Err(DialFault::Unproven);
                 }
             }
@@ -185,6 +188,8 @@ impl DialFault {
     /// Classifies an error that occurred before the peer had sent anything.
     fn before_response(error: io::Error, options: &TcpOptions) -> Self {
         use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        // An application that cannot reach the peer closes its local socket, which can cause any of
+        // these errors.
         match (error.kind(), &options.streams) {
             (UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe, Some(_)) => {
                 Self::StreamClosed

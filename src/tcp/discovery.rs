@@ -3,6 +3,10 @@
 //!
 //! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`] or
 //! [`ANY_HOST`]. The response returns on the same connection. Both are opaque to this module.
+//!
+//! A `Member` uses the first of these ids, and other hosts use the second. The *name* of a peer is
+//! its `host:port`, which may resolve to several socket addresses. See docs/design/frames.md,
+//! "Discovery".
 
 use std::{
     fmt, io,
@@ -14,12 +18,12 @@ use bytes::BufMut;
 
 use super::{
     frames::{FrameReader, StreamFault},
-    inbound::ANSWER,
+    inbound::RETURNED_FRAME_TAG,
 };
 use crate::{id::NodeId, net::Stream};
 
-#[expect(clippy::type_complexity, reason = "two functions, each with its line above")]
 /// The callbacks for discovery. They run on the event loop's thread, so they must not block.
+#[expect(clippy::type_complexity, reason = "each callback is documented where it is declared")]
 pub(crate) struct DiscoveryHandler {
     /// The receiver id that marks a hello as a discovery request for this handler.
     pub(crate) receiver: NodeId,
@@ -52,7 +56,8 @@ impl ProbeOutcome {
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) bytes: Vec<u8>,
-    /// The local address of the connection.
+    /// The local address of the connection, from which a member that listens on all interfaces can
+    /// learn its own.
     pub(crate) local_ip: Option<IpAddr>,
 }
 
@@ -81,21 +86,25 @@ impl fmt::Debug for DiscoveryHandler {
 
 /// An incoming discovery connection.
 #[derive(Debug)]
-pub(super) struct InboundProbe {
+pub(super) struct InboundDiscovery {
+    /// The IP address of the requester.
     address: IpAddr,
     reader: FrameReader,
     /// The bytes that remain to be written.
-    out: Vec<u8>,
+    unsent: Vec<u8>,
     /// The time at which the connection is closed, even if it is still active.
     pub(super) until: Duration,
 }
 
-impl InboundProbe {
+impl InboundDiscovery {
+    /// Takes over a connection after its handshake. `welcome`, the handshake's last message, is
+    /// still to be sent.
     pub(super) fn new(address: IpAddr, welcome: Vec<u8>, until: Duration) -> Self {
-        Self { address, reader: FrameReader::new(PROBE_BYTES_MAX), out: welcome, until }
+        Self { address, reader: FrameReader::new(PROBE_BYTES_MAX), unsent: welcome, until }
     }
 
-    /// Reads requests and writes their responses.
+    /// Reads requests and writes their responses. The outer error is the socket's, and the inner
+    /// one means that the peer has sent malformed data.
     pub(super) fn step(
         &mut self,
         stream: &mut Stream,
@@ -110,12 +119,15 @@ impl InboundProbe {
             }
             loop {
                 match self.reader.next() {
-                    Ok(Some(probe_request)) if probe_request.is_empty() => {}
-                    Ok(Some(probe_request)) if self.out.len() < PROBE_BYTES_MAX => {
-                        let answer = (discovery_handler.answer)(self.address, &probe_request);
-                        self.out.put_u8(ANSWER);
-                        self.out.put_u32_le(u32::try_from(answer.len()).unwrap_or(0));
-                        self.out.put_slice(&answer);
+                    // A liveness probe. The connection ends too soon to need a response to it.
+                    Ok(Some(request)) if request.is_empty() => {}
+                    Ok(Some(request)) if self.unsent.len() < PROBE_BYTES_MAX => {
+                        let answer = (discovery_handler.answer)(self.address, &request);
+                        // The response has the format of a frame that returns on the peer's own
+                        // connection: a tag, the length and the bytes.
+                        self.unsent.put_u8(RETURNED_FRAME_TAG);
+                        self.unsent.put_u32_le(u32::try_from(answer.len()).unwrap_or(0));
+                        self.unsent.put_slice(&answer);
                     }
                     // The peer is not reading its responses.
                     Ok(Some(_)) => {}
@@ -124,9 +136,9 @@ impl InboundProbe {
                 }
             }
         }
-        while !self.out.is_empty() {
-            match io::Write::write(stream, &self.out) {
-                Ok(count) => drop(self.out.drain(..count)),
+        while !self.unsent.is_empty() {
+            match io::Write::write(stream, &self.unsent) {
+                Ok(count) => drop(self.unsent.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }

@@ -5,6 +5,9 @@
 //! After any failure, whether in the lookup, while connecting or in the handshake, it finally tries
 //! the address at which the peer was last reached. The handshake verifies the peer's id, so an
 //! address that another process has taken over is harmless.
+//!
+//! Within an attempt, a *dial* ([`Connecting`]) connects to the first of several addresses that
+//! responds.
 
 use std::{mem, net::SocketAddr};
 
@@ -26,19 +29,20 @@ pub(super) struct Fallback {
 }
 
 impl Fallback {
-    /// Starts a connection attempt.
+    /// Starts a connection attempt, and forgets all of the previous one except the verified
+    /// address.
     pub(super) fn begin(&mut self) {
         *self = Self { verified: self.verified, untried: self.verified, ..Self::default() };
     }
 
-    /// Records the addresses that a dial has tried so far.
+    /// Rules out the verified address as a fallback if a dial has already tried it.
     pub(super) fn dialed(&mut self, connecting: &Connecting) {
         if connecting.tried().any(|tried| Some(tried) == self.untried) {
             self.untried = None;
         }
     }
 
-    /// Records that a dial has connected to `address`.
+    /// Records that a dial has connected to `address`, and that it could still have tried `others`.
     pub(super) fn connected(&mut self, address: Option<SocketAddr>, others: Vec<SocketAddr>) {
         self.connected = address;
         self.others = others;
@@ -60,6 +64,8 @@ impl Fallback {
         if next.is_empty() {
             next = self.untried.take().into_iter().collect();
         }
+        // The first error is the one to report, because it concerns the address that the user has
+        // configured.
         let first = self.first_fault.take().unwrap_or(fault);
         if next.is_empty() {
             return Err(first);

@@ -4,6 +4,8 @@
 //! frames into a few slices. Both work on any `Read` or `Write`.
 //!
 //! Invariant: above `EAGER_BYTES`, the allocation for a frame is at most twice the bytes received.
+//!
+//! An empty frame is a *liveness probe*, which shows that the sender is still running.
 
 use std::{
     io::{self, IoSlice, Read, Write},
@@ -57,6 +59,7 @@ impl FrameReader {
         self.filled > 0
     }
 
+    /// Returns the length of the next frame, or `None` until its prefix has arrived.
     fn length(&self) -> Result<Option<usize>, StreamFault> {
         if self.filled < PREFIX_BYTES {
             return Ok(None);
@@ -67,9 +70,11 @@ impl FrameReader {
 
     /// Grows the buffer to a whole block, or towards the current frame's size within the invariant.
     fn grow(&mut self) {
+        // An invalid prefix counts as no length here, and `next` reports it.
         let wanted = self.length().ok().flatten().unwrap_or(0) + PREFIX_BYTES;
-        let trusted = EAGER_BYTES.max(self.filled * 2);
-        let size = wanted.min(trusted).max(BLOCK_BYTES) + READ_BYTES_MIN;
+        // A peer must not cause a large allocation merely by announcing a large frame.
+        let allowed = EAGER_BYTES.max(self.filled * 2);
+        let size = wanted.min(allowed).max(BLOCK_BYTES) + READ_BYTES_MIN;
         // This reuses the allocation if no frame still refers to it.
         self.block.truncate(self.filled);
         self.block.reserve(size - self.filled);
@@ -91,25 +96,33 @@ pub(crate) enum StreamFault {
 pub(crate) struct FrameBatch {
     /// The prefixes, and the frames that are cheaper to copy than to reference.
     scratch: Vec<u8>,
+    /// The frames that are written from their own buffers.
     large: Vec<Bytes>,
+    /// The slices of the write, in order.
     parts: Vec<Part>,
+    /// The total size of the frames, excluding prefixes.
     bytes: usize,
-    count: usize,
+    /// The number of frames, including probes. Each has one prefix.
+    prefixes: usize,
     /// The number of frames, excluding probes.
     frames: usize,
     /// The number of bytes written, including prefixes.
     written: usize,
 }
 
+/// One slice of a vectored write.
 #[derive(Debug)]
 enum Part {
+    /// A range of `FrameBatch::scratch`.
     Scratch(Range<usize>),
+    /// An index into `FrameBatch::large`.
     Large(usize),
 }
 
 impl FrameBatch {
     pub(crate) fn push(&mut self, frame: Bytes) {
-        self.count += 1;
+        debug_assert!(!self.is_begun(), "a partly written batch takes no further frames");
+        self.prefixes += 1;
         self.frames += usize::from(!frame.is_empty());
         self.bytes += frame.len();
         let start = self.scratch.len();
@@ -131,11 +144,13 @@ impl FrameBatch {
 
     /// Returns whether the batch is large enough for a system call of its own.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= BATCH_BYTES || self.parts.len() >= BATCH_PARTS || self.count >= BATCH_FRAMES
+        self.bytes >= BATCH_BYTES
+            || self.parts.len() >= BATCH_PARTS
+            || self.prefixes >= BATCH_FRAMES
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.count == 0
+        self.prefixes == 0
     }
 
     /// Returns the number of frames, excluding probes.
@@ -155,7 +170,7 @@ impl FrameBatch {
 
     /// Writes as much as the stream accepts. Returns whether the batch is completely written.
     pub(crate) fn write_to(&mut self, stream: &mut impl Write) -> io::Result<bool> {
-        while self.written < self.bytes + self.count * PREFIX_BYTES {
+        while self.written < self.bytes + self.prefixes * PREFIX_BYTES {
             let slice = |part: &Part| match part {
                 Part::Scratch(range) => &self.scratch[range.clone()],
                 Part::Large(at) => &self.large[*at][..],
@@ -179,7 +194,7 @@ impl FrameBatch {
         self.large.clear();
         self.parts.clear();
         self.bytes = 0;
-        self.count = 0;
+        self.prefixes = 0;
         self.frames = 0;
         self.written = 0;
     }
@@ -190,7 +205,7 @@ pub(super) fn prefix_of(length: usize) -> [u8; PREFIX_BYTES] {
     let length = u32::try_from(length).expect("outgoing frames are within the size limit");
     let mut prefix = [0; PREFIX_BYTES];
     prefix[..4].copy_from_slice(&length.to_le_bytes());
-    prefix[4..].copy_from_slice(&check(length).to_le_bytes());
+    prefix[4..].copy_from_slice(&length_crc(length).to_le_bytes());
     prefix
 }
 
@@ -198,7 +213,7 @@ pub(super) fn prefix_of(length: usize) -> [u8; PREFIX_BYTES] {
 pub(super) fn length_of(prefix: [u8; PREFIX_BYTES], max: usize) -> Result<usize, StreamFault> {
     let mut prefix = &prefix[..];
     let length = prefix.get_u32_le();
-    if prefix.get_u32_le() != check(length) {
+    if prefix.get_u32_le() != length_crc(length) {
         return Err(StreamFault::Prefix);
     }
     let actual = length as usize;
@@ -206,7 +221,7 @@ pub(super) fn length_of(prefix: [u8; PREFIX_BYTES], max: usize) -> Result<usize,
 }
 
 /// Returns the CRC of a length, which detects a desynchronized stream immediately.
-fn check(length: u32) -> u32 {
+fn length_crc(length: u32) -> u32 {
     crc32c::crc32c(&length.to_le_bytes())
 }
 
@@ -219,9 +234,11 @@ const READ_BYTES_MIN: usize = 4 << 10;
 const EAGER_BYTES: usize = 1 << 20;
 /// Frames up to this size are copied next to their prefix.
 const COPY_BYTES_MAX: usize = 2 << 10;
+/// The size at which a batch is full. The batch takes no further frames beyond it.
 const BATCH_BYTES: usize = 1 << 20;
 /// This is below the limit of 1,024 slices in a vectored write.
 const BATCH_PARTS: usize = 512;
+/// The number of frames at which a batch is full, however small they are.
 const BATCH_FRAMES: usize = 4_096;
 
 #[cfg(test)]
@@ -312,7 +329,7 @@ mod tests {
     fn a_claimed_length_alone_allocates_little() {
         let length = 60_u32 << 20;
         let mut bytes = length.to_le_bytes().to_vec();
-        bytes.extend_from_slice(&check(length).to_le_bytes());
+        bytes.extend_from_slice(&length_crc(length).to_le_bytes());
         bytes.extend_from_slice(&[7; 100_000]);
         let mut stream = Trickle { bytes, at: 0, step: 10 << 20 };
         let mut reader = FrameReader::new(64 << 20);

@@ -3,6 +3,11 @@
 //! Invariants: handshakes are bounded in number, in duration, and in the time that they take from
 //! one turn of the event loop. A handshake that is making progress is never closed for the sake of
 //! a client or an unidentified connection. `docs/design/frames.md` describes the limits.
+//!
+//! The *initiator* of a connection sends a *hello*, proves the secret if there is one, and gets a
+//! *welcome* that accepts or refuses it. The *reserve* is the part of the process's file
+//! descriptors that is kept for the store and the members (`net::descriptors`). The *backlog* is
+//! the kernel's queue of connections that wait to be accepted.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -35,8 +40,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Handshakes {
     listener: Listener,
-    /// The time of the next `accept`. The event loop reports new connections, but not that file
-    /// descriptors have become available again.
+    /// The time of the next `accept`, or `Duration::MAX` until the event loop reports a new
+    /// connection. It does not report that file descriptors have become available again, so that
+    /// needs a time.
     accepts_at: Duration,
     /// The budget of file descriptors, as it was when a connection last arrived.
     budget: DescriptorBudget,
@@ -49,8 +55,11 @@ pub(super) struct Handshakes {
     stages: [BTreeSet<usize>; 4],
     /// The handshakes that have had an event since their last step.
     ready: VecDeque<usize>,
+    /// The socket number for the next connection. Numbers are never reused.
     next_number: usize,
+    /// The connections that have completed their handshake in this turn.
     authenticated: Vec<Authenticated>,
+    /// The refused connections that stay open, so that their initiators can read the reason.
     refused: Refused,
     /// The sender and the intended receiver of the connections that were meant for other members,
     /// with the address that they came from.
@@ -60,13 +69,16 @@ pub(super) struct Handshakes {
     status: InboundStatus,
 }
 
+/// A handshake in progress.
 #[derive(Debug)]
 struct Pending {
     stream: Stream,
     address: SocketAddr,
     accepted_at: Duration,
     responder: Responder,
+    /// The hello, once it has arrived and was admitted.
     hello: Option<Hello>,
+    /// Whether the handshake is listed in `Handshakes::ready`.
     is_ready: bool,
 }
 
@@ -129,6 +141,7 @@ impl Handshakes {
         let Some(pending) = self.pending.get_mut(&number) else { return };
         pending.stream.notice(event);
         if !std::mem::replace(&mut pending.is_ready, true) {
+            // Members go first, so that a crowd of clients cannot delay an election.
             match pending.stage() {
                 Stage::Member => self.ready.push_front(number),
                 _ => self.ready.push_back(number),
@@ -155,6 +168,7 @@ impl Handshakes {
     /// Advances handshakes and accepts connections for a bounded time, and returns the connections
     /// that have been authenticated.
     pub(super) fn turn(&mut self, local: &LocalContext, now: Duration) -> Vec<Authenticated> {
+        // Connections that the application has accepted cause no socket event.
         if self.listener.is_ready() {
             self.connection_arrived();
         }
@@ -199,12 +213,16 @@ impl Handshakes {
     ) {
         *self.status.refused.entry(refusal).or_default() += 1;
         let is_misdirected = refusal == TcpRefusal::OtherReceiver;
+        // The owner learns from these that peers have an outdated address. The limit bounds the
+        // memory.
         if is_misdirected && self.misdirected.len() < MEMBERS_MAX {
             if let Some(hello) = hello {
                 self.misdirected.insert((hello.from, hello.to), address.ip());
             }
         }
         let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
+        // A claimed identity or one of these refusals suggests that the initiator can decode a
+        // welcome.
         if !claimed.is_empty() || protocol_refusals.contains(&refusal) {
             let welcome = Welcome { from: local.id, verdict: Err(refusal) };
             // The send buffer of a new socket has room for the welcome, so this fails only if the
@@ -212,6 +230,8 @@ impl Handshakes {
             let _ = stream.write(&welcome.encode());
             // If the connection must be closed early, an unread hello would reset it.
             let _ = stream.read(&mut [0; HELLO_BYTES]);
+            // A descriptor from the reserve is freed at once, even if the initiator then misses the
+            // reason.
             if !self.budget.is_reserved(&stream) {
                 stream.deregister(&local.registration);
                 self.refused.keep(stream, now);
@@ -265,6 +285,7 @@ impl Handshakes {
         &self.stages[stage as usize]
     }
 
+    /// Returns the number of the oldest handshake, and the time at which it times out.
     fn next_deadline(&self, options: &TcpOptions) -> Option<(usize, Duration)> {
         let (&number, oldest) = self.pending.first_key_value()?;
         Some((number, oldest.accepted_at.saturating_add(options.handshake_timeout)))
@@ -277,11 +298,12 @@ impl Handshakes {
             return self.accepts_at;
         }
         let silent = self.stage(Stage::Silent).first().and_then(|number| self.pending.get(number));
-        let evicts_at =
-            silent.map_or(Duration::MAX, |handshake| handshake.accepted_at.saturating_add(GRACE));
+        let evicts_at = silent
+            .map_or(Duration::MAX, |handshake| handshake.accepted_at.saturating_add(SILENT_GRACE));
         self.accepts_at.max(evicts_at)
     }
 
+    /// Makes the next turn accept, and reads the limit of open files again, which may have changed.
     pub(super) fn connection_arrived(&mut self) {
         self.accepts_at = Duration::ZERO;
         self.budget = DescriptorBudget::current();
@@ -302,6 +324,7 @@ impl Handshakes {
         if let Err(error) = stream.register(&local.registration, number) {
             return self.accept_failed(&error, local, now);
         }
+        // The hello may have arrived already, so the first step does not wait for an event.
         let responder = Responder::default();
         let pending =
             Pending { stream, address, accepted_at: now, responder, hello: None, is_ready: true };
@@ -320,6 +343,7 @@ impl Handshakes {
             _ => {
                 let count = &mut self.status.accept_failures;
                 *count += 1;
+                // Ever rarer warnings keep a lasting shortage from flooding the log.
                 if count.is_power_of_two() {
                     warn!(local.options.logger, "failed to accept a connection: check the limit \
                         of open files"; "why" => %error, "count" => *count);
@@ -330,6 +354,8 @@ impl Handshakes {
     }
 
     fn step(&mut self, number: usize, local: &LocalContext, now: Duration) {
+        // The step may change the stage, so the handshake is taken out and filed again. It may also
+        // have been closed since its event.
         let Some(mut pending) = self.remove(number) else { return };
         pending.is_ready = false;
         match self.advance(&mut pending, local, now) {
@@ -414,7 +440,7 @@ impl Pending {
             Some(hello) if hello.is_member => Stage::Member,
             Some(_) => Stage::Client,
             #[cfg(feature = "tls-no-provider")]
-            None if self.stream.is_sealed() => Stage::Tls,
+            None if self.stream.is_tls() => Stage::Tls,
             None => Stage::Silent,
         }
     }
@@ -430,7 +456,7 @@ const BACKLOG_MAX: i32 = 1_024;
 const MEMBER_HANDSHAKES_MAX: usize = 2 * MEMBERS_MAX;
 /// The time for which a silent connection cannot be evicted. Its first bytes usually arrive just
 /// after it is accepted.
-const GRACE: Duration = Duration::from_millis(20);
+const SILENT_GRACE: Duration = Duration::from_millis(20);
 /// The time for which a turn advances handshakes, so that a burst of them does not delay
 /// heartbeats. The turn then closes late ones until twice that time has passed.
 const TURN_MAX: Duration = Duration::from_millis(5);

@@ -11,6 +11,9 @@
 //! welcome  0 4 magic "QRTW"  4 2 version  6 2 code (0: accept)    8 8 responder id
 //!         16 4 CRC32C of bytes 0..16                     all numbers little-endian
 //! ```
+//!
+//! The *initiator* is the side that has dialed, and the *responder* the side that has accepted.
+//! Each field above has its offset and its size in bytes.
 
 use std::fmt;
 
@@ -94,6 +97,8 @@ impl Hello {
         if self.cluster != cluster {
             return Err(TcpRefusal::OtherCluster);
         }
+        // A discovery request is sent to an address whose member is unknown, and may come from this
+        // member itself.
         if Some(self.to) == discovery {
             return Ok(());
         }
@@ -110,7 +115,9 @@ impl Hello {
 /// The responder's reply to a hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Welcome {
+    /// The id of the responder.
     pub(super) from: NodeId,
+    /// Whether the connection is accepted, or else the reason for the refusal.
     pub(super) verdict: Result<(), TcpRefusal>,
 }
 
@@ -194,6 +201,7 @@ pub enum TcpRefusal {
 }
 
 impl TcpRefusal {
+    /// Returns the number that stands for this refusal in a welcome.
     fn code(self) -> u16 {
         match self {
             Self::Garbage => 1,
@@ -243,6 +251,7 @@ impl TcpRefusal {
             9 => Self::Unproven,
             10 => Self::Clear,
             11 => Self::Untrusted,
+            // Code 1, and any code that a later release adds.
             _ => Self::Garbage,
         }
     }
@@ -266,6 +275,7 @@ pub(super) fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a 
     if head[..4] != magic[..] {
         return Err(TcpRefusal::Garbage);
     }
+    // The version comes before the checksum, whose position may differ in another version.
     if head[4..6] != STREAM_VERSION.to_le_bytes() {
         return Err(TcpRefusal::Version);
     }
@@ -278,7 +288,7 @@ pub(super) fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a 
 pub(super) const HELLO_BYTES: usize = 44;
 pub(super) const WELCOME_BYTES: usize = 20;
 /// The version of the stream protocol: hello, welcome, prefixes, probes.
-const STREAM_VERSION: u16 = 1;
+pub(super) const STREAM_VERSION: u16 = 1;
 const FLAG_ACCEPTS_FRAMES: u16 = 1;
 const FLAG_HAS_SECRET: u16 = 2;
 const FLAG_CLIENT: u16 = 4;

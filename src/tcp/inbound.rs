@@ -3,6 +3,11 @@
 //! Invariants: the number of connections is bounded, and each member id has at most two. A newer
 //! one never closes one that is alive, because it may come from another cluster, or from a *copy*:
 //! a process that runs on a copy of the member's store.
+//!
+//! A member sends on the connection that it has dialed, so little travels back on it: one byte in
+//! response to each *liveness probe* (an empty frame), and the *returned frames*, which are for a
+//! peer that this member cannot dial because it lacks the address. The *inbox* passes received
+//! frames to the node. See docs/design/frames.md, "Over TCP".
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,7 +22,7 @@ use slog::info;
 use thiserror::Error;
 
 use super::{
-    discovery::InboundProbe,
+    discovery::InboundDiscovery,
     frames::{FrameReader, StreamFault},
     handshakes::{Authenticated, Handshakes},
     hello::TcpRefusal,
@@ -54,11 +59,12 @@ struct Connection {
     phase: Phase,
 }
 
+/// The use of a connection, which its hello has determined.
 #[derive(Debug)]
 enum Phase {
     PeerConnection(Box<PeerConnection>),
     /// A discovery connection.
-    Discovery(Box<InboundProbe>),
+    Discovery(Box<InboundDiscovery>),
 }
 
 /// An incoming connection from a member.
@@ -66,6 +72,7 @@ enum Phase {
 struct PeerConnection {
     from: NodeId,
     reader: FrameReader,
+    /// The time at which the last byte arrived.
     last_received: Duration,
     /// The time at which the inbox was last given a frame, or told of a partial one.
     last_reported: Duration,
@@ -74,31 +81,32 @@ struct PeerConnection {
     /// Whether a newer connection has the same member id.
     is_superseded: bool,
     /// The frames to return on this connection. `None` if the peer accepts none.
-    answers: Option<Answers>,
+    returned: Option<ReturnedFrames>,
     /// The bytes that remain to be written.
-    out: Vec<u8>,
+    unsent: Vec<u8>,
 }
 
 /// The frames to return to a peer on its own connection, oldest first. They are sent with the next
 /// response to a liveness probe.
 #[derive(Debug, Default)]
-struct Answers {
+struct ReturnedFrames {
     frames: VecDeque<Bytes>,
     bytes: usize,
 }
 
-impl Answers {
+impl ReturnedFrames {
     /// Adds a frame, and drops the oldest ones that no longer fit.
     fn push(&mut self, frame: Bytes) {
         self.bytes += frame.len();
         self.frames.push_back(frame);
-        while self.bytes > ANSWERS_BYTES_MAX || self.frames.len() > ANSWERS_MAX {
+        while self.bytes > RETURNED_TOTAL_BYTES_MAX || self.frames.len() > RETURNED_FRAMES_MAX {
             self.bytes -= self.frames.pop_front().map_or(0, |oldest| oldest.len());
         }
     }
 }
 
-/// A new connection from a member.
+/// A new connection from a member. It proves that the member is running, which affects the outgoing
+/// connection to it.
 #[derive(Debug)]
 pub(super) struct Contact {
     pub(super) peer: NodeId,
@@ -173,15 +181,16 @@ impl Inbound {
     ///
     /// This carries refusals, and the acknowledgements with which a member catches up with a leader
     /// whose address it has yet to learn. It is too slow for a member to lead over it.
-    pub(super) fn answer(&mut self, to: NodeId, frame: Bytes) {
-        if frame.len() > ANSWER_BYTES_MAX {
+    pub(super) fn return_frame(&mut self, to: NodeId, frame: Bytes) {
+        if frame.len() > RETURNED_FRAME_BYTES_MAX {
             return;
         }
+        // The newer connection may come from a copy of the member.
         let oldest = self.members.get(&to).and_then(|numbers| numbers.first());
         let connection = oldest.and_then(|number| self.connections.get_mut(number));
         if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
-            if let Some(answers) = &mut peer_connection.answers {
-                answers.push(frame);
+            if let Some(returned) = &mut peer_connection.returned {
+                returned.push(frame);
             }
         }
     }
@@ -191,13 +200,13 @@ impl Inbound {
     ///
     /// Such a connection may come from a copy of the member. The copy's reply to a `Hello` that was
     /// still queued would pass for that of the original.
-    pub(super) fn drop_answers(&mut self, to: NodeId) {
+    pub(super) fn drop_returned_frames(&mut self, to: NodeId) {
         for number in self.members.get(&to).into_iter().flatten() {
             if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) =
                 self.connections.get_mut(number)
             {
-                if let Some(answers) = &mut peer_connection.answers {
-                    *answers = Answers::default();
+                if let Some(returned) = &mut peer_connection.returned {
+                    *returned = ReturnedFrames::default();
                 }
             }
         }
@@ -216,9 +225,10 @@ impl Inbound {
         }
         let next = self.handshakes.next_turn(&local.options);
         let mut turn = Turn { more: next <= now, next };
-        let mut from = 0;
-        while let Some((&number, connection)) = self.connections.range_mut(from..).next() {
-            from = number + 1;
+        // A cursor instead of an iterator, because connections are removed on the way.
+        let mut cursor = 0;
+        while let Some((&number, connection)) = self.connections.range_mut(cursor..).next() {
+            cursor = number + 1;
             match connection.step(local, now, &mut self.status) {
                 Ok(deadline) => {
                     turn.next = turn.next.min(deadline);
@@ -249,10 +259,14 @@ impl Inbound {
         let from = hello.from;
         let is_discovery = Some(hello.to) == local.discovery_receiver();
         let has_room = if hello.is_member {
+            // Discovery connections have their own limit, and a connected member only replaces one
+            // of its connections.
             is_discovery
                 || self.members.len() < options.connections_max
                 || self.members.contains_key(&from)
         } else {
+            // The clients of this turn are not in `clients` yet, but count too. The last places,
+            // and the last file descriptors, are kept for addresses with few connections.
             let count = clients.len() + self.clients.len();
             let accepted = self.clients.iter().filter(|new| new.address.ip() == address.ip());
             let of_address = clients.count_from(address.ip()) + accepted.count();
@@ -270,7 +284,7 @@ impl Inbound {
         let phase = if is_discovery {
             self.make_room_for_discovery();
             let until = now.saturating_add(options.handshake_timeout);
-            Phase::Discovery(Box::new(InboundProbe::new(address.ip(), welcome, until)))
+            Phase::Discovery(Box::new(InboundDiscovery::new(address.ip(), welcome, until)))
         } else {
             self.add_member_connection(from, number);
             self.contacts.push(Contact { peer: from, has_moved: false });
@@ -283,8 +297,8 @@ impl Inbound {
                 last_reported: now,
                 last_probe_response: now,
                 is_superseded: false,
-                answers: hello.accepts_frames.then(Answers::default),
-                out: welcome,
+                returned: hello.accepts_frames.then(ReturnedFrames::default),
+                unsent: welcome,
             }))
         };
         self.connections.insert(number, Connection { stream, address, phase });
@@ -340,6 +354,8 @@ impl Inbound {
                 address: other, phase: Phase::PeerConnection(remaining), ..
             }) => {
                 remaining.is_superseded = false;
+                // The peer has connected from a new IP address and left this connection open, so
+                // the outgoing one probably leads to its old address too.
                 let is_replaced = peer_connection.is_superseded && matches!(end, End::Silent);
                 if is_replaced && other.ip() != address.ip() {
                     self.contacts.push(Contact { peer: from, has_moved: true });
@@ -376,11 +392,12 @@ impl Connection {
                 let silent_at = peer_connection.last_received.saturating_add(silence_max);
                 if now >= silent_at { Err(End::Silent) } else { Ok(silent_at) }
             }
-            Phase::Discovery(probing) => {
+            Phase::Discovery(discovery) => {
                 let discovery_handler = local.discovery_handler.as_ref().ok_or(End::Closed)?;
-                let stepped = probing.step(&mut self.stream, discovery_handler).map_err(End::Io)?;
+                let stepped =
+                    discovery.step(&mut self.stream, discovery_handler).map_err(End::Io)?;
                 stepped.map_err(End::Fault)?;
-                if now >= probing.until { Err(End::Closed) } else { Ok(probing.until) }
+                if now >= discovery.until { Err(End::Closed) } else { Ok(discovery.until) }
             }
         }
     }
@@ -405,6 +422,7 @@ impl PeerConnection {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(End::Io(error)),
             }
+            // The frames before a malformed one are still delivered.
             let mut frames = Vec::new();
             let ended = loop {
                 match self.reader.next() {
@@ -428,6 +446,8 @@ impl PeerConnection {
             } else if self.reader.has_remainder()
                 && now.saturating_sub(self.last_reported) >= PARTIAL_FRAME_INTERVAL
             {
+                // Without this, the node would take a peer for dead while a large frame of it is
+                // arriving.
                 local.inbox.partial_frame(self.from);
                 self.last_reported = now;
             }
@@ -440,23 +460,24 @@ impl PeerConnection {
     /// return to the peer.
     fn queue_probe_response(&mut self, now: Duration) {
         self.last_probe_response = now;
-        if self.out.len() > OUT_BYTES_MAX {
+        if self.unsent.len() > UNSENT_BYTES_MAX {
             // The peer is not reading its responses.
             return;
         }
-        self.out.push(PROBE_RESPONSE);
-        let Some(answers) = &mut self.answers else { return };
-        for frame in std::mem::take(answers).frames {
-            self.out.push(ANSWER);
-            self.out.put_u32_le(u32::try_from(frame.len()).unwrap_or(0));
-            self.out.put_slice(&frame);
+        self.unsent.push(PROBE_RESPONSE);
+        let Some(returned) = &mut self.returned else { return };
+        for frame in std::mem::take(returned).frames {
+            self.unsent.push(RETURNED_FRAME_TAG);
+            self.unsent.put_u32_le(u32::try_from(frame.len()).unwrap_or(0));
+            self.unsent.put_slice(&frame);
         }
     }
 
+    /// Writes as much of `unsent` as the socket accepts.
     fn write(&mut self, stream: &mut Stream) -> Result<(), End> {
-        while !self.out.is_empty() {
-            match stream.write(&self.out) {
-                Ok(count) => drop(self.out.drain(..count)),
+        while !self.unsent.is_empty() {
+            match stream.write(&self.unsent) {
+                Ok(count) => drop(self.unsent.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(End::Io(error)),
             }
@@ -478,19 +499,20 @@ enum End {
     Io(io::Error),
 }
 
-/// The limit of open discovery connections.
+/// The limit of open discovery connections: two for each possible member.
 const DISCOVERY_CONNECTIONS_MAX: usize = 2 * crate::config::MEMBERS_MAX;
 /// The byte that answers a liveness probe.
 const PROBE_RESPONSE: u8 = 1;
 /// The tag of a returned frame. The length (4 bytes) and the frame follow it.
-pub(super) const ANSWER: u8 = 2;
-pub(super) const ANSWER_BYTES_MAX: usize = 4 << 10;
+pub(super) const RETURNED_FRAME_TAG: u8 = 2;
+/// The size above which a frame is dropped instead of being returned.
+pub(super) const RETURNED_FRAME_BYTES_MAX: usize = 4 << 10;
 /// The limits of the returned frames of one probe interval. If only a few were kept, the responses
 /// to heartbeats would displace all others.
-const ANSWERS_MAX: usize = 1_024;
-const ANSWERS_BYTES_MAX: usize = 48 << 10;
+const RETURNED_FRAMES_MAX: usize = 1_024;
+const RETURNED_TOTAL_BYTES_MAX: usize = 48 << 10;
 /// The output buffer limit for a peer that does not read.
-const OUT_BYTES_MAX: usize = 64 << 10;
+const UNSENT_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of blocks read from one member in a turn.
 const READS_PER_TURN: usize = 16;
 /// The interval at which the inbox is told that a frame is still arriving. These reports stand in

@@ -91,6 +91,8 @@ use crate::{
 /// connections are closed.
 pub struct TcpTransport {
     network: Arc<Mutex<Network>>,
+    /// Lets a host ask all addresses of its peers' names whether a cluster exists, before it
+    /// bootstraps one.
     name_probes: NameProbes,
     /// Serves the sockets until a driver does.
     thread: Option<JoinHandle<()>>,
@@ -142,15 +144,16 @@ impl TcpTransport {
         receiver: NodeId,
     ) -> Result<Self, TcpError> {
         options.check()?;
-        let refused = |source| TcpError::Listen { source };
+        let listen_error = |source| TcpError::Listen { source };
         let listener = match &options.streams {
-            None => Listener::bind(listen).map_err(refused)?,
+            None => Listener::bind(listen).map_err(listen_error)?,
             Some(streams) => {
-                let address = listen.to_socket_addrs().map_err(refused)?.next();
+                let address = listen.to_socket_addrs().map_err(listen_error)?.next();
                 let acceptor = streams.acceptor().ok_or(TcpError::StreamsTaken)?;
                 Listener::Application(acceptor, address.unwrap_or(streams::UNKNOWN_ADDRESS))
             }
         };
+        // The network needs the registration, which exists only inside the closure.
         let mut made = None;
         let spawned = EventLoop::spawn(format!("quorate-tcp-{id}"), |registration| {
             let network = Network::new((id, cluster), listener, inbox, options, registration)?;
@@ -160,7 +163,8 @@ impl TcpTransport {
             Ok(Box::new(service))
         });
         let (_, thread) = spawned.map_err(|source| TcpError::Thread { source })?;
-        let (name_probes, network) = made.ok_or_else(|| refused(io::ErrorKind::Other.into()))?;
+        let (name_probes, network) =
+            made.ok_or_else(|| listen_error(io::ErrorKind::Other.into()))?;
         Ok(Self { network, name_probes, thread: Some(thread) })
     }
 
@@ -229,6 +233,7 @@ pub(crate) fn is_address(text: &str) -> bool {
         return false;
     };
     let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    // An IPv6 address may end in a zone, as in `fe80::1%eth0`.
     let is_v6 =
         |text: &str| text.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
     let is_name =
@@ -243,6 +248,7 @@ fn checked_address(address: impl ToString) -> Result<String, TcpError> {
 
 impl Transport for TcpTransport {
     fn made_for(&self) -> MadeFor {
+        // A driver calls this to take the sockets over from the transport's own thread.
         let served = Arc::clone(&self.network);
         let sockets = Sockets::new(move |driver| LoopService::move_to(&served, driver));
         let network = self.network.lock();
@@ -350,8 +356,9 @@ impl TcpHandle {
         self.network.lock().relocate(peer, address)
     }
 
-    /// Closes the connection to a peer that is known to run at `address`, and drops the frames for
-    /// it until it is dialed or disconnected. The member's status and its clients keep the address.
+    /// Closes the connection to a peer that is known to run at `address` but is not needed, as
+    /// between two learners. Frames for it are dropped until it is dialed or disconnected. The
+    /// member's status and its clients keep the address.
     pub(crate) fn park(&self, peer: NodeId, address: String) {
         self.network.lock().park(peer, address);
     }
@@ -395,7 +402,7 @@ impl TcpHandle {
         self.network.lock().take_misdirected().values().next().copied()
     }
 
-    /// Changes the member's id to one that no peer has seen before.
+    /// Changes the member's id to one that no peer has seen before, and forgets all peers.
     pub(crate) fn set_id(&self, id: NodeId) {
         self.network.lock().set_id(id);
     }

@@ -4,6 +4,9 @@
 //! A connection reaches one address of a name, and outlives a change of that name. These requests
 //! reach all of its present addresses. Each request and each response carries the sender's
 //! *presence*: the encoded `PeerProbe` in which a node describes itself.
+//!
+//! A socket address is *settled* once it has answered, or has shown no sign of a process of this
+//! cluster. A member is *pending* until all addresses of its name are settled.
 
 use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -22,24 +25,27 @@ use crate::{
     node::{Findings, PresenceSource},
 };
 
+/// The state that the host shares with the discovery handler on the event loop.
 #[derive(Debug, Default)]
 struct State {
+    /// This node's own presence.
     presence: Bytes,
     /// The members that are probed, with their addresses.
-    members: SmallMap<NodeId, Member>,
+    members: SmallMap<NodeId, ProbedMember>,
+    /// The presences of other nodes that the host has not taken yet.
     presences: Vec<(PresenceSource, Bytes)>,
 }
 
 #[derive(Debug)]
-struct Member {
+struct ProbedMember {
     address: String,
-    /// The socket addresses of the member's name that have answered or were silent. This becomes
-    /// `None` once every address has answered or was silent, and the member is then no longer
-    /// pending.
-    finished: Option<BTreeSet<Option<SocketAddr>>>,
+    /// The settled socket addresses of the member's name while the member is pending, and `None`
+    /// afterwards. An inner `None` stands for a name without socket addresses.
+    settled: Option<BTreeSet<Option<SocketAddr>>>,
     /// Whether the last request was refused by a release that does not support these requests. Such
     /// a member logs each refusal, so it is asked less often.
     is_earlier_release: bool,
+    /// The time of the last request.
     asked_at: Duration,
 }
 
@@ -49,12 +55,14 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
     let network = Arc::clone(network);
     let shared = Arc::<Mutex<State>>::default();
     network.lock().receive(Arc::new(handler(&shared, receiver)));
+    // The host calls this periodically, with its presence and the members to ask now.
     NameProbes::new(move |presence, members| {
         // The handler takes its lock while the network is locked, so the order must be the same.
         let mut network = network.lock();
         let now = network.local().clock.now();
         let mut state = shared.lock();
         state.presence = presence.clone();
+        // A call that asks no member only collects results, and keeps the earlier requests.
         if !members.is_empty() {
             state.members.retain(|id, _| members.contains(id));
         }
@@ -64,7 +72,7 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
                 network.probe(address, presence.clone());
             }
         }
-        let pending = state.members.iter().filter(|(_, member)| member.finished.is_some());
+        let pending = state.members.iter().filter(|(_, member)| member.settled.is_some());
         Findings {
             pending: pending.map(|(id, _)| *id).collect_set(),
             presences: mem::take(&mut state.presences),
@@ -90,9 +98,9 @@ fn handler(state: &Arc<Mutex<State>>, receiver: NodeId) -> DiscoveryHandler {
 impl State {
     /// Records that `id` is to be asked at `address`. Returns `false` if that must wait.
     fn ask(&mut self, id: NodeId, address: &str, now: Duration) -> bool {
-        let member = self.members.entry(id).or_insert_with(|| Member {
+        let member = self.members.entry(id).or_insert_with(|| ProbedMember {
             address: String::new(),
-            finished: Some(BTreeSet::new()),
+            settled: Some(BTreeSet::new()),
             is_earlier_release: false,
             asked_at: now,
         });
@@ -110,16 +118,19 @@ impl State {
         let mut asked = Vec::new();
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
         {
-            // An empty presence does not count as running: its host may be opened much later.
+            // A process of this cluster with which authentication has failed may have the cluster's
+            // data, so the member is pending again. An empty presence does settle the address,
+            // because its host may be opened much later.
             if outcome.result.as_ref().is_err_and(|error| error.is_running) {
-                member.finished.get_or_insert_default().remove(&outcome.socket);
-            } else if let Some(finished) = &mut member.finished {
-                finished.insert(outcome.socket);
-                if outcome.addresses().all(|socket| finished.contains(&socket)) {
-                    member.finished = None;
+                member.settled.get_or_insert_default().remove(&outcome.socket);
+            } else if let Some(settled) = &mut member.settled {
+                settled.insert(outcome.socket);
+                if outcome.addresses().all(|socket| settled.contains(&socket)) {
+                    member.settled = None;
                 }
             }
             let is_refused = outcome.result.as_ref().is_err_and(|error| error.member.is_some());
+            // With several addresses, a pause would also delay the requests to the others.
             member.is_earlier_release = is_refused && outcome.sockets.len() <= 1;
             asked.push(*id);
         }
@@ -130,13 +141,16 @@ impl State {
         }
     }
 
+    /// Keeps a presence for the host. The limits bound the memory that callers can fill.
     fn push(&mut self, source: PresenceSource, presence: &[u8]) {
-        if self.presences.len() < 4 * MEMBERS_MAX && presence.len() <= PRESENCE_BYTES_MAX {
+        if self.presences.len() < PRESENCES_MAX && presence.len() <= PRESENCE_BYTES_MAX {
             self.presences.push((source, Bytes::copy_from_slice(presence)));
         }
     }
 }
 
+/// The number of presences that wait for the host: a few for each possible member.
+const PRESENCES_MAX: usize = 4 * MEMBERS_MAX;
 /// The size above which a presence is ignored. It is ten times the size of a valid one.
 const PRESENCE_BYTES_MAX: usize = 1 << 10;
 /// The interval between requests to a member that refuses them, and warns of each.

@@ -2,6 +2,10 @@
 //!
 //! The sending thread writes to the socket directly. The event loop reads, and writes only the
 //! bytes that a socket did not accept. Frames are thus sent and delivered without a thread switch.
+//!
+//! A *probe* here is a discovery request, which asks an address for the member behind it. A peer is
+//! *parked* if it is known to be running, but a `Member` needs no connection to it
+//! (docs/design/instances.md, "Connections").
 
 use std::{
     collections::BTreeMap,
@@ -43,13 +47,14 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct LocalContext {
     pub(super) id: NodeId,
-    /// A copy of `id` for log records.
+    /// A copy of `id` that the logger reads, because the id can change.
     logged_id: Arc<AtomicU64>,
     pub(super) cluster: ClusterId,
     pub(super) options: TcpOptions,
     pub(super) inbox: Inbox,
     pub(super) clock: Clock,
-    #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "certificates end"))]
+    /// Used only to check the expiry of the certificate.
+    #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "there is no TLS"))]
     wall_clock: SystemClock,
     pub(super) registration: Registration,
     /// The handler for discovery requests.
@@ -69,18 +74,22 @@ impl LocalContext {
 pub(super) struct Network {
     local: LocalContext,
     local_addr: SocketAddr,
+    /// The peers that this member dials.
     peers: SmallMap<NodeId, Peer>,
     /// The addresses of the parked peers, which are neither dialed nor sent any frames. None of
     /// them is in `peers`.
     parked: BTreeMap<NodeId, String>,
     /// The address under which the peers know this member, if it has been given.
     pub(super) own_address: Option<String>,
+    /// The outgoing discovery requests.
     probes: Probes,
     /// `None` after the transport is closed.
     inbound: Option<Inbound>,
     clients: RemoteConnections,
-    /// The number of moves to another event loop.
+    /// The number of moves to another event loop, by which the service of an earlier loop knows
+    /// that it is obsolete.
     moves: u64,
+    /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
     renewal: Option<crate::tls::Renewal>,
 }
@@ -148,12 +157,13 @@ impl Network {
         if id == self.local.id {
             return Err(TcpError::Itself { id });
         }
-        inbound.drop_answers(id);
+        inbound.drop_returned_frames(id);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.redirect(address, &self.local, self.local.clock.now());
         } else {
             let max = self.local.options.peers_max;
             let is_free = |number: &usize| self.peers.values().all(|peer| peer.number() != *number);
+            // The peer's socket numbers derive from this one. 0 belongs to the listener.
             let number = (1..=max).find(is_free).ok_or(TcpError::TooManyPeers { max })?;
             self.peers.insert(id, Peer::new(id, address, number));
             self.parked.remove(&id);
@@ -217,7 +227,7 @@ impl Network {
         self.peers.remove(&peer);
         self.parked.insert(peer, address);
         if let Some(inbound) = &mut self.inbound {
-            inbound.drop_answers(peer);
+            inbound.drop_returned_frames(peer);
         }
     }
 
@@ -225,7 +235,9 @@ impl Network {
     pub(super) fn reachability(&self) -> BTreeMap<NodeId, node::Peer> {
         let mut peers = self.status().reached();
         for (&id, address) in &self.parked {
-            peers.insert(id, node::Peer::new(address.clone(), true));
+            // A peer is parked only while it is known to run.
+            let is_reachable = true;
+            peers.insert(id, node::Peer::new(address.clone(), is_reachable));
         }
         peers
     }
@@ -236,7 +248,9 @@ impl Network {
             // An incoming connection with a parked peer's id may come from a process that runs on a
             // copy of that peer's store. Such a process must not get a `Hello` to answer.
             (None, _) if self.parked.contains_key(&message.to) => {}
-            (None, Some(inbound)) => inbound.answer(message.to, message.bytes),
+            // The peer's address is unknown, so the frame can only travel back on the peer's own
+            // connection.
+            (None, Some(inbound)) => inbound.return_frame(message.to, message.bytes),
             (None, None) => {}
         }
     }
@@ -294,6 +308,7 @@ impl Network {
             }
         }
 
+        // Remote clients learn the other members' addresses from this one.
         let addresses = || {
             let dialed = self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone()));
             dialed.chain(self.parked.clone()).collect_map()
@@ -314,6 +329,8 @@ impl Network {
         if turn.more || more { NextTurn::Again } else { NextTurn::Within(next.saturating_sub(now)) }
     }
 
+    /// Passes an event to the owner of the socket: a remote client's connection, a dialed peer or
+    /// discovery request, or else the incoming side.
     fn notice(&mut self, number: usize, event: &Event) {
         if self.clients.notice(number, event) {
             return;
@@ -340,6 +357,7 @@ impl Network {
         self.clients.move_to(&self.local, &registration)?;
         let before = std::mem::replace(&mut self.local.registration, registration);
         self.moves += 1;
+        // The previous loop's service ends in its next turn.
         before.service_waker().wake();
         Ok(())
     }
@@ -349,6 +367,7 @@ impl Network {
 #[derive(Debug)]
 pub(super) struct LoopService {
     network: Arc<Mutex<Network>>,
+    /// The network's number of moves when this service was created.
     moves: u64,
 }
 
@@ -377,6 +396,7 @@ impl Service for LoopService {
 
     fn turn(&mut self) -> NextTurn {
         let mut network = self.network.lock();
+        // A panic here must stop the host, which would otherwise run on without a network.
         let _guard = network.local.inbox.mailbox.signal().panic_guard();
         if network.moves == self.moves { network.turn() } else { NextTurn::Over }
     }

@@ -158,6 +158,7 @@ impl TcpOptions {
             }
             return;
         }
+        // No other process can reach members that are connected within this one.
         let has_port = self.streams.as_ref().is_none_or(|streams| !streams.is_in_process);
         if has_port && self.secret.is_none() && !address.ip().is_loopback() {
             slog::warn!(self.logger, "the member port is unauthenticated, so any process that \
@@ -173,7 +174,8 @@ impl TcpOptions {
         false
     }
 
-    /// Returns the secrets with which the sender of `hello` may authenticate.
+    /// Returns the secrets with which the sender of `hello` may authenticate. A client may also use
+    /// those of members.
     pub(super) fn secrets_for(&self, hello: &Hello) -> impl Iterator<Item = &ClusterSecret> {
         let of_clients = if hello.is_member { &[] } else { &self.client_secrets[..] };
         of_clients.iter().chain(self.member_secrets())
@@ -196,11 +198,14 @@ impl TcpOptions {
         Ok(())
     }
 
+    /// Checks that the secrets are consistent, and that all limits and times are in range.
     pub(super) fn check(&self) -> Result<(), TcpError> {
         self.check_secrets()?;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let backoff = ms(self.backoff_min);
         let probe = ms(self.probe_interval);
+        // The name, the value, the minimum and the maximum. The maxima only keep later arithmetic,
+        // such as that on socket numbers and deadlines, from overflowing.
         let rows = [
             ("queue bytes", self.queue_bytes_max as u64, 1, 1 << 40),
             ("queue count", self.queue_count_max as u64, 1, 1 << 32),

@@ -2,6 +2,15 @@
 //!
 //! Invariant: the frames that are queued for a peer or being written to it stay within the limits
 //! of the options. A slow or unreachable peer affects only its own queue.
+//!
+//! An *attempt* resolves the peer's address, connects, and performs the handshake: a *hello* from
+//! this side, and a *welcome* from the peer. An open connection carries frames and *liveness
+//! probes* (empty frames) to the peer. The peer sends back one byte for each probe, and *returned
+//! frames* if it has no address for this member. The peer *makes contact* when it opens a
+//! connection of its own to this member.
+//!
+//! A discovery request, which asks an address for the member behind it, uses a [`Peer`] of its own
+//! for one request and its response. See docs/design/frames.md, "Changing addresses".
 
 use std::{
     collections::VecDeque,
@@ -21,7 +30,7 @@ use super::{
     fallback::Fallback,
     frames::FrameBatch,
     hello::{Hello, TcpRefusal, Welcome},
-    inbound::{ANSWER, ANSWER_BYTES_MAX},
+    inbound::{RETURNED_FRAME_BYTES_MAX, RETURNED_FRAME_TAG},
     network::LocalContext,
     options::TcpOptions,
     status::PeerStatus,
@@ -35,11 +44,12 @@ pub(super) struct Peer {
     number: usize,
     queue: VecDeque<Bytes>,
     state: State,
+    /// The socket addresses with which an attempt continues after a failure.
     fallback: Fallback,
     /// The start time of the current attempt.
     attempt_started_at: Duration,
-    /// The number of failures before the current attempt, which determines the backoff.
-    attempt: u32,
+    /// The number of recent failures in a row. Each doubles the backoff.
+    backoff_level: u32,
     /// Set from a failure until the next successful handshake.
     outage: Option<Outage>,
     /// Whether this attempt omits TLS, because the peer may have no certificates yet.
@@ -48,13 +58,14 @@ pub(super) struct Peer {
     was_contacted: bool,
     /// The `queued_*` fields include the batch that is being written.
     status: PeerStatus,
-    /// The member that refused the last hello as addressed to another id.
-    answerer: Option<NodeId>,
+    /// The member that has last refused a hello because it was addressed to another id.
+    other_member: Option<NodeId>,
     /// Whether an attempt has failed because the two sides do not accept each other's credentials.
     lacks_credentials: bool,
-    /// The discovery request for which the connection is made, if any, and its response.
+    /// The discovery request for which the connection is made, or `None` for a regular peer.
     request: Option<Bytes>,
-    answer: Option<Bytes>,
+    /// The response to `request`, until it is taken.
+    response: Option<Bytes>,
 }
 
 /// A period without a connection to the peer.
@@ -70,7 +81,7 @@ enum State {
     /// Ready to be dialed.
     Due,
     /// Backing off. Frames are dropped until the next attempt, because they would be stale.
-    Pausing {
+    BackingOff {
         until: Duration,
     },
     Connecting(Connecting),
@@ -111,15 +122,15 @@ impl Peer {
             state: State::Due,
             fallback: Fallback::default(),
             attempt_started_at: Duration::ZERO,
-            attempt: 0,
+            backoff_level: 0,
             outage: None,
             omits_tls: false,
             was_contacted: false,
             status: PeerStatus::new(peer, address),
-            answerer: None,
+            other_member: None,
             lacks_credentials: false,
             request: None,
-            answer: None,
+            response: None,
         }
     }
 
@@ -142,12 +153,12 @@ impl Peer {
     }
 
     /// Takes the result of a discovery request, once there is one.
-    pub(super) fn take_answer(
+    pub(super) fn take_response(
         &mut self,
         local: &LocalContext,
         now: Duration,
     ) -> Option<Result<Answer, ProbeError>> {
-        if let Some(bytes) = self.answer.take() {
+        if let Some(bytes) = self.response.take() {
             let local_ip = self.state.stream().and_then(|stream| stream.local_ip());
             return Some(Ok(Answer { bytes: bytes.into(), local_ip }));
         }
@@ -163,7 +174,7 @@ impl Peer {
 
         let why =
             self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
-        Some(Err(ProbeError { why, member: self.answerer, is_running: self.lacks_credentials }))
+        Some(Err(ProbeError { why, member: self.other_member, is_running: self.lacks_credentials }))
     }
 
     /// Queues a frame if there is room.
@@ -172,11 +183,13 @@ impl Peer {
         let status = &mut self.status;
         let has_room = status.queued_frames < options.queue_count_max
             && status.queued_bytes + bytes <= options.queue_bytes_max;
+        // The peer would take an empty frame for a liveness probe.
         if bytes > options.frame_bytes_max || bytes == 0 {
             status.dropped_oversize += 1;
-        } else if matches!(self.state, State::Pausing { .. }) {
+        } else if matches!(self.state, State::BackingOff { .. }) {
             status.dropped_unreachable += 1;
         } else if !has_room && status.queued_frames > 0 {
+            // An empty queue takes any frame, or one above the queue's limit could never be sent.
             status.dropped_full += 1;
         } else {
             status.queued_frames += 1;
@@ -203,9 +216,11 @@ impl Peer {
             State::Connected(connection) => connection.is_suspect = true,
             // The handshake either verifies the peer or times out soon.
             State::OutboundHandshake(_) => {}
-            State::Due | State::Pausing { .. } | State::Connecting(_) => self.restart(local, now),
+            State::Due | State::BackingOff { .. } | State::Connecting(_) => {
+                self.restart(local, now)
+            }
         }
-        self.attempt = 0;
+        self.backoff_level = 0;
         self.status.address = address;
     }
 
@@ -215,7 +230,8 @@ impl Peer {
         match &mut self.state {
             // The count of failures is kept, so that a peer that connects but cannot be dialed does
             // not reset the backoff.
-            State::Pausing { .. } => self.state = State::Due,
+            State::BackingOff { .. } => self.state = State::Due,
+            // The connection leads to the address that the peer has left.
             State::Connected(_) if has_moved => self.restart(local, now),
             State::Connected(connection) => connection.is_suspect = true,
             State::Connecting(_) => self.was_contacted = true,
@@ -227,7 +243,7 @@ impl Peer {
     fn restart(&mut self, local: &LocalContext, now: Duration) {
         self.fail(&DialFault::AddressChanged, local, now);
         self.state = State::Due;
-        self.attempt = 0;
+        self.backoff_level = 0;
     }
 
     /// Handles a readiness event for the socket.
@@ -277,6 +293,8 @@ impl Peer {
                 Ok(Next::Step) => {}
                 Ok(Next::At(moment)) => return moment,
                 Err(fault) => match self.fallback.failed(fault) {
+                    // The attempt goes on with other socket addresses, and does not count as failed
+                    // yet.
                     Ok(addresses) => {
                         self.state =
                             State::Connecting(Connecting::to_sockets(addresses, self.number));
@@ -290,8 +308,8 @@ impl Peer {
     fn step(&mut self, local: &LocalContext, now: Duration) -> Result<Next, DialFault> {
         let options = &local.options;
         match &mut self.state {
-            State::Pausing { until } if now < *until => return Ok(Next::At(*until)),
-            State::Due | State::Pausing { .. } => {
+            State::BackingOff { until } if now < *until => return Ok(Next::At(*until)),
+            State::Due | State::BackingOff { .. } => {
                 self.attempt_started_at = now;
                 self.was_contacted = false;
                 self.fallback.begin();
@@ -325,7 +343,7 @@ impl Peer {
                 }
             }
             State::OutboundHandshake(handshake) => {
-                match handshake.advance(options, &mut self.answerer)? {
+                match handshake.advance(options, &mut self.other_member)? {
                     Some(welcome) => self.finish_handshake(&welcome, local, now)?,
                     None if now < handshake.until => return Ok(Next::At(handshake.until)),
                     None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
@@ -333,11 +351,11 @@ impl Peer {
             }
             State::Connected(connection) => {
                 connection.read(now, |frame| match self.request {
-                    Some(_) => self.answer = Some(frame),
-                    // If the inbox is full, the host repeats its request.
+                    Some(_) => self.response = Some(frame),
+                    // If the inbox is full, the frame is lost, as it may be on any transport.
                     None => drop(local.inbox.deliver(self.status.peer, frame)),
                 })?;
-                let next = connection.probe(options, now)?;
+                let next = connection.check_liveness(options, now)?;
                 connection.write(&mut self.queue, &mut self.status)?;
                 return Ok(Next::At(next));
             }
@@ -378,6 +396,7 @@ impl Peer {
             return Ok(());
         };
         let status = &mut self.status;
+        // A discovery request is addressed to any member, so every id is right.
         if welcome.from != status.peer && self.request.is_none() {
             return Err(DialFault::OtherMember { id: welcome.from });
         }
@@ -412,28 +431,28 @@ impl Peer {
     fn fail(&mut self, fault: &DialFault, local: &LocalContext, now: Duration) {
         let options = &local.options;
         let status = &mut self.status;
-        // A peer that has no certificates yet closes a connection that starts with TLS.
+        // A peer that has no certificates yet closes a connection that starts with TLS. During a
+        // migration, failed attempts therefore alternate between TLS and plain text.
         self.omits_tls = options.accept_unproven && !status.connected && !self.omits_tls;
         status.connected = false;
         status.failures += 1;
         status.last_failure = Some(fault.to_string());
         self.lacks_credentials |= fault.is_authentication();
         let is_other = matches!(fault, DialFault::Refused(TcpRefusal::OtherReceiver));
-        status.answered_by = if is_other { self.answerer } else { None };
+        status.answered_by = if is_other { self.other_member } else { None };
 
         status.dropped_unreachable += status.queued_frames as u64;
         status.queued_frames = 0;
         status.queued_bytes = 0;
         self.queue = VecDeque::new();
         // A long-lived connection resets the backoff, regardless of which side closed it.
-        if now.saturating_sub(self.attempt_started_at)
-            > options.backoff_max + options.connect_timeout
-        {
-            self.attempt = 0;
+        let lifetime = now.saturating_sub(self.attempt_started_at);
+        if lifetime > options.backoff_max + options.connect_timeout {
+            self.backoff_level = 0;
         }
-        let pause = backoff(options, local.id, status.peer, self.attempt);
+        let pause = backoff(options, local.id, status.peer, self.backoff_level);
         debug!(options.logger, "not connected"; "peer" => status.peer.as_u64(),
-            "address" => &status.address, "why" => %fault, "attempt" => self.attempt,
+            "address" => &status.address, "why" => %fault, "attempt" => self.backoff_level,
             "pause_ms" => pause.as_millis() as u64);
 
         let outage = self.outage.get_or_insert(Outage { since: now, is_logged: false });
@@ -447,15 +466,15 @@ impl Peer {
                 "peer" => status.peer.as_u64(), "address" => &status.address, "why" => %fault);
         }
 
-        self.attempt = self.attempt.saturating_add(1);
-        self.state = State::Pausing { until: now.saturating_add(pause) };
+        self.backoff_level = self.backoff_level.saturating_add(1);
+        self.state = State::BackingOff { until: now.saturating_add(pause) };
     }
 }
 
 impl State {
     fn stream(&mut self) -> Option<&mut Stream> {
         match self {
-            Self::Due | Self::Pausing { .. } | Self::Connecting(_) => None,
+            Self::Due | Self::BackingOff { .. } | Self::Connecting(_) => None,
             Self::OutboundHandshake(handshake) => Some(&mut handshake.stream),
             Self::Connected(connection) => Some(&mut connection.stream),
         }
@@ -491,7 +510,7 @@ impl Connection {
             if !self.stream.is_readable() {
                 break;
             }
-            let mut bytes = [0; 4 * ANSWER_BYTES_MAX];
+            let mut bytes = [0; 4 * RETURNED_FRAME_BYTES_MAX];
             match self.stream.read(&mut bytes) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(count) => self.returned.extend_from_slice(&bytes[..count]),
@@ -507,10 +526,17 @@ impl Connection {
         Ok(())
     }
 
-    /// Queues a liveness probe if one is due. Returns the time of the next probe or timeout.
-    fn probe(&mut self, options: &TcpOptions, now: Duration) -> Result<Duration, DialFault> {
+    /// Fails if the peer has been silent for too long, and queues a liveness probe if one is due.
+    /// Returns the time of the next probe or timeout.
+    fn check_liveness(
+        &mut self,
+        options: &TcpOptions,
+        now: Duration,
+    ) -> Result<Duration, DialFault> {
         let mut silence_max = options.silence_max;
         if self.is_suspect {
+            // A running peer answers the next probe within about one round trip, which the
+            // handshake's timeout covers.
             silence_max = silence_max.min(options.probe_interval + options.handshake_timeout);
         }
         let silent_at = self.last_received.saturating_add(silence_max);
@@ -531,25 +557,29 @@ impl Connection {
 
 /// Returns the next complete returned frame. All other bytes are probe responses.
 fn next_returned_frame(returned: &mut BytesMut) -> Option<Bytes> {
-    let start = returned.iter().position(|byte| *byte == ANSWER).unwrap_or(returned.len());
+    let start =
+        returned.iter().position(|byte| *byte == RETURNED_FRAME_TAG).unwrap_or(returned.len());
     returned.advance(start);
-    // The tag is followed by the length of the frame, in four bytes.
-    let length = returned.get(1..5)?.get_u32_le() as usize;
+    let length = returned.get(1..RETURNED_PREFIX_BYTES)?.get_u32_le() as usize;
+    // No peer returns more than a discovery response, so this is garbage, and must not be buffered.
     if length > PROBE_BYTES_MAX {
         returned.clear();
         return None;
     }
-    if returned.len() < 5 + length {
+    if returned.len() < RETURNED_PREFIX_BYTES + length {
         return None;
     }
-    returned.advance(5);
+    returned.advance(RETURNED_PREFIX_BYTES);
     Some(returned.split_to(length).freeze())
 }
 
 /// Returns an exponential backoff with 50% jitter, so that members do not retry in lockstep.
 fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Duration {
+    // The cap keeps the shift from overflowing.
     let doubled = options.backoff_min.saturating_mul(1 << attempt.min(20));
     let whole = doubled.min(options.backoff_max);
+    // The jitter is a hash, which differs between members and attempts without a random source. The
+    // result is between half of `whole` and all of it.
     let mut seed = [0; 20];
     seed[..8].copy_from_slice(&id.as_u64().to_le_bytes());
     seed[8..16].copy_from_slice(&peer.as_u64().to_le_bytes());
@@ -563,8 +593,10 @@ const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(30);
 /// The age at which an unanswered connection attempt is repeated if the peer has made contact:
 /// twice the longest supported round trip.
 const STALE_ATTEMPT: Duration = Duration::from_millis(600);
+/// The size of the tag (1 byte) and the length (4 bytes) that precede a returned frame.
+const RETURNED_PREFIX_BYTES: usize = 5;
 /// Enough reads for the largest response.
-const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / ANSWER_BYTES_MAX;
+const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / RETURNED_FRAME_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 

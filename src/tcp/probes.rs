@@ -2,6 +2,10 @@
 //!
 //! Invariant: a socket address has at most one request in flight for each name, and each result is
 //! reported at once. A silent address therefore never delays the others.
+//!
+//! A discovery request, or *probe*, asks an address for the member behind it. A *name* is a
+//! `host:port`, which may resolve to several socket addresses. Each of them is asked over its own
+//! connection, a [`Peer`].
 
 use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
@@ -25,14 +29,17 @@ pub(super) struct Probes {
     names: SmallMap<String, Name>,
 }
 
+/// The requests to one name.
 #[derive(Debug, Default)]
 struct Name {
+    /// The latest request, which each address gets when its turn comes.
     request: Bytes,
     lookup: Option<Lookup>,
     /// The result of the latest lookup.
     sockets: Vec<SocketAddr>,
     /// The addresses that wait for a free socket. `None` is a name that the application dials.
     due: BTreeSet<Option<SocketAddr>>,
+    /// The connection to each address that is being asked.
     in_flight: SmallMap<Option<SocketAddr>, Peer>,
     /// A lookup that has failed, and is not reported yet.
     failure: Option<DialFault>,
@@ -41,6 +48,7 @@ struct Name {
 impl Probes {
     /// Sends `request` to each address of `address` that has no request in flight.
     pub(super) fn start(&mut self, address: String, request: Bytes, local: &LocalContext) {
+        // The caller repeats its requests, so one beyond the limit can be dropped.
         if self.names.len() >= SOCKETS_MAX && !self.names.contains_key(&address) {
             return;
         }
@@ -77,6 +85,7 @@ impl Probes {
         self.names.retain(|_, name| {
             name.lookup.is_some() || !name.due.is_empty() || !name.in_flight.is_empty()
         });
+        // A request that has just ended has freed a socket for an address that waits.
         if has_due && self.requests().count() < SOCKETS_MAX { now } else { next }
     }
 
@@ -91,6 +100,7 @@ impl Probes {
             return;
         }
         let used = self.requests().map(|peer| peer.number()).collect_set();
+        // The numbers up to `peers_max` belong to the listener and to regular peers.
         let first = local.options.peers_max + 1;
         for number in (first..first + SOCKETS_MAX).filter(|number| !used.contains(number)) {
             let waiting = self.names.iter_mut().filter(|(_, name)| !name.due.is_empty());
@@ -106,6 +116,7 @@ impl Probes {
 }
 
 impl Name {
+    /// Replaces the socket addresses with the result of a lookup, and makes each of them due.
     fn resolved(&mut self, found: io::Result<Vec<SocketAddr>>) {
         self.due.clear();
         self.sockets.clear();
@@ -125,6 +136,8 @@ impl Name {
         }
     }
 
+    /// Advances the requests in flight, and reports those that have ended. Returns the time of the
+    /// next turn.
     fn turn(
         &mut self,
         address: &str,
@@ -144,7 +157,7 @@ impl Name {
         let mut next = Duration::MAX;
         self.in_flight.retain_mut(|socket, peer| {
             let due_at = peer.turn(local, now);
-            let Some(result) = peer.take_answer(local, now) else {
+            let Some(result) = peer.take_response(local, now) else {
                 next = next.min(due_at);
                 return true;
             };

@@ -2,6 +2,8 @@
 //!
 //! Closing a socket that has unread data, or that receives more, resets the connection. Windows
 //! then discards what the initiator has received but not yet read.
+//!
+//! The *initiator* is the side that has dialed. The reason is in the last message of the handshake.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -12,7 +14,8 @@ use crate::net::Stream;
 pub(super) struct Refused(VecDeque<(Stream, Duration)>);
 
 impl Refused {
-    /// Ends the output of `stream`, and closes it later. It must not be registered.
+    /// Shuts down the write side of `stream`, and closes it later. The caller must have removed it
+    /// from the event loop, because nothing handles its events any longer.
     pub(super) fn keep(&mut self, mut stream: Stream, now: Duration) {
         stream.finish();
         if self.0.len() == KEPT_MAX {

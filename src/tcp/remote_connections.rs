@@ -6,6 +6,10 @@
 //!
 //! Invariants: no requests are read from a client that does not read its responses. An idle
 //! connection holds no large buffer. A connection that stays silent is closed.
+//!
+//! A connection is *touched* if it may have work, so that a turn need not visit thousands of idle
+//! ones. A `Member` can replace its node while the sockets stay open, and each node gets its own
+//! queue.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -52,29 +56,34 @@ pub(super) struct RemoteConnections {
     last_queue_id: u64,
     /// The buffer into which the queue's messages are taken, kept for its allocation.
     responses: Vec<(u64, ServerMessage)>,
+    /// The events for the node that this turn has collected, each with its socket number.
     connection_events: Vec<(u64, ConnectionEvent)>,
     /// The read buffer that all connections share.
     buffer: Vec<u8>,
     /// The time of the next check for idle connections.
-    next_check: Duration,
-    /// Whether the node's copy of the peers' addresses is to be refreshed.
+    next_idle_check: Duration,
+    /// Whether the node's copy of the peers' addresses, which it passes on to clients, is to be
+    /// refreshed.
     needs_addresses: bool,
 }
 
+/// The connection of one remote client.
 #[derive(Debug)]
 struct RemoteConnection {
     stream: Stream,
     address: SocketAddr,
-    who: Vec<Identity>,
+    /// The client's identities for ACLs: its IP address, its certificate and its logins.
+    identities: Vec<Identity>,
     /// The received part of an incomplete frame.
-    rest: BytesMut,
+    partial_frame: BytesMut,
+    /// The messages that wait to be sent. It also decides whether more requests are read.
     backlog: Backlog,
     /// The bytes being written, of which `written` have been sent.
     out: Vec<u8>,
     written: usize,
     last_received: Duration,
     /// Whether the connection is listed in `RemoteConnections::touched`.
-    touched: bool,
+    is_touched: bool,
 }
 
 /// A remote client whose handshake was accepted.
@@ -131,26 +140,26 @@ impl RemoteConnections {
         now: Duration,
     ) {
         let AcceptedClient { number, stream, address, welcome } = accepted_client;
-        let who = identities(&stream, address);
+        let identities = connection_identities(&stream, address);
         debug!(local.options.logger, "a client has connected"; "address" => %address,
-            "identities" => ?who);
+            "identities" => ?identities);
         let mut connection = RemoteConnection {
             stream,
             address,
-            who: who.clone(),
-            rest: BytesMut::new(),
+            identities: identities.clone(),
+            partial_frame: BytesMut::new(),
             backlog: Backlog::default(),
             out: welcome,
             written: 0,
             last_received: now,
-            touched: false,
+            is_touched: false,
         };
         connection.touch(number, &mut self.touched);
         self.connections.insert(number, connection);
         *self.by_address.entry(address.ip()).or_default() += 1;
         self.needs_addresses = true;
         self.connection_events
-            .push((number as u64, ConnectionEvent::Connected(with_superuser(who, local))));
+            .push((number as u64, ConnectionEvent::Connected(with_superuser(identities, local))));
         self.connection_events.push((number as u64, ConnectionEvent::Address(address.to_string())));
     }
 
@@ -163,31 +172,33 @@ impl RemoteConnections {
         now: Duration,
     ) -> (bool, Duration) {
         self.take_responses(local);
+        // A member without remote clients needs no buffer.
         if self.buffer.is_empty() && !self.connections.is_empty() {
             self.buffer = vec![0; READ_BYTES];
         }
         self.serve_touched(local, now);
 
-        if now >= self.next_check {
+        if now >= self.next_idle_check {
             // If the limit was reached, there may be more to close, so the next turn checks again.
             if self.close_idle(local, now) < IDLE_CLOSES_MAX {
-                self.next_check = now.saturating_add(CHECK_INTERVAL);
+                self.next_idle_check = now.saturating_add(IDLE_CHECK_INTERVAL);
             }
             self.needs_addresses = true;
         }
         self.hand_over(local, addresses);
-        let next = if self.connections.is_empty() { Duration::MAX } else { self.next_check };
+        let next = if self.connections.is_empty() { Duration::MAX } else { self.next_idle_check };
         (!self.touched.is_empty(), next)
     }
 
     /// Writes to and reads from the connections that may have work, within the budget of a turn.
     fn serve_touched(&mut self, local: &LocalContext, now: Duration) {
+        // The budget counts work instead of time, which keeps a turn short enough for heartbeats.
         let began = Spent::now();
         let mut touched = mem::take(&mut self.touched).into_iter();
         while began.elapsed() < TURN_WORK_MAX {
             let Some(number) = touched.next() else { break };
             let Some(connection) = self.connections.get_mut(&number) else { continue };
-            connection.touched = false;
+            connection.is_touched = false;
             let events = &mut self.connection_events;
             match connection.serve(number, &mut self.buffer, events, local, now) {
                 Ok(()) if connection.has_work() => connection.touch(number, &mut self.touched),
@@ -252,7 +263,8 @@ impl RemoteConnections {
             "address" => %connection.address, "why" => why);
     }
 
-    /// Passes the peers' addresses and the connection events to the node.
+    /// Passes the peers' addresses and the connection events to the node. Creates the queue for its
+    /// responses if there is none.
     fn hand_over(
         &mut self,
         local: &LocalContext,
@@ -279,8 +291,8 @@ impl RemoteConnections {
 impl RemoteConnection {
     /// Adds the connection to `touched`, unless it is already there.
     fn touch(&mut self, number: usize, touched: &mut Vec<usize>) {
-        if !self.touched {
-            self.touched = true;
+        if !self.is_touched {
+            self.is_touched = true;
             touched.push(number);
         }
     }
@@ -335,7 +347,7 @@ impl RemoteConnection {
         }
         match self.stream.read(buffer) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(count) => self.rest.extend_from_slice(&buffer[..count]),
+            Ok(count) => self.partial_frame.extend_from_slice(&buffer[..count]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error),
         }
@@ -353,9 +365,9 @@ impl RemoteConnection {
             }
         }
 
-        if self.rest.is_empty() {
+        if self.partial_frame.is_empty() {
             // Free the buffer, because a member may have thousands of idle clients.
-            self.rest = BytesMut::new();
+            self.partial_frame = BytesMut::new();
         }
         Ok(())
     }
@@ -363,12 +375,13 @@ impl RemoteConnection {
     /// Returns the event for a message. A login is handled here, so the node gets no password.
     fn handle_message(&mut self, message: ClientMessage, local: &LocalContext) -> ConnectionEvent {
         if let ClientPayload::Login { user, password } = &message.what {
+            // A login is not verified. A wrong password yields an identity that no ACL lists.
             if let Ok(id) = DigestId::of_password(user, password.expose()) {
-                self.who.push(Identity::Digest(id));
+                self.identities.push(Identity::Digest(id));
             }
             // Leave room for the superuser identity.
-            self.who.truncate(Identities::MAX - 1);
-            return ConnectionEvent::Authenticated(with_superuser(self.who.clone(), local));
+            self.identities.truncate(Identities::MAX - 1);
+            return ConnectionEvent::Authenticated(with_superuser(self.identities.clone(), local));
         }
         self.backlog.received(&message);
         ConnectionEvent::Message(Box::new(message))
@@ -376,13 +389,13 @@ impl RemoteConnection {
 
     /// Splits off the next frame, without its prefix, if all of it has arrived.
     fn next_frame(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        let Some(prefix) = self.rest.first_chunk() else { return Ok(None) };
+        let Some(prefix) = self.partial_frame.first_chunk() else { return Ok(None) };
         let length = length_of(*prefix, bytes_max)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if self.rest.len() < PREFIX_BYTES + length {
+        if self.partial_frame.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
-        let frame = self.rest.split_to(PREFIX_BYTES + length).freeze();
+        let frame = self.partial_frame.split_to(PREFIX_BYTES + length).freeze();
         Ok(Some(frame.slice(PREFIX_BYTES..)))
     }
 
@@ -390,6 +403,7 @@ impl RemoteConnection {
     fn write(&mut self, mut frames: usize) -> io::Result<()> {
         loop {
             if self.written == self.out.len() {
+                // The connection has had its share, and `has_work` brings it back in the next turn.
                 if frames == 0 && self.backlog.has_sendable() {
                     return Ok(());
                 }
@@ -418,6 +432,7 @@ impl RemoteConnection {
         if !self.backlog.has_sendable() {
             return;
         }
+        // The prefix has the frame's length, so it is filled in afterwards.
         self.out.extend_from_slice(&[0; PREFIX_BYTES]);
         self.backlog.fill(&mut self.out, OUT_BYTES);
         let prefix = prefix_of(self.out.len() - PREFIX_BYTES);
@@ -426,7 +441,7 @@ impl RemoteConnection {
 }
 
 /// Returns the identities that the connection itself establishes: IP address and certificate.
-fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
+fn connection_identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
     #[cfg_attr(
         not(feature = "tls-no-provider"),
         expect(unused_mut, reason = "there are no certificates")
@@ -441,12 +456,12 @@ fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
     all
 }
 
-/// Adds the superuser identity if one of `who` is a superuser.
-fn with_superuser(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
-    if who.iter().any(|identity| local.options.superusers.contains(identity)) {
-        who.push(Identity::Super);
+/// Adds the superuser identity if one of `identities` is a superuser.
+fn with_superuser(mut identities: Vec<Identity>, local: &LocalContext) -> Identities {
+    if identities.iter().any(|identity| local.options.superusers.contains(identity)) {
+        identities.push(Identity::Super);
     }
-    Identities::new(who).unwrap_or_default()
+    Identities::new(identities).unwrap_or_default()
 }
 
 /// The size of one read.
@@ -460,4 +475,5 @@ const WRITES_PER_TURN: usize = 8;
 /// The idle connections that one turn closes. In a partition, thousands of clients fall silent
 /// together, and closing them all at once can delay heartbeats enough to cause an election.
 const IDLE_CLOSES_MAX: usize = 128;
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between checks for idle connections, each of which visits all of them.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);

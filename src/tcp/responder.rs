@@ -1,4 +1,9 @@
 //! The accepting side of one handshake: TLS, the hello, and the proof of a secret.
+//!
+//! The *initiator* sends a *hello* that says who it is. If a secret is required, this side sends a
+//! *challenge*, and checks the *proof* that answers it. A *welcome* then accepts or refuses the
+//! connection. The modules `hello` and `secret` have the formats. A peer is *unproven* if it has
+//! shown no secret or certificate.
 
 use std::io::{self, Write as _};
 
@@ -14,8 +19,11 @@ use crate::net::Stream;
 /// The state of an incoming handshake.
 #[derive(Debug, Default)]
 pub(super) struct Responder {
+    /// The bytes of the hello that have arrived so far.
     hello: Vec<u8>,
+    /// The challenge, once it has been sent.
     challenge: Option<[u8; CHALLENGE_BYTES]>,
+    /// The bytes of the proof that have arrived so far.
     proof: Vec<u8>,
 }
 
@@ -25,6 +33,7 @@ pub(super) struct Rejection {
     pub(super) refusal: TcpRefusal,
     /// The identity that the initiator claimed, or the TLS error. Empty if there is neither.
     pub(super) claimed: String,
+    /// The hello, if the refusal was caused by its ids, its secret or a limit.
     pub(super) hello: Option<Hello>,
 }
 
@@ -37,12 +46,15 @@ impl Responder {
     ) -> Result<Option<Hello>, Rejection> {
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &local.options.certificates {
-            if self.hello.is_empty() && !stream.is_sealed() {
+            // TLS and plain text share the port, and the first byte tells them apart.
+            if self.hello.is_empty() && !stream.is_tls() {
                 match stream.first_byte()? {
                     None => return Ok(None),
                     Some(TLS_HANDSHAKE) => {
-                        stream.secure(certificates.certificates().accept(false)?)
+                        let is_certificate_optional = false;
+                        stream.secure(certificates.certificates().accept(is_certificate_optional)?)
                     }
+                    // During a migration to TLS, peers without certificates are still accepted.
                     Some(_) if local.options.accept_unproven => {}
                     Some(_) => return Err(TcpRefusal::Clear.into()),
                 }
@@ -55,10 +67,12 @@ impl Responder {
         checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &local.options.certificates {
+            // TLS has verified only the issuer. A client's certificate from the same CA must not
+            // pass for a member's.
             let shown = stream.certificate();
             let is_certified =
                 || shown.is_some_and(|certificate| certificates.is_member(certificate));
-            if stream.is_sealed() && hello.is_member && !is_certified() {
+            if stream.is_tls() && hello.is_member && !is_certified() {
                 let subject = shown.and_then(crate::tls::subject).unwrap_or_default();
                 let claimed = format!("{hello}, as {subject}");
                 return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
@@ -102,9 +116,9 @@ impl Responder {
         for secret in options.secrets_for(hello) {
             match secret.check(&bytes, &challenge, &proof) {
                 Ok(()) => {
-                    let sum = secret
+                    let mac = secret
                         .sign_welcome(&Transcript { hello: bytes, challenge, proof }, &welcome);
-                    return Ok(Some([&welcome[..], &sum].concat()));
+                    return Ok(Some([&welcome[..], &mac].concat()));
                 }
                 Err(error) => refusal = error,
             }
@@ -155,6 +169,7 @@ impl From<io::Error> for Rejection {
             io::ErrorKind::InvalidData => {
                 Self { claimed: crate::tls::explain(error), ..TcpRefusal::Untrusted.into() }
             }
+            // The initiator has closed or reset the connection, which counts like a timeout.
             _ => TcpRefusal::Late.into(),
         }
     }

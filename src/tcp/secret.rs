@@ -11,6 +11,10 @@
 //! welcome    if the connection is accepted, followed by
 //!            0 32 HMAC-SHA-256 of "quorate answers", hello, challenge, proof, welcome
 //! ```
+//!
+//! The accepting side answers the hello with a challenge, and the dialing side sends the proof.
+//! Each field above has its offset and its size in bytes. The two HMACs start with different
+//! labels, so that neither can be replayed as the other.
 
 use std::{fmt, io};
 
@@ -19,7 +23,9 @@ use sha2::Sha256;
 
 use super::{
     TcpError,
-    hello::{HELLO_BYTES, TcpRefusal, WELCOME_BYTES, verified_body, write_checksum},
+    hello::{
+        HELLO_BYTES, STREAM_VERSION, TcpRefusal, WELCOME_BYTES, verified_body, write_checksum,
+    },
 };
 
 /// A shared secret that authenticates the members of a cluster, or its remote clients.
@@ -64,13 +70,14 @@ impl ClusterSecret {
         self.0 == other.0
     }
 
-    /// Returns the HMAC of the concatenation of `parts`, keyed with this secret.
-    fn sum(&self, parts: &[&[u8]]) -> Option<Hmac<Sha256>> {
-        let mut sum = Hmac::<Sha256>::new_from_slice(&self.0).ok()?;
+    /// Returns the HMAC of the concatenation of `parts`, keyed with this secret. HMAC takes a key
+    /// of any length, so the result is never `None`.
+    fn hmac(&self, parts: &[&[u8]]) -> Option<Hmac<Sha256>> {
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).ok()?;
         for part in parts {
-            sum.update(part);
+            mac.update(part);
         }
-        Some(sum)
+        Some(mac)
     }
 
     /// Answers a challenge.
@@ -80,11 +87,11 @@ impl ClusterSecret {
         challenge: &[u8; CHALLENGE_BYTES],
     ) -> io::Result<[u8; PROOF_BYTES]> {
         let mut proof = [0; PROOF_BYTES];
-        let head = head(PROOF_MAGIC)?;
+        let head = new_head(PROOF_MAGIC)?;
         proof[..HEAD_BYTES].copy_from_slice(&head);
-        let sum = self.sum(&[b"quorate dials", hello, challenge, &head]);
-        let sum = sum.ok_or(io::ErrorKind::InvalidInput)?.finalize().into_bytes();
-        proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES].copy_from_slice(&sum);
+        let mac = self.hmac(&[b"quorate dials", hello, challenge, &head]);
+        let mac = mac.ok_or(io::ErrorKind::InvalidInput)?.finalize().into_bytes();
+        proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES].copy_from_slice(&mac);
         write_checksum(&mut proof);
         Ok(proof)
     }
@@ -98,9 +105,9 @@ impl ClusterSecret {
     ) -> Result<(), TcpRefusal> {
         verified_body(proof, PROOF_MAGIC)?;
         let head = &proof[..HEAD_BYTES];
-        let sum = &proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES];
-        let expected = self.sum(&[b"quorate dials", hello, challenge, head]);
-        let is_right = expected.is_some_and(|mac| mac.verify_slice(sum).is_ok());
+        let mac = &proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES];
+        let expected = self.hmac(&[b"quorate dials", hello, challenge, head]);
+        let is_right = expected.is_some_and(|expected| expected.verify_slice(mac).is_ok());
         if is_right { Ok(()) } else { Err(TcpRefusal::Unproven) }
     }
 
@@ -110,8 +117,8 @@ impl ClusterSecret {
         transcript: &Transcript,
         welcome: &[u8; WELCOME_BYTES],
     ) -> Vec<u8> {
-        let sum = self.sum(&transcript.with(welcome));
-        sum.map(|mac| mac.finalize().into_bytes().to_vec()).unwrap_or_default()
+        let mac = self.hmac(&transcript.with(welcome));
+        mac.map(|mac| mac.finalize().into_bytes().to_vec()).unwrap_or_default()
     }
 
     /// Verifies the HMAC that follows a welcome.
@@ -119,9 +126,10 @@ impl ClusterSecret {
         &self,
         transcript: &Transcript,
         welcome: &[u8],
-        sum: &[u8],
+        mac: &[u8],
     ) -> bool {
-        self.sum(&transcript.with(welcome)).is_some_and(|mac| mac.verify_slice(sum).is_ok())
+        self.hmac(&transcript.with(welcome))
+            .is_some_and(|expected| expected.verify_slice(mac).is_ok())
     }
 }
 
@@ -149,16 +157,17 @@ impl Transcript {
 /// Generates a challenge with a fresh nonce.
 pub(super) fn challenge() -> io::Result<[u8; CHALLENGE_BYTES]> {
     let mut challenge = [0; CHALLENGE_BYTES];
-    challenge[..HEAD_BYTES].copy_from_slice(&head(CHALLENGE_MAGIC)?);
+    challenge[..HEAD_BYTES].copy_from_slice(&new_head(CHALLENGE_MAGIC)?);
     write_checksum(&mut challenge);
     Ok(challenge)
 }
 
 /// Returns the magic, the version and a fresh nonce.
-fn head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
+fn new_head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
     let mut head = [0; HEAD_BYTES];
     head[..4].copy_from_slice(magic);
-    head[4] = 1;
+    head[4..6].copy_from_slice(&STREAM_VERSION.to_le_bytes());
+    // Two zero bytes precede the nonce.
     let nonce = crate::random::bytes::<{ HEAD_BYTES - 8 }>().map_err(io::Error::other)?;
     head[8..].copy_from_slice(&nonce);
     Ok(head)
@@ -189,12 +198,15 @@ pub(crate) fn handshake_seeds() -> Option<Vec<u8>> {
     Some([&hello[..], &challenge, &proof].concat())
 }
 
+/// 128 bits, if the secret is random.
 pub(super) const SECRET_BYTES_MIN: usize = 16;
 pub(super) const CHALLENGE_MAGIC: &[u8; 4] = b"QRTC";
 const PROOF_MAGIC: &[u8; 4] = b"QRTP";
 pub(super) const CHALLENGE_BYTES: usize = HEAD_BYTES + 4;
 pub(super) const PROOF_BYTES: usize = HEAD_BYTES + HMAC_BYTES + 4;
 pub(super) const HMAC_BYTES: usize = 32;
+/// The size of the start of a challenge or a proof: the magic, the version, two zeros and the
+/// nonce.
 const HEAD_BYTES: usize = 40;
 
 #[cfg(test)]
@@ -222,12 +234,12 @@ mod tests {
         }
         let transcript = Transcript { hello, challenge: first, proof };
         let welcome = [3; WELCOME_BYTES];
-        let sum = ours.sign_welcome(&transcript, &welcome);
+        let mac = ours.sign_welcome(&transcript, &welcome);
         assert!(
-            ours.verify_welcome(&transcript, &welcome, &sum)
-                && !other.verify_welcome(&transcript, &welcome, &sum)
+            ours.verify_welcome(&transcript, &welcome, &mac)
+                && !other.verify_welcome(&transcript, &welcome, &mac)
         );
-        assert!(!ours.verify_welcome(&transcript, &[4; WELCOME_BYTES], &sum));
+        assert!(!ours.verify_welcome(&transcript, &[4; WELCOME_BYTES], &mac));
         // The initiator's HMAC must not be valid as the responder's.
         assert!(!ours.verify_welcome(
             &transcript,

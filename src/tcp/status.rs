@@ -154,6 +154,7 @@ fn metric_label(refusal: TcpRefusal) -> &'static str {
     }
 }
 
+/// All reasons for a refusal, each of which has a series in the metrics.
 #[cfg(feature = "metrics")]
 const REFUSALS: [TcpRefusal; 11] = [
     TcpRefusal::Garbage,

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use parking_lot::Mutex;
 
+/// The names that dials resolve here instead of through DNS. All tests of the process share them.
 static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
 /// Returns a new `host:port` that resolves to `addresses`.
 pub(crate) fn name_of(addresses: &[String]) -> String {
+    // The port number only serves to make the name unique.
     let name = format!("name-{}.invalid:1", testkit::ports::port());
     point(&name, addresses);
     name

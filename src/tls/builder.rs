@@ -26,6 +26,7 @@ pub struct CertificatesBuilder {
     pub(super) key: PathBuf,
     pub(super) authorities: Option<PathBuf>,
     pub(super) versions: Vec<TlsVersion>,
+    /// The IANA names of the enabled suites, or `None` for all.
     pub(super) cipher_suites: Option<Vec<String>>,
 }
 
@@ -79,6 +80,7 @@ impl CertificatesBuilder {
     /// Fails like [`Certificates::from_files`], and with [`TlsError::NoCipherSuite`] if the
     /// restrictions leave no cipher suite.
     pub fn load(self) -> Result<Certificates, TlsError> {
+        // The files are remembered, so that they can be reloaded when they change.
         let files = PemFiles::new(self);
         let current = Arc::new(Mutex::new(files.read()?));
         Ok(Certificates { files: Some(Arc::new(files)), current })

@@ -16,10 +16,14 @@ pub(crate) fn explain(error: impl Display) -> String {
 
 /// Returns the reason why the crypto provider has rejected `key`.
 pub(super) fn explain_key(key: &PrivateKeyDer<'_>, error: impl Display) -> String {
-    let names = |oid: &[u8]| key.secret_der().windows(oid.len()).any(|window| window == oid);
-    let cause = match CURVES.iter().find(|(oid, _)| names(oid)) {
+    // The provider does not say why it has failed, so the key's DER encoding is searched for the
+    // object identifier (OID) of its curve.
+    let contains_oid = |oid: &[u8]| key.secret_der().windows(oid.len()).any(|window| window == oid);
+    let cause = match UNSUPPORTED_CURVES.iter().find(|(oid, _)| contains_oid(oid)) {
         Some((_, curve)) => format!("the curve {curve} is not supported"),
-        None if SUPPORTED_CURVES.into_iter().any(names) => {
+        // The curve is supported, so the usual cause is a key that was exported from a Java key
+        // store.
+        None if SUPPORTED_CURVES.into_iter().any(contains_oid) => {
             return format!(
                 "{error}: an ECDSA key must include its public half, which Java omits: add it with \
                  `openssl ec -in FILE -out ecdsa.pem`, and append the certificates"
@@ -32,6 +36,7 @@ pub(super) fn explain_key(key: &PrivateKeyDer<'_>, error: impl Display) -> Strin
     )
 }
 
+/// Identifiers that occur in the errors of `rustls`, each with its usual cause.
 const CAUSES: [(&str, &str); 5] = [
     (
         "UnsupportedCertVersion",
@@ -51,7 +56,7 @@ const CAUSES: [(&str, &str); 5] = [
 ];
 
 /// The DER encodings of the object identifiers of curves that `ring` lacks.
-const CURVES: [(&[u8], &str); 5] = [
+const UNSUPPORTED_CURVES: [(&[u8], &str); 5] = [
     (&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23], "P-521"),
     (&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x21], "P-224"),
     (&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x0a], "secp256k1"),

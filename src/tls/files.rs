@@ -17,16 +17,20 @@ use super::{
     verify::{Chain, MemberNames},
 };
 
+/// The files from which certificates are loaded, and reloaded when they change.
 #[derive(Debug)]
 pub(super) struct PemFiles {
     source: CertificatesBuilder,
     /// The modification time and length of each file when they were last loaded successfully.
-    seen: Mutex<Stamps>,
-    /// The names of members, once a member identifies itself with these files.
+    seen: Mutex<FileVersions>,
+    /// The names by which members recognize each other's certificates, once a member uses these
+    /// files. A reloaded certificate must have one of them.
     pub(super) member_names: Mutex<Option<MemberNames>>,
 }
 
-type Stamps = [Option<(SystemTime, u64)>; 3];
+/// The modification time and length of the certificate, key and CA files. `None` stands for a file
+/// that is missing or not configured.
+type FileVersions = [Option<(SystemTime, u64)>; 3];
 
 impl PemFiles {
     pub(super) fn new(source: CertificatesBuilder) -> Self {
@@ -34,7 +38,7 @@ impl PemFiles {
     }
 
     pub(super) fn have_changed(&self) -> bool {
-        *self.seen.lock() != self.look()
+        *self.seen.lock() != self.file_versions()
     }
 
     /// Reads the files for the first time.
@@ -42,7 +46,8 @@ impl PemFiles {
         self.read_if(|_| Ok(()))
     }
 
-    /// Reads the files again. Fails if peers would refuse the new certificate, but not `old`.
+    /// Reads the files again. Fails if peers would refuse the new certificate but accept `old`. If
+    /// they refuse both, nothing is lost by taking the new one.
     pub(super) fn read_successor(&self, old: &Current) -> Result<Current, TlsError> {
         let names = self.member_names.lock().clone();
         let defect = |current: &Current| current.chain.as_ref()?.check(names.as_ref()).err();
@@ -52,20 +57,21 @@ impl PemFiles {
         })
     }
 
-    /// After an error the files still count as changed, so that the next reload tries again.
+    /// Loads the files, and records them as loaded if `accept` agrees. After an error they still
+    /// count as changed, so that the next reload tries again.
     fn read_if(
         &self,
         accept: impl FnOnce(&Current) -> Result<(), TlsError>,
     ) -> Result<Current, TlsError> {
         // Look before reading, so that a concurrent change is picked up by the next reload.
-        let seen = self.look();
+        let seen = self.file_versions();
         let current = self.build()?;
         accept(&current)?;
         *self.seen.lock() = seen;
         Ok(current)
     }
 
-    fn look(&self) -> Stamps {
+    fn file_versions(&self) -> FileVersions {
         let CertificatesBuilder { certificate, key, authorities, .. } = &self.source;
         [Some(certificate), Some(key), authorities.as_ref()].map(|path| {
             let found = fs::metadata(path?).ok()?;
@@ -78,6 +84,7 @@ impl PemFiles {
         let unusable = |error: rustls::Error| self.unusable(explain(error));
         let certificates = pem::certificates(&self.source.certificate)?;
         let key = pem::key(&self.source.key)?;
+        // The builders below would fail too, but without naming the key's file or the cause.
         if let Err(error) = provider.key_provider.load_private_key(key.clone_key()) {
             return Err(TlsError::File {
                 path: self.source.key.clone(),
@@ -116,7 +123,7 @@ impl PemFiles {
         Ok(Current {
             client: Arc::new(client),
             server: required.clone().map(server).transpose()?,
-            open_server: server(optional)?,
+            optional_auth_server: server(optional)?,
             chain: Some(Arc::new(Chain {
                 certificates,
                 authorities,
@@ -166,6 +173,7 @@ impl PemFiles {
     }
 }
 
+/// Returns the standard name of a suite. `rustls` gives those of TLS 1.3 a prefix of its own.
 fn iana_name(suite: &SupportedCipherSuite) -> String {
     suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
 }

@@ -61,7 +61,9 @@ use self::{
 /// A certificate, its private key, and the CAs trusted to sign the certificates of peers.
 #[derive(Clone, Debug)]
 pub struct Certificates {
+    /// The source for reloads, or `None` for custom configurations.
     files: Option<Arc<PemFiles>>,
+    /// Shared by all clones, so that a reload reaches them all.
     current: Arc<Mutex<Current>>,
 }
 
@@ -72,7 +74,7 @@ pub(crate) struct Current {
     /// The server configuration that requires a client certificate, if any CAs are trusted.
     server: Option<Arc<ServerConfig>>,
     /// The server configuration in which a client certificate is optional.
-    open_server: Arc<ServerConfig>,
+    optional_auth_server: Arc<ServerConfig>,
     /// The local certificates, if they were loaded from a file.
     chain: Option<Arc<Chain>>,
 }
@@ -103,8 +105,8 @@ impl Certificates {
     /// `client` is used for outgoing connections and `server` for incoming ones. On a member,
     /// `server` must request a client certificate.
     pub fn from_configs(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Self {
-        let open_server = Arc::clone(&server);
-        let current = Current { client, server: Some(server), open_server, chain: None };
+        let optional_auth_server = Arc::clone(&server);
+        let current = Current { client, server: Some(server), optional_auth_server, chain: None };
         Self { files: None, current: Arc::new(Mutex::new(current)) }
     }
 
@@ -148,10 +150,15 @@ impl Certificates {
         Ok(true)
     }
 
-    /// Creates a server-side TLS session. If `open` is set, a client certificate is optional.
-    pub(crate) fn accept(&self, open: bool) -> io::Result<Connection> {
+    /// Creates a server-side TLS session, which requires a client certificate unless
+    /// `is_certificate_optional` is set.
+    pub(crate) fn accept(&self, is_certificate_optional: bool) -> io::Result<Connection> {
         let current = self.current.lock().clone();
-        let config = if open { Some(current.open_server) } else { current.server };
+        let config = if is_certificate_optional {
+            Some(current.optional_auth_server)
+        } else {
+            current.server
+        };
         let config =
             config.ok_or_else(|| io::Error::other("no CA is trusted to verify clients"))?;
         ServerConnection::new(config).map(Connection::from).map_err(io::Error::other)
@@ -244,10 +251,13 @@ impl MemberCertificates {
         &self.certificates
     }
 
+    /// Creates a client-side TLS session that accepts only a member as the server.
     pub(crate) fn connect(&self) -> io::Result<Connection> {
         let name = self.names.cluster.clone();
         let has_other_names = self.names.any || !self.names.hosts.is_empty();
         let Current { client, chain, .. } = self.certificates.current.lock().clone();
+        // `rustls` verifies a single name, so further names need a custom verifier. That needs the
+        // CAs, which are known only for certificates from files.
         let chain = match chain {
             Some(chain) if has_other_names => chain,
             _ => return self.certificates.connect(name).map(Connection::from),
@@ -263,6 +273,8 @@ impl MemberCertificates {
     /// Checks that other members would accept the local certificate, and makes later reloads check
     /// that too. The error is the reason for which they would refuse it.
     pub(crate) fn check_as_member(&self) -> Result<(), String> {
+        // Without its own name, a member can check only the issuer and the validity of its
+        // certificate.
         let mut names = self.names.clone();
         names.any |= !self.knows_own_name;
         if let Some(files) = &self.certificates.files {

@@ -28,6 +28,8 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
+/// Reads a file as PEM text. The error is a description, with a remedy if the file has a known
+/// binary format.
 fn read(path: &Path) -> Result<String, String> {
     let bytes = crate::small_file::read(path).map_err(|error| error.to_string())?;
     // Concatenated files can have a byte order mark before each section, and lack a line break
@@ -36,8 +38,11 @@ fn read(path: &Path) -> Result<String, String> {
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     match bytes[..] {
         _ if text.contains("-----BEGIN") => Ok(text),
+        // The magic number of a Java key store.
         [0xfe, 0xed, 0xfe, 0xed, ..] => Err(JKS.to_owned()),
+        // A DER sequence with a long or indefinite length.
         [0x30, 0x80..=0x84, ..] => Err(DER.to_owned()),
+        // The PEM parser reports that it finds no section.
         _ => Ok(text),
     }
 }

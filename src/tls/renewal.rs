@@ -20,9 +20,12 @@ use crate::{
 pub(crate) struct Renewal {
     certificates: Certificates,
     logger: Logger,
-    looks_at: Duration,
-    look: Option<BlockingTask<Result<bool, TlsError>>>,
-    /// The name of the port, and the mailbox of its member.
+    /// The monotonic time at which the files are next checked for changes.
+    next_reload_at: Duration,
+    /// The latest check. Its result is whether the files have changed and were reloaded.
+    reload: Option<BlockingTask<Result<bool, TlsError>>>,
+    /// The name of the port, and the mailbox through which its member learns of the expiry. `None`
+    /// on a remote client.
     port: Option<(&'static str, Arc<Mailbox>)>,
     /// The warning that was last logged.
     warning: Option<String>,
@@ -33,8 +36,8 @@ impl Renewal {
         Self {
             certificates,
             logger,
-            looks_at: Duration::ZERO,
-            look: None,
+            next_reload_at: Duration::ZERO,
+            reload: None,
             port: None,
             warning: None,
         }
@@ -45,12 +48,15 @@ impl Renewal {
         Self { port: Some((port, Arc::clone(mailbox))), ..self }
     }
 
+    /// Reports the expiry to the member, and logs each new warning once. `now` is the time since
+    /// the Unix epoch.
     fn check_expiry(&mut self, now: Duration) {
         let Some(period) = self.certificates.validity() else { return };
         let since_epoch = |time: &SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let ends_at = since_epoch(period.end());
-        // Short-lived certificates are usually renewed with a third of their life left.
-        let notice = SOON.min(ends_at.saturating_sub(since_epoch(period.start())) / 4);
+        // Short-lived certificates are usually renewed with a third of their life left, so a
+        // warning at a quarter means that the renewal is overdue.
+        let notice = NOTICE_MAX.min(ends_at.saturating_sub(since_epoch(period.start())) / 4);
         let port = self.port.as_ref().map_or("client", |(port, _)| port);
         let expiry = CertificateExpiry { port, ends_at, renew_by: ends_at.saturating_sub(notice) };
         if let Some((_, mailbox)) = &self.port {
@@ -66,6 +72,8 @@ impl Renewal {
     }
 
     /// Runs any reload or expiry check that is due, and returns the time of the next reload check.
+    /// `now` and the result are on the caller's monotonic clock, and only the wall time of `wall`
+    /// is used.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
@@ -73,8 +81,8 @@ impl Renewal {
         service_waker: &ServiceWaker,
     ) -> Duration {
         let logger = &self.logger;
-        let reloaded = self.look.as_mut().and_then(|look| look.poll(service_waker));
-        let has_looked = reloaded.is_some() || now >= self.looks_at;
+        let reloaded = self.reload.as_mut().and_then(|reload| reload.poll(service_waker));
+        let checks_expiry = reloaded.is_some() || now >= self.next_reload_at;
         match reloaded {
             Some(Ok(true)) => info!(logger, "reloaded the certificates"),
             Some(Err(error)) => {
@@ -84,17 +92,20 @@ impl Renewal {
             }
             Some(Ok(false)) | None => {}
         }
-        if now >= self.looks_at {
-            self.looks_at = now.saturating_add(LOOK_INTERVAL);
+        if now >= self.next_reload_at {
+            self.next_reload_at = now.saturating_add(RELOAD_INTERVAL);
             let certificates = self.certificates.clone();
-            self.look = BlockingTask::start(service_waker, move || certificates.reload()).ok();
+            // If no thread can be started, the next interval tries again.
+            self.reload = BlockingTask::start(service_waker, move || certificates.reload()).ok();
         }
-        if has_looked {
+        if checks_expiry {
             self.check_expiry(Duration::from_millis(wall.wall_ms));
         }
-        self.looks_at
+        self.next_reload_at
     }
 }
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The interval between checks of the files. The documentation promises a reload within a minute.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+/// The longest time before its expiry at which a certificate causes a warning.
+const NOTICE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);

@@ -19,6 +19,7 @@ use rustls::pki_types::CertificateDer;
 /// Returns the subject of a certificate, or `None` if it cannot be parsed.
 pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
     let [_, _, subject] = fields(certificate)?;
+    // The subject is a sequence of names, each of which is a set of attributes.
     let names: Option<Vec<String>> = parts(subject)
         .map(|name| {
             let parts: Option<Vec<String>> = parts(name?).map(|part| attribute(part?)).collect();
@@ -26,6 +27,7 @@ pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
         })
         .collect();
     let mut names = names?;
+    // RFC 2253 lists the names from the last to the first.
     names.reverse();
     Some(names.join(","))
 }
@@ -41,6 +43,7 @@ pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<RangeInclusiv
         };
         SystemTime::UNIX_EPOCH.checked_add(since)
     });
+    // The start may lie before 1970, which cannot be decoded.
     let start = times.next()?.unwrap_or(SystemTime::UNIX_EPOCH);
     Some(start..=times.next()??)
 }
@@ -52,6 +55,7 @@ pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
 
 /// Returns the issuer, the validity and the subject.
 fn fields<'a>(certificate: &'a CertificateDer<'_>) -> Option<[AnyRef<'a>; 3]> {
+    // The first element of a certificate is its signed part, the `TBSCertificate` of RFC 5280.
     let signed = parts(AnyRef::from_der(certificate).ok()?).next()??;
     // Skip the optional version, then the serial number and the signature algorithm.
     let has_version = parts(signed).next()??.tag().is_context_specific();
@@ -72,6 +76,8 @@ fn parts(value: AnyRef<'_>) -> impl Iterator<Item = Option<AnyRef<'_>>> {
     })
 }
 
+/// Formats one attribute as `KEYWORD=text`. If its type has no keyword or its value is not text,
+/// RFC 2253 has `#` and the value's encoding in hexadecimal instead.
 fn attribute(attribute: AnyRef<'_>) -> Option<String> {
     let mut parts = parts(attribute);
     let oid = parts.next()??;
@@ -82,7 +88,9 @@ fn attribute(attribute: AnyRef<'_>) -> Option<String> {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => {
             String::from_utf8(value.value().to_vec()).ok()
         }
+        // Read as Latin-1, like Java does.
         Tag::TeletexString => Some(value.value().iter().copied().map(char::from).collect()),
+        // UTF-16, big-endian.
         Tag::BmpString => {
             let units =
                 value.value().chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
@@ -103,15 +111,18 @@ fn attribute(attribute: AnyRef<'_>) -> Option<String> {
     }
 }
 
+/// Escapes the special characters of RFC 2253, and leading and trailing spaces.
 fn escaped(text: &str) -> String {
-    let spaces_before = text.len() - text.trim_start_matches(' ').len();
-    let spaces_behind = text.trim_end_matches(' ').len();
+    let text_start = text.len() - text.trim_start_matches(' ').len();
+    let text_end = text.trim_end_matches(' ').len();
     let mut escaped = String::new();
     for (at, character) in text.char_indices() {
-        let is_outer = character == ' ' && (at < spaces_before || at >= spaces_behind);
+        let is_outer_space = character == ' ' && (at < text_start || at >= text_end);
         match character {
             '\0' => escaped.push_str("\\00"),
-            _ if is_outer || ",=+<>#;\"\\".contains(character) => escaped.extend(['\\', character]),
+            _ if is_outer_space || ",=+<>#;\"\\".contains(character) => {
+                escaped.extend(['\\', character])
+            }
             _ => escaped.push(character),
         }
     }

@@ -20,6 +20,7 @@ use super::{causes::explain, subject::validity};
 pub(super) struct MemberNames {
     /// `member.CLUSTER`.
     pub(super) cluster: ServerName<'static>,
+    /// Further DNS names and IP addresses that identify a member.
     pub(super) hosts: Vec<ServerName<'static>>,
     /// Whether every certificate of a trusted CA identifies a member.
     pub(super) any: bool,
@@ -40,6 +41,7 @@ pub(super) struct Chain {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) authorities: Arc<RootCertStore>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
+    /// The verifier for incoming connections, or `None` if no CA is trusted.
     pub(super) client_verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
@@ -63,6 +65,8 @@ impl Chain {
             _ => {}
         }
         let Some(names) = names else { return Ok(()) };
+        // A member both accepts and dials, so its certificate must be valid for a server and for a
+        // client.
         let invalid = |error| format!("cannot be verified: {}", explain(error));
         self.verify_server(leaf, intermediates, now).map_err(invalid)?;
         if let Some(verifier) = &self.client_verifier {
@@ -77,6 +81,7 @@ impl Chain {
         Err(format!("must contain the DNS name {cluster}{hosts}"))
     }
 
+    /// Verifies that a trusted CA has issued `leaf` for a server, regardless of its names.
     fn verify_server(
         &self,
         leaf: &CertificateDer<'_>,

@@ -1,4 +1,7 @@
 //! `Client::connect`, and the thread of a remote client.
+//!
+//! The thread turns a `LinkLoop`, the host that runs the calls of handles on the client's *link*:
+//! the sans-IO state of its connection to a member. [`Sockets`] connects that link to the network.
 
 mod sockets;
 
@@ -32,7 +35,9 @@ use crate::{
 pub struct Connect {
     addresses: Vec<String>,
     cluster: Option<ClusterId>,
+    /// The user name and password of the `digest` ACL scheme.
     login: Option<(String, Password)>,
+    /// Whether a backup may come from a member without a leader.
     stale_images: bool,
     link: LinkOptions,
     options: TcpOptions,
@@ -178,15 +183,18 @@ impl Connect {
             host.link.allow_stale_images();
         }
         let client = host_context.client();
+        // When `main` returns, the process waits briefly until this client has released its
+        // sessions.
         exit::register(&host_context.shared);
 
         let event_loop = EventLoop::new().map_err(thread_error)?;
         client.signal().set_event_loop(event_loop.handle());
-        let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_part);
+        let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_fraction);
+        // The sockets need the registration, which exists only inside `make`.
         let mut made = None;
         let make = |registration| -> io::Result<Box<dyn Service>> {
             let sockets = Mutex::new(Sockets::new(dialer, self.options, registration));
-            let shared = made.insert(Arc::new(Shared { sockets, noticed: false.into() }));
+            let shared = made.insert(Arc::new(Shared { sockets, has_socket_work: false.into() }));
             Ok(Box::new(LoopService(Arc::clone(shared))))
         };
         event_loop.handle().register(make).map_err(thread_error)?;
@@ -214,6 +222,7 @@ fn serve(host: &mut LinkLoop, context: &HostContext, mut event_loop: EventLoop, 
     let clock = context.clock;
     let signal = &context.shared.signal;
     while host.is_wanted() && !signal.has_panicked() {
+        // This only acknowledges the wake-up. The loop ends with the last handle.
         signal.poll_stopped();
         let now = clock.now().mono;
         host.begin_turn(now);
@@ -225,35 +234,44 @@ fn serve(host: &mut LinkLoop, context: &HostContext, mut event_loop: EventLoop, 
         sockets.send(&mut host.link, now);
         let next = next.min(sockets.next_dial(&host.link)).min(turn.next);
         drop(sockets);
+        // If the link wants to leave its member, the next turn closes the connection and dials
+        // another.
         let more = turn.more || host.link.reason_to_leave().is_some();
         let left = if more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
-        let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
-        event_loop.serve_until(left, || noticed() || signal.has_work(false));
+        // A remote client has no disk to wait for.
+        let is_blocked = false;
+        let has_socket_work = || shared.has_socket_work.swap(false, Ordering::AcqRel);
+        event_loop.serve_until(left, || has_socket_work() || signal.has_work(is_blocked));
     }
 }
 
-/// The sockets, and whether the event loop has reported anything about them.
+/// The state that the client's loop shares with its service on the event loop. Both run on one
+/// thread.
 struct Shared {
     sockets: Mutex<Sockets>,
-    noticed: AtomicBool,
+    /// Whether a socket has had an event, or the service was woken, since the client's last turn.
+    has_socket_work: AtomicBool,
 }
 
+/// The event loop's side of the sockets. It only records that there is work, because the work needs
+/// the link, which [`serve`] has.
 struct LoopService(Arc<Shared>);
 
 impl Service for LoopService {
     fn notice(&mut self, number: usize, event: &Event) {
         self.0.sockets.lock().notice(number, event);
-        self.0.noticed.store(true, Ordering::Release);
+        self.0.has_socket_work.store(true, Ordering::Release);
     }
 
     fn turn(&mut self) -> NextTurn {
-        self.0.noticed.store(true, Ordering::Release);
+        self.0.has_socket_work.store(true, Ordering::Release);
         NextTurn::Within(Duration::MAX)
     }
 }
 
-/// Returns a random number from 0 to 1.
-fn random_part() -> f64 {
+/// Returns a random number from 0 to 1 for the jitter of reconnections, or one half if the system
+/// has none.
+fn random_fraction() -> f64 {
     let drawn = crate::random::bytes().map_or(1 << 31, u32::from_le_bytes);
     f64::from(drawn) / f64::from(u32::MAX)
 }

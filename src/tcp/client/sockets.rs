@@ -1,4 +1,8 @@
 //! The sockets of a remote client, which carry out the actions of its dialer.
+//!
+//! The [`Link`] is the client's side of the protocol, and the [`Dialer`] decides which members to
+//! dial, and when. Neither performs I/O. A *dial* is an attempt to reach one `host:port`, from the
+//! name lookup to the end of the handshake.
 
 use std::{fmt, io, net::SocketAddr, time::Duration};
 
@@ -34,13 +38,15 @@ pub(super) struct Sockets {
 }
 
 /// A socket on its way to becoming the connection. The dialer decides whether the link uses an
-/// established one. A stream of the application has no address.
+/// established one. The address is the one that has connected, or `None` for a stream that the
+/// application has dialed (`Streams`).
 enum Dial {
     Connecting { connecting: Box<Connecting>, timeout: Duration },
     Handshake(Box<OutboundHandshake>, Option<SocketAddr>),
     Established(Box<OutboundHandshake>, Option<SocketAddr>),
 }
 
+/// The connection that the link uses.
 struct Connection {
     id: SocketId,
     address: Option<SocketAddr>,
@@ -51,6 +57,7 @@ struct Connection {
 
 impl Sockets {
     pub(super) fn new(dialer: Dialer, mut options: TcpOptions, registration: Registration) -> Self {
+        // `DialAction::Open` prescribes this timeout for every transport.
         options.handshake_timeout = HANDSHAKE_TIMEOUT;
         Self {
             #[cfg(feature = "tls-no-provider")]
@@ -88,6 +95,8 @@ impl Sockets {
     /// Advances the dials, and passes received frames to the link. Returns the time at which a dial
     /// times out next.
     pub(super) fn turn(&mut self, link: &mut Link, now: Duration) -> Duration {
+        // Each action can change the sockets, so they are served again until the dialer has none
+        // left.
         loop {
             self.receive(link, now);
             let next = self.advance_dials(link, now);
@@ -96,6 +105,7 @@ impl Sockets {
         }
     }
 
+    /// Reloads the certificate files if that is due, and returns the time of the next check.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn renew(&mut self, now: crate::time::Now) -> Duration {
         let service_waker = self.registration.service_waker();
@@ -108,7 +118,7 @@ impl Sockets {
         let Some(connection) = &mut self.connection else { return };
         if let Err(error) = connection.write(link) {
             self.disconnect(&error, link, now);
-            // Continue in the next turn.
+            // The dialer reacts in the next turn, for which no socket event would come.
             self.registration.service_waker().wake();
         }
     }
@@ -202,13 +212,15 @@ impl Sockets {
         now: Duration,
     ) -> Result<(Dial, Duration), DialFault> {
         if let Dial::Connecting { connecting, timeout } = &mut dial {
+            // The handshake adds this timeout to its own if the application dials.
             self.options.connect_timeout = *timeout;
             match connecting.step(*timeout, &self.registration, now) {
                 Ok(Progress::Waiting(timeout_at)) => return Ok((dial, timeout_at)),
                 Ok(Progress::Connected(stream, address)) => {
                     let hello = client_hello(self.options.secret.is_some());
+                    let omits_tls = false;
                     let handshake =
-                        OutboundHandshake::new(stream, &hello, &self.options, false, now)
+                        OutboundHandshake::new(stream, &hello, &self.options, omits_tls, now)
                             .inspect_err(|_| self.note_failure(address))?;
                     dial = Dial::Handshake(Box::new(handshake), address);
                 }
@@ -225,6 +237,7 @@ impl Sockets {
             return Ok((dial, Duration::MAX));
         };
         let timeout_at = handshake.until;
+        // A client dials no particular member, so it has no use for the id in a refusal.
         let fault = match handshake.advance(&self.options, &mut None) {
             Ok(Some(_)) => {
                 self.dialer.established(id, now);
@@ -242,6 +255,7 @@ impl Sockets {
 }
 
 impl Connection {
+    /// Passes all frames that have arrived to the link.
     fn read(&mut self, link: &mut Link) -> io::Result<()> {
         while self.stream.is_readable() {
             match self.reader.fill(&mut self.stream) {
@@ -260,6 +274,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Writes the link's frames until none is left or the socket is full.
     fn write(&mut self, link: &mut Link) -> io::Result<()> {
         loop {
             while !self.batch.is_full() && !self.batch.is_begun() {
