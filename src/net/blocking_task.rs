@@ -1,4 +1,7 @@
 //! Blocking tasks, which run off the event loop because they can take arbitrarily long.
+//!
+//! Examples are DNS lookups and the reloading of certificates. The *service* is the protocol
+//! handler on the event loop that waits for the result.
 
 use std::{
     fmt, io,
@@ -14,6 +17,7 @@ use super::ServiceWaker;
 /// A handle to a blocking task that runs on its own thread.
 pub(crate) struct BlockingTask<T> {
     shared: Arc<Mutex<Shared<T>>>,
+    /// `None` once the thread is joined. Dropping the handle earlier leaves the thread running.
     thread: Option<JoinHandle<()>>,
 }
 

@@ -15,6 +15,9 @@
 //! The last part below each ceiling for clients is [kept for other addresses](is_kept_for_others).
 //!
 //! Windows has no such limit, so only the listeners' own limits apply there.
+//!
+//! The *reserve* is the range above the ceiling for handshakes. The *probes* are connections that
+//! only check a member's health, such as ZooKeeper's four-letter words (`ruok`, `srvr`).
 
 use super::Stream;
 use crate::platform;
@@ -38,21 +41,21 @@ impl DescriptorBudget {
     }
 
     /// Returns whether `stream` takes a descriptor that is kept for other ZooKeeper clients than
-    /// those of its address, which has `of_address` connections.
+    /// those of its address, which has `address_connections` connections.
     pub(crate) fn is_kept_for_other_zookeeper_clients(
         self,
         stream: &Stream,
-        of_address: usize,
+        address_connections: usize,
     ) -> bool {
-        is_kept_for_others(self.zookeeper_ceiling(), stream.descriptor(), of_address)
+        is_kept_for_others(self.zookeeper_ceiling(), stream.descriptor(), address_connections)
     }
 
-    /// Returns whether `stream` may stay open for a remote client, whose address has `of_address`
-    /// connections.
-    pub(crate) fn admits_remote_client(self, stream: &Stream, of_address: usize) -> bool {
+    /// Returns whether `stream` may stay open for a remote client, whose address has
+    /// `address_connections` connections.
+    pub(crate) fn admits_remote_client(self, stream: &Stream, address_connections: usize) -> bool {
         let ceiling = self.client_ceiling();
         let descriptor = stream.descriptor();
-        descriptor < ceiling && !is_kept_for_others(ceiling, descriptor, of_address)
+        descriptor < ceiling && !is_kept_for_others(ceiling, descriptor, address_connections)
     }
 
     /// Returns whether `stream` takes a descriptor from the reserve for the store and the members.
@@ -71,10 +74,14 @@ impl DescriptorBudget {
         (self.limit / 128).clamp(PROBES_MIN, PROBES_MAX)
     }
 
+    /// Returns the size of the reserve: an eighth of the limit. Under a low limit it is
+    /// [`RESERVE_MIN`], but at most a quarter.
     fn reserve(self) -> usize {
         (self.limit / 8).max(RESERVE_MIN.min(self.limit / 4))
     }
 
+    /// Returns the ceiling for remote clients. It leaves the reserve, and as much again for
+    /// handshakes.
     fn client_ceiling(self) -> usize {
         self.limit - 2 * self.reserve()
     }
@@ -88,17 +95,19 @@ impl DescriptorBudget {
     }
 }
 
-/// Returns whether the free places of a limit are kept from an address that has `of_address`
-/// connections, so that a host that leaks connections cannot lock out the others.
+/// Returns whether the free places of a limit are kept from an address that has
+/// `address_connections` connections, so that a host that leaks connections cannot lock out the
+/// others.
 ///
 /// Any address may fill fifteen sixteenths of the `capacity`. Beyond that, it must have fewer
 /// connections than there are free places, so a second such host leaves room too.
-pub(crate) fn is_kept_for_others(capacity: usize, used: usize, of_address: usize) -> bool {
-    capacity.saturating_sub(used) <= of_address.min(capacity / 16)
+pub(crate) fn is_kept_for_others(capacity: usize, used: usize, address_connections: usize) -> bool {
+    capacity.saturating_sub(used) <= address_connections.min(capacity / 16)
 }
 
-/// Enough for a store and the connections of a few members.
+/// The smallest reserve: enough for a store and the connections of a few members.
 const RESERVE_MIN: usize = 64;
+/// The bounds of the number of connections for four-letter words.
 const PROBES_MIN: usize = 4;
 const PROBES_MAX: usize = 32;
 
@@ -124,12 +133,12 @@ mod tests {
     fn each_host_that_leaks_connections_leaves_room_for_the_next() {
         let mut used = 0;
         for expected in [1_500, 50, 25, 13] {
-            let mut of_address = 0;
-            while !is_kept_for_others(1_600, used, of_address) {
+            let mut address_connections = 0;
+            while !is_kept_for_others(1_600, used, address_connections) {
                 used += 1;
-                of_address += 1;
+                address_connections += 1;
             }
-            assert_eq!(of_address, expected);
+            assert_eq!(address_connections, expected);
         }
         assert!(!is_kept_for_others(1_600, 1_599, 0));
         assert!(!is_kept_for_others(15, 14, 14), "a small limit keeps nothing");

@@ -2,6 +2,10 @@
 //!
 //! Invariants: no wakeup is lost between checking for work and going to sleep, and waking a loop
 //! that is already awake costs no system call.
+//!
+//! Each service has a *slot*, a number below [`SERVICES_MAX`], and numbers its own sockets. The
+//! token of a socket combines both: `number * SERVICES_MAX + slot`. The *owner* is the code that
+//! runs the loop, usually a driver, which has work of its own between the services' turns.
 #![expect(clippy::disallowed_methods, reason = "this module polls sockets with real deadlines")]
 
 use std::{
@@ -48,6 +52,7 @@ pub(crate) enum NextTurn {
 pub(crate) struct EventLoop {
     poll: Poll,
     events: Events,
+    /// The services, by slot.
     entries: SmallMap<usize, ServiceEntry>,
     shared: Arc<Shared>,
 }
@@ -74,6 +79,7 @@ pub(crate) struct ServiceWaker {
 
 #[derive(Debug)]
 struct WakerState {
+    /// Whether the service was woken since its last turn.
     woken: AtomicBool,
     shared: Arc<Shared>,
 }
@@ -83,9 +89,11 @@ struct ServiceEntry {
     service_waker: ServiceWaker,
     /// Whether the service has received an event or has work left.
     is_due: bool,
+    /// The time of the next turn if nothing happens before.
     due_at: Instant,
 }
 
+/// The part of a loop that other threads use to wake it and to add services.
 #[derive(Debug)]
 struct Shared {
     registry: Registry,
@@ -95,11 +103,13 @@ struct Shared {
     pending: Mutex<PendingServices>,
 }
 
+/// The allocation of slots, and the services that the loop's thread has yet to take over.
 #[derive(Default)]
 struct PendingServices {
     /// A bitmap of the occupied service slots.
-    taken: u64,
+    occupied_slots: u64,
     waiting: Vec<(usize, ServiceEntry)>,
+    /// Whether the loop has been dropped.
     closed: bool,
 }
 
@@ -115,7 +125,11 @@ impl EventLoop {
             registry: poll.registry().try_clone()?,
             waker: mio::Waker::new(poll.registry(), WAKER)?,
             asleep: AtomicBool::new(false),
-            pending: Mutex::new(PendingServices { taken: 1, ..PendingServices::default() }),
+            // Slot 0 belongs to the loop's own waker.
+            pending: Mutex::new(PendingServices {
+                occupied_slots: 1,
+                ..PendingServices::default()
+            }),
         };
         let events = Events::with_capacity(EVENTS_MAX);
         Ok(Self { poll, events, entries: SmallMap::new(), shared: Arc::new(shared) })
@@ -165,20 +179,21 @@ impl EventLoop {
         self.adopt_pending();
         let now = Instant::now();
         let shared = &self.shared;
-        self.entries.retain_mut(|number, slot| {
-            if !(slot.service_waker.take() | slot.is_due) && now < slot.due_at {
+        self.entries.retain_mut(|slot, entry| {
+            let was_woken = entry.service_waker.take();
+            if !was_woken && !entry.is_due && now < entry.due_at {
                 return true;
             }
             // A service reports its own panic to its host. The loop goes on, so that the host can
             // stop in order and the other services can send its last responses.
-            let turn = catch_unwind(AssertUnwindSafe(|| slot.service.turn()));
+            let turn = catch_unwind(AssertUnwindSafe(|| entry.service.turn()));
             let after = turn.unwrap_or(NextTurn::Over);
-            slot.is_due = after == NextTurn::Again;
+            entry.is_due = after == NextTurn::Again;
             if let NextTurn::Within(time) = after {
-                slot.due_at = now + time.min(WAIT_MAX);
+                entry.due_at = now + time.min(WAIT_MAX);
             }
             if after == NextTurn::Over {
-                shared.pending.lock().taken &= !(1 << number);
+                shared.pending.lock().occupied_slots &= !(1 << slot);
             }
             after != NextTurn::Over
         });
@@ -190,7 +205,7 @@ impl EventLoop {
         // Set the flag first: later work wakes the loop, and the checks below see earlier work.
         self.shared.asleep.store(true, Ordering::SeqCst);
         let had_work = has_work();
-        let is_due = |slot: &ServiceEntry| slot.is_due || slot.service_waker.is_woken();
+        let is_due = |entry: &ServiceEntry| entry.is_due || entry.service_waker.is_woken();
         let is_busy = had_work || self.entries.values().any(is_due) || self.shared.has_pending();
         let timeout = if is_busy { Duration::ZERO } else { timeout.min(self.next_turn()) };
 
@@ -203,9 +218,9 @@ impl EventLoop {
 
         for event in &self.events {
             let Token(token) = event.token();
-            if let Some(slot) = self.entries.get_mut(&(token % SERVICES_MAX)) {
-                slot.service.notice(token / SERVICES_MAX, event);
-                slot.is_due = true;
+            if let Some(entry) = self.entries.get_mut(&(token % SERVICES_MAX)) {
+                entry.service.notice(token / SERVICES_MAX, event);
+                entry.is_due = true;
             }
         }
         had_work
@@ -213,14 +228,14 @@ impl EventLoop {
 
     /// Returns the time until the earliest scheduled turn.
     fn next_turn(&self) -> Duration {
-        let due_at = self.entries.values().map(|slot| slot.due_at).min();
+        let due_at = self.entries.values().map(|entry| entry.due_at).min();
         due_at.map_or(WAIT_MAX, |due_at| due_at.saturating_duration_since(Instant::now()))
     }
 
     fn adopt_pending(&mut self) {
         let pending = std::mem::take(&mut self.shared.pending.lock().waiting);
-        for (number, entry) in pending {
-            self.entries.insert(number, entry);
+        for (slot, entry) in pending {
+            self.entries.insert(slot, entry);
         }
     }
 }
@@ -232,6 +247,7 @@ impl Drop for EventLoop {
             pending.closed = true;
             std::mem::take(&mut pending.waiting)
         };
+        // Outside the lock, because a service's destructor may use a handle of this loop.
         drop(waiting);
     }
 }
@@ -248,7 +264,8 @@ impl LoopHandle {
         make: impl FnOnce(Registration) -> io::Result<Box<dyn Service>>,
     ) -> io::Result<ServiceWaker> {
         let mut pending = self.shared.pending.lock();
-        let number = pending.taken.trailing_ones();
+        // The lowest free slot.
+        let number = pending.occupied_slots.trailing_ones();
         if pending.closed {
             return Err(io::ErrorKind::NotConnected.into());
         }
@@ -264,7 +281,7 @@ impl LoopHandle {
             service_waker: service_waker.clone(),
         };
         let service = make(registration)?;
-        pending.taken |= 1 << number;
+        pending.occupied_slots |= 1 << number;
         pending.waiting.push((
             slot,
             ServiceEntry {
@@ -282,7 +299,7 @@ impl LoopHandle {
     /// Returns `true` if the loop can accept another service.
     pub(crate) fn is_open(&self) -> bool {
         let pending = self.shared.pending.lock();
-        !pending.closed && pending.taken != u64::MAX
+        !pending.closed && pending.occupied_slots != u64::MAX
     }
 
     /// Wakes the loop because its owner has work to do.
@@ -325,6 +342,8 @@ impl ServiceWaker {
         Arc::clone(&self.state).into()
     }
 
+    /// Clears the wake-up, and returns whether there was one. The load saves an atomic write in
+    /// most turns.
     fn take(&self) -> bool {
         self.is_woken() && self.state.woken.swap(false, Ordering::SeqCst)
     }
@@ -368,6 +387,7 @@ impl fmt::Debug for PendingServices {
 /// The number of service slots. Slot 0 is reserved for the loop's own waker.
 const SERVICES_MAX: usize = u64::BITS as usize;
 const WAKER: Token = Token(0);
+/// The number of events that one poll returns. Further ones wait for the next.
 const EVENTS_MAX: usize = 1024;
 /// The maximum duration of a single wait. Longer delays are capped to it.
 const WAIT_MAX: Duration = Duration::from_secs(3600);

@@ -7,18 +7,19 @@ use crate::collections::SmallMap;
 /// The warnings logged in the last minute, by address and message.
 #[derive(Debug, Default)]
 pub(crate) struct LogRateLimiter {
+    /// The time at which each warning was logged.
     logged: SmallMap<(IpAddr, String), Duration>,
 }
 
 impl LogRateLimiter {
     /// Returns `true`, and records the warning, if it should be logged: it was not logged for this
     /// address in the last minute, and the overall limit has not been reached.
-    pub(crate) fn is_due(&mut self, of: IpAddr, what: String, now: Duration) -> bool {
-        self.logged.retain(|_, said_at| now.saturating_sub(*said_at) < MINUTE);
-        let is_due =
-            self.logged.len() < WARNINGS_MAX && !self.logged.contains_key(&(of, what.clone()));
+    pub(crate) fn is_due(&mut self, address: IpAddr, message: String, now: Duration) -> bool {
+        self.logged.retain(|_, logged_at| now.saturating_sub(*logged_at) < MINUTE);
+        let is_due = self.logged.len() < WARNINGS_MAX
+            && !self.logged.contains_key(&(address, message.clone()));
         if is_due {
-            self.logged.insert((of, what), now);
+            self.logged.insert((address, message), now);
         }
         is_due
     }
@@ -35,9 +36,9 @@ mod tests {
     #[test]
     fn warnings_are_limited_per_message_and_in_total() {
         let (mut log_limiter, second) = (LogRateLimiter::default(), Duration::from_secs(1));
-        let mut says = |of: u16, what: &str, at: u32| {
-            let of = IpAddr::from([127, 0, (of >> 8) as u8, of as u8]);
-            log_limiter.is_due(of, what.to_owned(), second * at)
+        let mut says = |address: u16, message: &str, at: u32| {
+            let address = IpAddr::from([127, 0, (address >> 8) as u8, address as u8]);
+            log_limiter.is_due(address, message.to_owned(), second * at)
         };
         assert!(says(1, "late", 0) && !says(1, "late", 59) && says(1, "full", 59));
         assert!(says(2, "late", 59) && says(1, "late", 60));

@@ -1,4 +1,8 @@
 //! The clock by which handles decide whether a lease is still held.
+//!
+//! A *pause* is a time for which the machine stood still while its monotonic clock did too, as when
+//! a virtual machine is suspended. The cluster's time goes on meanwhile, so a pause shortens every
+//! lease.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -21,6 +25,7 @@ pub(crate) struct Pauses {
 
 #[derive(Clone, Copy, Debug)]
 struct Pause {
+    /// The monotonic time at which the pause was detected.
     seen_at: Duration,
     length: Duration,
 }
@@ -31,8 +36,10 @@ impl Pauses {
 
     /// Records a pause.
     pub(crate) fn add(&mut self, seen_at: Duration, length: Duration) {
-        let [.., later, oldest] = &mut self.last;
-        later.length = later.length.saturating_add(oldest.length);
+        // The oldest pause is merged into the next. It then counts as more recent than it was,
+        // which can only shorten a lease.
+        let [.., newer, oldest] = &mut self.last;
+        newer.length = newer.length.saturating_add(oldest.length);
         self.last.rotate_right(1);
         self.last[0] = Pause { seen_at, length };
     }
@@ -60,6 +67,7 @@ impl Clock {
         Self { read: Arc::new(read), paused_since: Arc::new(|_| Duration::ZERO), wall: None }
     }
 
+    /// Sets the source of the time since the Unix epoch.
     pub(crate) fn with_wall(self, wall: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         Self { wall: Some(Arc::new(wall)), ..self }
     }
@@ -69,6 +77,7 @@ impl Clock {
         self.wall.as_ref().unwrap_or(&self.read)()
     }
 
+    /// Sets the function that returns the total length of the pauses after a given time.
     pub(crate) fn with_pauses(
         self,
         since: impl Fn(Duration) -> Duration + Send + Sync + 'static,
@@ -81,7 +90,8 @@ impl Clock {
         (self.read)()
     }
 
-    /// Returns the deadline of a lease that was renewed until `until`, less any later pauses.
+    /// Returns the deadline of a lease that was renewed until `until`, less the pauses since that
+    /// renewal, which was `ttl` earlier.
     pub(crate) fn earliest_end(&self, until: Duration, ttl: Duration) -> Duration {
         until.saturating_sub((self.paused_since)(until.saturating_sub(ttl)))
     }

@@ -30,6 +30,7 @@ struct Waiters {
     notified_key: AtomicU64,
 }
 
+/// The wakers, under keys that grow in the order of subscription. They are woken in that order.
 #[derive(Debug, Default)]
 struct WakerMap {
     wakers: BTreeMap<u64, Waker>,
@@ -37,7 +38,8 @@ struct WakerMap {
 }
 
 impl Notify {
-    /// Wakes and unsubscribes all waiters. Wakers run application code, so hold no lock.
+    /// Wakes and unsubscribes all waiters. Wakers run application code, so the caller must hold no
+    /// lock.
     pub(crate) fn notify_all(&self) {
         self.0.wake_by_ref();
     }
@@ -60,6 +62,8 @@ impl Notify {
             }
             subscription.set_waker(cx.waker());
             subscription.add(self);
+            // A notification between the first check and the subscription would otherwise be
+            // missed.
             check().map_or(Poll::Pending, Poll::Ready)
         })
     }
@@ -101,7 +105,8 @@ impl Subscription {
         }
     }
 
-    /// Subscribes to the next notification, unless it already is.
+    /// Subscribes to the next notification of `notify`. Does nothing if this task is already
+    /// waiting for it.
     pub(crate) fn add(&mut self, notify: &Notify) {
         let waker = self.waker.as_ref().expect("the waker is set first");
         let is_same = |listener: &&Listener| Arc::ptr_eq(&listener.waiters, &notify.0);
@@ -117,6 +122,7 @@ impl Subscription {
     }
 }
 
+/// The entry of a [`Subscription`] in one [`Notify`]. It lasts until the next notification.
 #[derive(Debug)]
 struct Listener {
     waiters: Arc<Waiters>,
@@ -124,6 +130,7 @@ struct Listener {
 }
 
 impl Listener {
+    /// Returns `true` if there has been no notification since this listener subscribed.
     fn is_waiting(&self) -> bool {
         self.key > self.waiters.notified_key.load(Ordering::SeqCst)
     }

@@ -3,6 +3,9 @@
 //! A queue raises its kind of [`Work`] and clears it under its own lock, so the flag is set exactly
 //! while the queue has items. Only the producer that sets a flag wakes the host, so a busy host
 //! costs its producers no wake-up.
+//!
+//! A host is *blocked* while its node waits for the disk. It then takes no calls or frames, so
+//! these must not wake it.
 
 use std::{
     sync::{
@@ -21,16 +24,19 @@ use crate::{
     task::{LoopThread, wake},
 };
 
+/// The flags and the wake-ups through which other threads make a host take a turn.
 #[derive(Debug, Default)]
 pub(crate) struct HostSignal {
     /// The raised kinds of [`Work`].
     raised: AtomicU8,
     is_stopped: AtomicBool,
-    /// Completions share only this part, so that they keep no event loop open.
+    /// The thread that turns the host. Completions share only this part, so that they keep no event
+    /// loop open.
     loop_thread: Arc<LoopThread>,
     has_panicked: AtomicBool,
     /// The task of a loop that awaits the host. Waiters check `raised` under this lock.
     task: Mutex<Option<Waker>>,
+    /// Wakes a thread that blocks until there is work. Its mutex is `task`.
     woken: Condvar,
     /// The event loop that the host's thread waits on, if a driver runs it.
     event_loop: OnceLock<LoopHandle>,
@@ -48,8 +54,11 @@ pub(crate) enum Work {
     Turn = 1,
     /// A status request, which even a blocked host can answer.
     Status = 2,
+    /// The mailbox has calls of handles.
     Calls = 4,
+    /// Frames from other members have arrived.
     Frames = 8,
+    /// The transport has reported that a peer's connection was closed.
     Disconnects = 16,
 }
 
@@ -61,12 +70,14 @@ impl HostSignal {
         self.raised.fetch_or(work as u8, SeqCst) & work as u8 == 0
     }
 
+    /// Clears a flag. The load saves an atomic write if it is not set.
     pub(crate) fn clear(&self, work: Work) {
         if self.is_raised(work as u8) {
             self.raised.fetch_and(!(work as u8), SeqCst);
         }
     }
 
+    /// Wakes the host in whichever of the three ways it waits.
     pub(crate) fn wake(&self) {
         let task = self.task.lock().take();
         self.woken.notify_one();
@@ -107,6 +118,7 @@ impl HostSignal {
         self.has_panicked.load(SeqCst)
     }
 
+    /// Returns a guard that reports a panic of the current thread while it exists.
     pub(crate) fn panic_guard(self: &Arc<Self>) -> PanicGuard {
         PanicGuard(Arc::clone(self))
     }
@@ -141,7 +153,8 @@ impl HostSignal {
         self.wait_until(|| self.has_work(is_blocked), timeout);
     }
 
-    /// Blocks for at most `timeout` until there is any work but the report of a closed connection.
+    /// Blocks for at most `timeout` until there is any work but the report of a closed connection,
+    /// for which a loop around a bare node has no use.
     pub(crate) fn wait_for_input(&self, timeout: Duration) {
         self.wait_until(|| self.is_raised(!(Work::Disconnects as u8)), timeout);
     }

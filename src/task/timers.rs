@@ -1,6 +1,9 @@
 //! Timers for sleeps and lease expiry, ordered by deadline. The host fires them in its turns.
 //!
 //! A timer may fire early, so its owner must check the clock when it is woken.
+//!
+//! A *pause* is a time for which the machine stood still without its monotonic clock counting it,
+//! as when a virtual machine is suspended.
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +22,7 @@ use parking_lot::Mutex;
 
 use crate::task::{Clock, HostSignal, Notify, wake};
 
+/// The timers of one host.
 #[derive(Debug)]
 pub(crate) struct Timers {
     state: Mutex<TimerState>,
@@ -39,6 +43,8 @@ struct TimerState {
     next_pause_check: Duration,
 }
 
+/// The position of a timer in the order of firing. The id distinguishes timers with the same
+/// deadline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Key {
     deadline: Duration,
@@ -61,6 +67,7 @@ impl Timers {
                 return Poll::Ready(());
             }
             timers.set(&mut timer, deadline, cx.waker());
+            // This is checked after setting the timer, so that a concurrent stop is not missed.
             if timers.is_stopped() { Poll::Ready(()) } else { Poll::Pending }
         })
     }
@@ -87,6 +94,7 @@ impl Timers {
         let is_first = state.pending.keys().next() == Some(&key);
         drop(state);
         *timer = Some(Timer { timers: Arc::downgrade(self), key });
+        // The host may have planned to sleep beyond this deadline.
         if is_first && deadline <= self.clock.now().saturating_add(HOST_SLEEP_MAX) {
             self.signal.request_turn();
         }
@@ -171,7 +179,7 @@ impl Timer {
     }
 
     /// Moves the deadline. Returns `false` if the timer has already fired. Only the host may call
-    /// this, because it is not woken.
+    /// this, because it does not wake a host that sleeps beyond the new deadline.
     pub(crate) fn reschedule(&mut self, deadline: Duration) -> bool {
         let Some(timers) = self.timers.upgrade() else { return false };
         let mut state = timers.state.lock();

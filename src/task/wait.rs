@@ -22,7 +22,8 @@ use slog::Logger;
 pub(crate) struct LoopThread {
     /// Whether the host shares the only thread of a simulation with its handles.
     pub(super) is_simulated: AtomicBool,
-    /// The thread that has last had the host, or `None` if the host has ended.
+    /// The thread that seems to have the host, and the reason to believe so. `None` before the host
+    /// is used, and after it has ended.
     holder: Mutex<Option<(ThreadId, Evidence)>>,
 }
 
@@ -45,6 +46,7 @@ impl LoopThread {
     /// Records that the current thread takes a client from the host, and may wait for a handle
     /// before its first turn.
     pub(crate) fn note_client(&self, logger: &Logger) {
+        // If this thread has already made a turn, that stronger evidence stays.
         if self.evidence().is_none() {
             *self.holder.lock() = Some((thread::current().id(), Evidence::Client(logger.clone())));
         }
@@ -65,8 +67,9 @@ impl LoopThread {
 
     /// Parks the current thread until it is woken. Panics if this thread turns the host.
     fn park(&self, parker: &Parker) {
-        // The host may be on its way to another thread, as on a runtime that steals tasks. The wait
-        // is divided, so that a pause of the whole process uses up only one part.
+        // The host may be on its way to another thread, as on a runtime that steals tasks, so a
+        // deadlock is assumed only after a while. The wait has steps of one second, so that a pause
+        // of the whole process uses up only one of them.
         for seconds in 0.. {
             match self.evidence() {
                 None => break,
@@ -108,6 +111,7 @@ pub(crate) fn block_on<T>(
 ) -> Option<T> {
     let is_simulated = loop_thread.is_some_and(|thread| thread.is_simulated.load(SeqCst));
     let mut future = pin!(future);
+    // A timeout that is too long to represent counts as none.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     let (parker, unparker) = parking::pair();
     let waker = Waker::from(unparker);

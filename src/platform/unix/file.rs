@@ -1,4 +1,5 @@
-//! Files and directories.
+//! Files and directories on Unix. These comments also state what the functions of the same name
+//! must do on Windows.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -12,7 +13,8 @@ use rustix::{
     io::Errno,
 };
 
-/// Opens a file that usually exists.
+/// Opens a file with the given options. On Windows, this waits while another program has the file
+/// open.
 pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     options.open(path)
 }
@@ -51,6 +53,8 @@ pub(crate) fn find_exposed(dir: &Path, is_secret: fn(&str) -> bool) -> Option<Pa
     find_readable(&dir, is_secret, SUBDIRECTORY_LEVELS)
 }
 
+/// Searches `dir`, and `levels` levels of subdirectories, for the file that [`find_exposed`]
+/// returns.
 fn find_readable(dir: &Path, is_secret: fn(&str) -> bool, levels: u32) -> Option<PathBuf> {
     for entry in fs::read_dir(dir).ok()?.take(ENTRIES_MAX).flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
@@ -112,6 +116,7 @@ pub(crate) fn syncs_for_entries(dir: &Path) -> impl Iterator<Item = &Path> {
 /// Returns whether an error of [`sync_dir`] means that the file system cannot sync directories.
 pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
     match Errno::from_io_error(error) {
+        // `fsync` reports this for a file that does not support syncing.
         Some(Errno::INVAL) => true,
         // Not all file systems implement `F_FULLFSYNC`.
         Some(Errno::NOTSUP | Errno::NOTTY) => cfg!(target_vendor = "apple"),
@@ -135,7 +140,7 @@ pub(crate) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
 
 /// Makes later reads bypass or miss the page cache, where the system allows that.
 pub(crate) fn drop_cached(file: &File) -> io::Result<()> {
-    unless_unknown(advise_no_cache(file))
+    ignore_unsupported(advise_no_cache(file))
 }
 
 /// Starts to write a file's dirty pages, where the system allows that.
@@ -147,6 +152,7 @@ pub(crate) fn start_writeback(file: &File) {
     }
 }
 
+/// Asks the kernel not to serve reads of `file` from the page cache.
 #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
 fn advise_no_cache(file: &File) -> rustix::io::Result<()> {
     use rustix::fs::{Advice, fadvise};
@@ -171,7 +177,7 @@ fn advise_no_cache(_: &File) -> rustix::io::Result<()> {
 }
 
 /// Ignores errors that mean the cache advice is unsupported. Reads may then hit the cache.
-fn unless_unknown(advised: rustix::io::Result<()>) -> io::Result<()> {
+fn ignore_unsupported(advised: rustix::io::Result<()>) -> io::Result<()> {
     match advised {
         Err(Errno::NOSYS | Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
         advised => Ok(advised?),
@@ -181,6 +187,7 @@ fn unless_unknown(advised: rustix::io::Result<()>) -> io::Result<()> {
 /// The modes of new files and directories. The umask decides what the group keeps.
 const FILE_MODE: u32 = 0o660;
 const DIRECTORY_MODE: u32 = 0o770;
+/// The permission bits that let all users read a file, and enter a directory.
 const OTHERS_READ: u32 = 0o004;
 const OTHERS_SEARCH: u32 = 0o001;
 /// A store that was set aside is in a subdirectory of the data directory.
@@ -194,6 +201,7 @@ pub(crate) const NO_DESCRIPTORS: &[i32] =
 /// The error codes for a lack of memory in the kernel.
 pub(crate) const NO_MEMORY: &[i32] = &[Errno::NOMEM.raw_os_error()];
 
+/// The flag for direct I/O, which is used only on Linux.
 #[cfg(target_os = "linux")]
 const DIRECT: Option<OFlags> = Some(OFlags::DIRECT);
 #[cfg(not(target_os = "linux"))]
@@ -205,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_system_that_takes_no_advice_puts_nothing_in_doubt() {
-        unless_unknown(Err(Errno::NOSYS)).expect("the cache stays as it is");
-        unless_unknown(Err(Errno::IO)).expect_err("the disk says something else");
+        ignore_unsupported(Err(Errno::NOSYS)).expect("the cache stays as it is");
+        ignore_unsupported(Err(Errno::IO)).expect_err("the disk says something else");
     }
 }

@@ -1,4 +1,4 @@
-//! Sockets.
+//! Sockets on Unix. These comments also state what the items of the same name must do on Windows.
 
 use std::{
     io::{self, IoSlice},
@@ -33,7 +33,8 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(listener))
 }
 
-/// Changes the length of the kernel's accept queue, where the system allows that.
+/// Changes the length of the kernel's accept queue, where the system allows that. A second `listen`
+/// does this on Unix.
 pub(crate) fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
     Ok(rustix::net::listen(listener, backlog)?)
 }
@@ -50,8 +51,9 @@ pub(crate) fn descriptor(socket: &TcpStream) -> usize {
 
 /// Sets the options that [`send`] needs.
 pub(crate) fn prepare(socket: &TcpStream) {
-    // The standard library does not set it on a pair. The call fails if the peer is gone already,
-    // and an accepted socket then relies on the option of its listener.
+    // Apple's systems suppress SIGPIPE with a socket option, which the standard library does not
+    // set on a pair. The call fails if the peer is gone already, and an accepted socket then relies
+    // on the option of its listener.
     #[cfg(target_vendor = "apple")]
     let _ = sockopt::set_socket_nosigpipe(socket, true);
     let _ = socket;
@@ -81,6 +83,7 @@ const NO_SIGPIPE: SendFlags = SendFlags::NOSIGNAL;
 /// On Apple's systems, [`prepare`] sets `SO_NOSIGPIPE` instead.
 #[cfg(target_vendor = "apple")]
 const NO_SIGPIPE: SendFlags = SendFlags::empty();
+/// Makes the kernel hold the data back until the next write or the close.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const MORE: SendFlags = SendFlags::MORE;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]

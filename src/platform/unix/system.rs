@@ -56,6 +56,7 @@ pub(crate) fn os_version() -> String {
     uname().release().to_string_lossy().into_owned()
 }
 
+/// Returns the name of the user from the environment, or an empty string.
 pub(crate) fn user_name() -> String {
     env::var("USER").unwrap_or_default()
 }
@@ -64,10 +65,12 @@ pub(crate) fn user_home() -> String {
     env::var("HOME").unwrap_or_default()
 }
 
+/// Whether the kernel has an id that changes with every start of the machine.
 pub(crate) const HAS_BOOT_ID: bool = cfg!(any(target_os = "linux", target_os = "android"));
 /// Whether other threads still run during the thread-local destructors of the main thread.
 pub(crate) const THREADS_RUN_AT_EXIT: bool = true;
 
+/// The directory that has an entry for each open file of this process.
 const DESCRIPTORS: &str = if cfg!(target_vendor = "apple") { "/dev/fd" } else { "/proc/self/fd" };
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const CLOCK: ClockId = ClockId::Boottime;

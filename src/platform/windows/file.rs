@@ -1,4 +1,7 @@
 //! Files and directories (docs/design/platforms.md, "Files on Windows").
+//!
+//! The items of the same name in `unix/file.rs` document what each must do. Another program, such
+//! as a virus scanner, may have a file open for a moment, so operations on paths are retried.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -61,11 +64,12 @@ pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
 }
 
 pub(crate) fn lock(file: &File) -> io::Result<()> {
+    // Windows may release the lock of a process only some time after it has ended.
     let is_locked = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
     retry(UNLOCK_TIMEOUT, is_locked, || Ok(fs4::FileExt::try_lock(file)?))
 }
 
-/// The standard library has no stable access to a file's id.
+/// Fails, because the standard library has no stable access to a file's id.
 pub(crate) fn identity(_: &File) -> io::Result<[u64; 2]> {
     Err(io::ErrorKind::Unsupported.into())
 }
@@ -79,7 +83,8 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     retry(IN_USE_TIMEOUT, is_transient, || options.open(dir))?.sync_all()
 }
 
-/// A flush persists the directory structure. The ancestors often deny the write access it needs.
+/// Returns only `dir` itself. Its flush persists the directory structure, and its ancestors often
+/// deny the write access that a flush needs.
 pub(crate) fn syncs_for_entries(dir: &Path) -> impl Iterator<Item = &Path> {
     std::iter::once(dir)
 }
@@ -97,6 +102,7 @@ pub(crate) fn set_direct(_: &File, _: bool) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Does nothing, so reads that verify a file may be served from the cache.
 pub(crate) fn drop_cached(_: &File) -> io::Result<()> {
     Ok(())
 }
@@ -109,6 +115,7 @@ fn is_name_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
     move |error| match error.kind() {
         _ if path.is_dir() => false,
         io::ErrorKind::AlreadyExists => {
+            // A file that can be opened exclusively really exists, and waiting would not help.
             File::options().read(true).share_mode(0).open(path).is_err()
         }
         _ => is_in_use(error),
@@ -145,6 +152,7 @@ const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that Windows gets to release the lock of a process that has ended.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
+// These values are from the Windows API.
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
 const ERROR_INVALID_FUNCTION: i32 = 1;
 const ERROR_TOO_MANY_OPEN_FILES: i32 = 4;

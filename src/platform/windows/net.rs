@@ -1,4 +1,6 @@
 //! Sockets (docs/design/platforms.md, "Sockets on Windows").
+//!
+//! The items of the same name in `unix/net.rs` document what each must do.
 
 use std::{
     io::{self, IoSlice, Write as _},
@@ -12,12 +14,14 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use super::retry::retry;
 
+/// A loopback connection, because the standard library has no Unix sockets on Windows.
 pub(crate) type PairedSocket = std::net::TcpStream;
 
 pub(crate) fn pair() -> io::Result<(PairedSocket, PairedSocket)> {
     pair_through(&std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?)
 }
 
+/// Connects to `listener`, and returns both ends of that connection.
 fn pair_through(listener: &std::net::TcpListener) -> io::Result<(PairedSocket, PairedSocket)> {
     let dialed = PairedSocket::connect(listener.local_addr()?)?;
     // Any local process can connect first.
@@ -66,9 +70,11 @@ pub(crate) fn descriptor(socket: &TcpStream) -> usize {
     usize::try_from(socket.as_raw_socket()).expect("a handle has the size of a pointer")
 }
 
+/// Does nothing, because Windows has no SIGPIPE.
 pub(crate) fn prepare(_: &TcpStream) {}
 
-/// It must write through `mio`, which rearms a socket only when its own call would block.
+/// Writes through `mio`, which reports the socket as writable again only after its own call would
+/// have blocked.
 pub(crate) fn send(mut socket: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
     socket.write_vectored(slices)
 }
@@ -77,14 +83,17 @@ pub(crate) fn send_last(mut socket: &TcpStream, bytes: &[u8]) -> io::Result<usiz
     socket.write(bytes)
 }
 
+/// `mio` reports new data only after a read has returned `WouldBlock`.
 pub(crate) const SHORT_READ_MEANS_EMPTY: bool = false;
+/// An outgoing connection counts as established only after its first event.
 pub(crate) const PEER_MEANS_CONNECTED: bool = false;
 /// `WSAEAFNOSUPPORT`.
 pub(crate) const NO_ADDRESS_FAMILY: i32 = 10_047;
 
 /// The time that Windows gets to release the port of a listener that has just been closed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// `SOMAXCONN_HINT(4096)`, which negates its argument.
+/// A queue of 4,096 connections, written as `SOMAXCONN_HINT(4096)`, a macro that negates its
+/// argument.
 const BACKLOG: i32 = -4096;
 /// The number of foreign connections that the creation of one pair discards.
 const STRANGERS_MAX: usize = 16;

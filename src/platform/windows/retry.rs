@@ -22,5 +22,7 @@ pub(super) fn retry<T>(
     }
 }
 
+/// The first delay between attempts, which doubles up to [`DELAY_MAX`]. Most files are released
+/// within milliseconds.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 const DELAY_MAX: Duration = Duration::from_millis(50);

@@ -1,4 +1,6 @@
 //! The clock, the limits of the process, and the names of the machine.
+//!
+//! The items of the same name in `unix/system.rs` document what each must do.
 
 use std::{
     env, io,
@@ -6,12 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// `Instant` reads `QueryPerformanceCounter`, which counts sleep.
+/// Returns the time since the first call. `Instant` reads `QueryPerformanceCounter`, which counts
+/// sleep.
 pub(crate) fn monotonic() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
 }
 
+/// Windows has no limit of open files.
 pub(crate) fn descriptors_max() -> Option<u64> {
     None
 }
@@ -45,4 +49,5 @@ pub(crate) fn user_home() -> String {
 }
 
 pub(crate) const HAS_BOOT_ID: bool = false;
+/// Windows ends all other threads before it runs the thread-local destructors of the main thread.
 pub(crate) const THREADS_RUN_AT_EXIT: bool = false;
