@@ -19,23 +19,27 @@ pub(super) fn acl_of(entries: &[AclEntry<'_>], who: &Identities) -> Option<Acl> 
     for entry in entries {
         let grant = grant_of(entry)?;
         if !grants.contains(&grant) {
-            // `Acl::new` rejects a list that is one entry over the limit.
+            // Stop early, because the search for duplicates takes quadratic time. A list that is
+            // only one entry over the limit is rejected by `Acl::new` below.
             if grants.len() > Acl::GRANTS_MAX {
                 return None;
             }
             grants.push(grant);
         }
     }
-    // Like ZooKeeper, validate the ACL before accessing any znode.
+    // Like ZooKeeper, validate the ACL before accessing any znode. `resolve` fails if the ACL has
+    // an `auth` entry, but the client has no identity to put in its place.
     Acl::new(grants).ok().filter(|acl| acl.resolve(who).is_some())
 }
 
 /// Converts an ACL entry. Returns `None` if its scheme is unsupported or its id is invalid.
 pub(super) fn grant_of(entry: &AclEntry<'_>) -> Option<Grant> {
+    // Bits other than the five known permissions are ignored.
     let rights = u8::try_from(entry.perms & i32::from(Rights::ALL.bits())).ok()?;
     Some(Grant { principal: principal(&entry.id)?, rights: Rights::from_bits(rights)? })
 }
 
+/// Parses `world:anyone`, `auth:`, `digest:USER:HASH`, `ip:ADDRESS[/BITS]` or `x509:SUBJECT`.
 fn principal(id: &Id<'_>) -> Option<Principal> {
     match id.scheme {
         "world" if id.id == "anyone" => Some(Principal::World),
@@ -75,9 +79,9 @@ pub(super) fn scheme_of(principal: &Principal) -> (&'static str, String) {
         Principal::Auth => ("auth", String::new()),
         Principal::Digest(id) => ("digest", format!("{}:{}", id.user(), id.hash())),
         Principal::Ip { addr, bits } => {
-            let all = if addr.is_ipv4() { 32 } else { 128 };
-            let one = *bits == all;
-            ("ip", if one { addr.to_string() } else { format!("{addr}/{bits}") })
+            let bits_max = if addr.is_ipv4() { 32 } else { 128 };
+            let is_single_host = *bits == bits_max;
+            ("ip", if is_single_host { addr.to_string() } else { format!("{addr}/{bits}") })
         }
         Principal::X509(subject) => ("x509", subject.as_str().into()),
     }
@@ -93,15 +97,18 @@ pub(super) fn user_of(identity: &Identity) -> (&'static str, String) {
     }
 }
 
-/// Returns `had` plus the identity that `proof` authenticates, or `None` if authentication fails.
+/// Returns `current` plus the identity that the credentials in `proof` authenticate. Returns `None`
+/// if the scheme is unsupported, the user name is too long, or the client would have too many
+/// identities.
 ///
-/// Passwords are hashed as in ZooKeeper: the Base64 of the SHA-1 of `user:password`.
+/// As in ZooKeeper, no password is wrong: each yields the identity with its hash, the Base64 of the
+/// SHA-1 of `user:password`, and ACLs decide what that identity may do.
 pub(super) fn with_proof(
-    had: &Identities,
+    current: &Identities,
     (scheme, proof): (&str, &[u8]),
     super_digest: Option<&str>,
 ) -> Option<Identities> {
-    let mut all = had.as_slice().to_vec();
+    let mut all = current.as_slice().to_vec();
     match scheme {
         // The connection already has its IP identity.
         "ip" => {}
@@ -116,13 +123,13 @@ pub(super) fn with_proof(
         }
         _ => return None,
     }
-    let mut kept: Vec<Identity> = Vec::with_capacity(all.len());
+    let mut distinct: Vec<Identity> = Vec::with_capacity(all.len());
     for identity in all {
-        if !kept.contains(&identity) {
-            kept.push(identity);
+        if !distinct.contains(&identity) {
+            distinct.push(identity);
         }
     }
-    Identities::new(kept).ok()
+    Identities::new(distinct).ok()
 }
 
 /// Truncates a counter to 32 bits, so that it wraps as in ZooKeeper.
@@ -141,6 +148,7 @@ pub(super) fn version_of(version: i32) -> Option<u64> {
 
 /// Converts a stat to its wire record.
 pub(super) fn stat_of(stat: &Stat) -> StatRecord {
+    // Java has no unsigned integers, so the protocol has none.
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     StatRecord {
         czxid: signed(stat.czxid.as_u64()),
@@ -174,6 +182,7 @@ pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
     }
 }
 
+/// Like [`code_of`], for an error of the state machine.
 pub(super) fn code_of_op(error: &OpError) -> Option<ErrorCode> {
     Some(match error {
         OpError::NoNode { .. } => ErrorCode::NoNode,
@@ -181,12 +190,15 @@ pub(super) fn code_of_op(error: &OpError) -> Option<ErrorCode> {
         OpError::BadVersion { .. } | OpError::GuardFailed { .. } => ErrorCode::BadVersion,
         OpError::NotEmpty { .. } => ErrorCode::NotEmpty,
         OpError::NoChildrenForEphemerals { .. } => ErrorCode::NoChildrenForEphemerals,
+        // A deletion of the root is refused before it is submitted, so this was a create.
         OpError::Root => ErrorCode::NodeExists,
         OpError::NoAuth { .. } => ErrorCode::NoAuth,
         OpError::InvalidAcl { .. } => ErrorCode::InvalidAcl,
         OpError::Quota { .. } => ErrorCode::QuotaExceeded,
         OpError::Limit { limit, .. } => code_of_limit(*limit),
         OpError::InTxn { cause, .. } => return code_of_op(cause),
+        // These mean that the connection can no longer use its session. The client finds out more
+        // when it reconnects.
         OpError::SessionEnded { .. }
         | OpError::Moved { .. }
         | OpError::BadSecret { .. }
@@ -203,6 +215,7 @@ fn code_of_limit(limit: LimitName) -> ErrorCode {
         | LimitName::QuotaNodes
         | LimitName::QuotaBytes
         | LimitName::NestedQuotas => ErrorCode::QuotaExceeded,
+        // The session has too many unacknowledged replies, which is a temporary condition.
         LimitName::WindowCount | LimitName::WindowBytes => ErrorCode::ThrottledOp,
         _ => ErrorCode::BadArguments,
     }

@@ -26,9 +26,10 @@ use crate::{
     },
 };
 
-/// The open connections of a port.
+/// The open connections of a listener, or of its counterpart in the simulator.
 pub(crate) trait Connections {
-    /// Returns the connection, unless it was closed. It may have output afterwards.
+    /// Looks up a connection, unless it was closed. The implementation must serve that connection
+    /// later in the turn, because the caller may give it output.
     fn open(&mut self, id: u64) -> Option<&mut Connection>;
 }
 
@@ -39,22 +40,25 @@ pub(crate) trait Connections {
 #[derive(Debug)]
 pub(crate) struct Backlog {
     queue: VecDeque<Entry>,
+    /// The estimated memory of `queue`.
     bytes: usize,
     bytes_max: usize,
-    /// The number of notifications above which a turn is busy. A turn has time for twice as many. A
-    /// connection whose writes have more notifications than this in the queue is *held*: its next
-    /// write waits.
+    /// The number of notifications above which a turn is *busy*. A turn has time for twice as many.
+    ///
+    /// It also limits writers: a connection whose writes have more notifications than this in the
+    /// queue is *held*, which means that its next write waits.
     busy_threshold: usize,
     /// The number of notifications that connections without lag have received in this turn.
     notified: usize,
     /// The number of notifications for each connection since this turn became busy.
     notified_while_busy: BTreeMap<u64, usize>,
-    /// The last transaction, and the notifications that it has left in the queue.
+    /// The zxid of the last transaction, and the number of notifications that it has left in the
+    /// queue. The response to its writer follows, and that writer is then charged for them.
     last_transaction: (Zxid, usize),
     /// The notifications in the queue, by the connection whose writes have caused them.
-    writers: BTreeMap<u64, usize>,
+    queued_by_writer: BTreeMap<u64, usize>,
     /// The connections whose writes are held, each with the latest time at which it is released.
-    held: BTreeMap<u64, Duration>,
+    held_until: BTreeMap<u64, Duration>,
 }
 
 #[derive(Debug)]
@@ -63,7 +67,8 @@ enum Entry {
     Change(Event),
     /// A response for the lagging connection with this id.
     Answer(u64, Box<GatewayAnswer>),
-    /// The connection was notified of all earlier changes before it began to lag.
+    /// The point at which the connection with this id began to lag. It was notified of the earlier
+    /// changes directly, so its watches must ignore those.
     Resume(u64),
     /// The id of a connection that wrote earlier changes in the queue, and the number of
     /// notifications that they cause. The connection is charged for them until this entry.
@@ -81,8 +86,8 @@ impl Backlog {
             notified: 0,
             notified_while_busy: BTreeMap::new(),
             last_transaction: (Zxid::ZERO, 0),
-            writers: BTreeMap::new(),
-            held: BTreeMap::new(),
+            queued_by_writer: BTreeMap::new(),
+            held_until: BTreeMap::new(),
         }
     }
 
@@ -101,7 +106,7 @@ impl Backlog {
     ) {
         let mut queued = 0;
         for event in changes.events {
-            let mut overloaded = Vec::new();
+            let mut lag_candidates = Vec::new();
             watches.fire(&event, |id, kind, path| {
                 cost::count(Unit::Event, 1);
                 if let Some(connection) = connections.open(id) {
@@ -111,8 +116,9 @@ impl Backlog {
                 if self.notified > self.busy_threshold {
                     let count = self.notified_while_busy.entry(id).or_default();
                     *count += 1;
+                    // Testing for equality lists each connection at most once in a turn.
                     if *count == FEW_NOTIFICATIONS {
-                        overloaded.push(id);
+                        lag_candidates.push(id);
                     }
                 }
             });
@@ -120,7 +126,7 @@ impl Backlog {
                 queued += watches.count_lagging(&event);
                 self.push(Entry::Change(event));
             }
-            for id in overloaded {
+            for id in lag_candidates {
                 // Making such a connection lag would save little work, and its reads would wait for
                 // the whole queue.
                 if watches.can_fire_only_a_few_times(id) {
@@ -150,6 +156,7 @@ impl Backlog {
             self.charge_writer(id, *zxid, connection, now);
         }
         // A connection whose renewals waited would be closed as if the member were partitioned.
+        // `Replaceable` only says how far a renewal may be trusted, so it passes too.
         let is_renewal =
             matches!(answer, GatewayAnswer::Renewed(_) | GatewayAnswer::Replaceable(_));
         if connection.lags() && !is_renewal {
@@ -159,8 +166,10 @@ impl Backlog {
         }
     }
 
-    /// Ends a turn by serving the lagging connections with the rest of its budget. `has_time` is
-    /// asked after each listing.
+    /// Ends a turn by serving the lagging connections with the rest of its budget.
+    ///
+    /// The budget counts notifications. A response that is built from a view of the tree can take
+    /// much longer than one, so `has_time` is asked after each of those.
     pub(crate) fn catch_up(
         &mut self,
         connections: &mut impl Connections,
@@ -168,6 +177,8 @@ impl Backlog {
         now: Duration,
         has_time: impl Fn() -> bool,
     ) {
+        // At most half of the budget counts as used, so that the queue drains even if the current
+        // connections keep every turn busy.
         let mut work = mem::take(&mut self.notified).min(self.busy_threshold);
         self.notified_while_busy.clear();
         if self.queue.is_empty() {
@@ -182,6 +193,8 @@ impl Backlog {
                 break;
             }
         }
+        // The lag ends if all connections have caught up, if all lagging ones have closed, or if
+        // the queue is too large. In the last case, `end_lag` closes them.
         if self.queue.is_empty() || !watches.has_lagging() || self.bytes > self.bytes_max {
             self.end_lag(connections, watches);
         }
@@ -196,9 +209,9 @@ impl Backlog {
         watches: &mut Watches,
         now: Duration,
     ) {
-        self.held.retain(|&id, until| {
+        self.held_until.retain(|&id, until| {
             let has_backlog =
-                self.writers.get(&id).is_some_and(|count| *count > self.busy_threshold);
+                self.queued_by_writer.get(&id).is_some_and(|count| *count > self.busy_threshold);
             let stays_held = has_backlog && now < *until;
             if !stays_held {
                 if let Some(connection) = connections.open(id) {
@@ -214,6 +227,7 @@ impl Backlog {
         self.queue.is_empty()
     }
 
+    /// Returns the estimated memory of the queue.
     pub(super) fn held_bytes(&self) -> usize {
         self.bytes
     }
@@ -228,17 +242,19 @@ impl Backlog {
     /// filling the queue faster than it drains.
     fn charge_writer(&mut self, id: u64, zxid: Zxid, connection: &mut Connection, now: Duration) {
         let (last, notifications) = self.last_transaction;
+        // This response is not that of the last transaction, or no lagging connection watches its
+        // changes.
         if zxid != last || notifications == 0 {
             return;
         }
-        // A later transaction without changes has the same zxid.
+        // Charge only once. The response to a later transaction without changes has the same zxid.
         self.last_transaction = (last, 0);
         self.push(Entry::Written(id, notifications));
-        let total = self.writers.entry(id).or_default();
+        let total = self.queued_by_writer.entry(id).or_default();
         *total += notifications;
         if *total > self.busy_threshold {
-            let longest = connection.hold_writes();
-            self.held.entry(id).or_insert(now.saturating_add(longest));
+            let hold_max = connection.hold_writes();
+            self.held_until.entry(id).or_insert(now.saturating_add(hold_max));
         }
     }
 
@@ -265,10 +281,10 @@ impl Backlog {
             }
             Entry::Resume(id) => watches.resume(id),
             Entry::Written(id, notifications) => {
-                let total = self.writers.get_mut(&id).expect("it was charged");
+                let total = self.queued_by_writer.get_mut(&id).expect("it was charged");
                 *total -= notifications;
                 if *total == 0 {
-                    self.writers.remove(&id);
+                    self.queued_by_writer.remove(&id);
                 }
             }
         }
@@ -281,7 +297,7 @@ impl Backlog {
     fn end_lag(&mut self, connections: &mut impl Connections, watches: &mut Watches) {
         let has_gap = !mem::take(&mut self.queue).is_empty();
         self.bytes = 0;
-        self.writers.clear();
+        self.queued_by_writer.clear();
         self.last_transaction.1 = 0;
         for id in watches.end_lag() {
             if let Some(connection) = connections.open(id) {

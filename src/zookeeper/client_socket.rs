@@ -1,4 +1,8 @@
-//! A connection together with its socket and statistics.
+//! A client's socket, together with its sans-IO [`Connection`] and its statistics.
+//!
+//! A socket is *touched* when it has work, which the listener then does in its next pass over the
+//! touched sockets. It *lingers* after its last output, until the client has closed its side too
+//! (docs/design/zookeeper.md, "Closing connections").
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -18,35 +22,40 @@ pub(super) struct ClientSocket {
     pub(super) stream: Stream,
     pub(super) connection: Connection,
     pub(super) peer: SocketAddr,
-    /// The wall-clock time at which the connection was accepted.
-    pub(super) since_ms: u64,
+    /// The time at which the connection was accepted, in milliseconds since the Unix epoch.
+    pub(super) accepted_at_ms: u64,
     /// Statistics since the accept or the last reset.
     pub(super) traffic: Traffic,
     #[cfg(feature = "tls-no-provider")]
     pub(super) tls: ClientTls,
-    /// Whether the connection is in the listener's `touched` list.
+    /// Whether the socket is in the listener's list of touched sockets, so that it is added once.
     pub(super) touched: bool,
     /// The deadline for the client to close its side, once all output has been sent.
-    pub(super) lingers: Option<Duration>,
+    pub(super) lingers_until: Option<Duration>,
 }
 
 impl ClientSocket {
-    /// Schedules the connection to be served.
+    /// Adds the socket to the list of those that the listener will serve, unless it is there
+    /// already.
     pub(super) fn touch(&mut self, id: u64, touched: &mut Vec<u64>) {
         if !mem::replace(&mut self.touched, true) {
             touched.push(id);
         }
     }
 
-    /// Discards a connection that has ended while it resumes a session. Reading up to the end can
-    /// take several turns, and the member could resume the session meanwhile.
+    /// Discards a connection that the client has closed while it resumes a session, without reading
+    /// the rest of its input.
+    ///
+    /// Reading up to the end can take several turns. The member could resume the session meanwhile,
+    /// and apply these writes after those of the client's next connection.
     pub(super) fn discard_if_abandoned(&mut self) {
         if self.stream.has_ended() && self.connection.is_resuming() {
             self.connection.hang_up();
         }
     }
 
-    /// Applies the client's certificate, which is available once the first data has arrived.
+    /// Adds the subject of the client's certificate, if it has one, to the connection's identities.
+    /// Call this when data has arrived, because the TLS handshake is complete by then.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {
         if self.tls != ClientTls::Uncertified {
@@ -56,6 +65,8 @@ impl ClientSocket {
         if let Some(subject) = self.stream.certificate().map(crate::tls::subject) {
             match subject {
                 Some(subject) => self.connection.certify(&subject),
+                // The subject cannot be read. Continuing would serve the client under the wrong
+                // identities.
                 None => self.connection.abort(),
             }
         }
@@ -69,23 +80,24 @@ impl ClientSocket {
             return cursor.write(&mut self.stream, output);
         }
         if self.connection.has_parted() {
-            // The FIN follows immediately, and can share a TCP segment with this data.
+            // The client has closed its session, so the socket is about to be closed. The FIN can
+            // share a TCP segment with this data.
             return self.stream.write_last(output);
         }
         self.stream.write(output)
     }
 
-    /// Returns whether the client has closed its session and all input has been read, so that the
-    /// socket can be closed without losing output.
-    pub(super) fn has_parted(&self) -> bool {
+    /// Returns whether the socket need not linger: the client has closed its session and all input
+    /// has been read, so closing causes no reset.
+    pub(super) fn can_skip_linger(&self) -> bool {
         self.connection.has_parted() && self.stream.is_read_empty()
     }
 
     /// Shuts down the write side and keeps reading for a while. Closing a socket with unread input
     /// would reset the connection and discard responses that the client has not read.
     pub(super) fn linger(&mut self, now: Duration) {
-        if self.lingers.is_none() {
-            self.lingers = Some(now.saturating_add(LINGER_MAX));
+        if self.lingers_until.is_none() {
+            self.lingers_until = Some(now.saturating_add(LINGER_MAX));
             self.stream.finish();
         }
     }
@@ -100,11 +112,12 @@ impl ClientSocket {
                 Err(_) => return false,
             }
         }
-        self.lingers.is_some_and(|until| now < until)
+        self.lingers_until.is_some_and(|until| now < until)
     }
 }
 
 /// The time that a client has to close its side.
 const LINGER_MAX: Duration = Duration::from_secs(1);
-/// The number of reads per turn from a lingering connection.
+/// The number of reads per turn from a lingering socket, so that a client that keeps sending cannot
+/// hold up the turn.
 const DISCARD_READS_MAX: usize = 4;

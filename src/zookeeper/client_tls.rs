@@ -7,16 +7,20 @@ use crate::{net::Stream, zookeeper::SecurePort};
 /// The progress of a connection towards TLS, and within it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ClientTls {
+    /// The client does not use TLS.
     Plain,
     /// The port takes both TLS and plaintext clients, and this one has sent nothing yet.
     Undecided,
-    /// The client's certificate has not been examined yet.
+    /// The client uses TLS, and its certificate has not been examined yet.
     Uncertified,
+    /// The handshake is complete, and the subject of any certificate has become an identity.
     Certified(PacketCursor),
 }
 
-/// The position in the output. Each packet must end a record, because kazoo reads one packet for
-/// each wake-up, and nothing wakes it for the rest of a record that it has decrypted.
+/// The position of the next output within a packet of ZooKeeper's protocol.
+///
+/// Each packet must end a TLS record. The Python client kazoo reads one packet whenever its socket
+/// is readable, and would not notice a second packet in a record that it has already decrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct PacketCursor {
     /// The unsent bytes of a packet whose beginning has been sent.
@@ -61,6 +65,7 @@ impl PacketCursor {
         })
     }
 
+    /// Moves the cursor past the first `count` bytes of `output`.
     fn advance(&mut self, output: &[u8], count: usize) {
         let mut end = self.left;
         while end < count {
@@ -70,14 +75,17 @@ impl PacketCursor {
     }
 }
 
-/// Returns the size of the packet at the start of `output`. The text for a four-letter word has no
-/// prefix, and may be split anywhere.
+/// Returns the size of the packet at the start of `output`, including its 4-byte length prefix.
+///
+/// The response to a four-letter word is plain text without a prefix. The result is then arbitrary,
+/// which is harmless, because that text may be split anywhere.
 fn packet_bytes(output: &[u8]) -> usize {
     let length = output.first_chunk().map(|prefix| i32::from_be_bytes(*prefix));
     length.map_or(output.len(), |length| usize::try_from(length).unwrap_or(0) + 4)
 }
 
-/// The first byte of a TLS client. That of a plaintext one is 0, or a lowercase letter.
+/// The first byte from a TLS client. A plaintext client starts with 0, the high byte of a length,
+/// or with the lowercase letter of a four-letter word.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 #[cfg(test)]

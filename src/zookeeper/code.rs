@@ -1,5 +1,6 @@
 //! Numeric protocol codes: operations, errors, event types, reserved xids and create flags.
 
+/// Defines an enum whose variants have codes on the wire, with the conversions in both directions.
 macro_rules! numbers {
     ($(#[$doc:meta])* $name:ident { $($(#[$one_doc:meta])* $one:ident = $number:literal,)* }) => {
         $(#[$doc])*
@@ -102,7 +103,8 @@ numbers! {
 }
 
 impl OpCode {
-    /// Returns whether the operation is treated as a write.
+    /// Returns whether the operation becomes a command in the log. That includes `check`, which is
+    /// a transaction with only guards. `reconfig` is handled separately.
     pub(super) fn is_write(self) -> bool {
         matches!(
             self,
@@ -120,7 +122,8 @@ impl OpCode {
         )
     }
 
-    /// Returns whether the operation is a read that may visit many znodes.
+    /// Returns whether the operation is a *listing*: a read that may visit many znodes, so that
+    /// connections must take turns to start one.
     pub(super) fn is_listing(self) -> bool {
         matches!(
             self,
@@ -243,7 +246,7 @@ numbers! {
     }
 }
 
-/// Reserved xids, which identify special packets.
+/// Reserved xids. An xid is the number by which a client matches a response with its request.
 pub(crate) mod xid {
     /// The xid of a watch event.
     pub(crate) const EVENT: i32 = -1;

@@ -2,7 +2,13 @@
 //!
 //! **Feed it bytes, responses and time, then drain its requests and its output.** It owns no
 //! socket, clock or thread, and is independent of other connections. Its *owner* is the code that
-//! does this, usually the listener. A *listing* is a read that may visit many znodes.
+//! does this, usually the listener.
+//!
+//! - An *xid* is the number by which the client matches a response with its request.
+//! - A *slot* is the place of a pending request in the order of responses.
+//! - A *view* is an immutable copy of the tree, from which the connection answers complex reads.
+//! - A *listing* is such a read that may visit many znodes. Connections take turns to start them.
+//! - A *four-letter word* is a command for monitoring, which is sent in place of the handshake.
 //!
 //! Invariants:
 //! - Responses are sent in request order. An event is queued as soon as it is delivered.
@@ -53,17 +59,22 @@ pub struct Connection {
     /// The connection's id in `Watches`.
     id: u64,
     phase: Phase,
+    /// The bytes from the client that have not been processed. Each packet has a 4-byte length
+    /// prefix.
     input: BytesMut,
     /// The length of the complete packets at the start of `input`.
     complete_bytes: usize,
     /// The client's requests that await a response, in order.
     slots: Slots,
     /// The requests for the member that the owner has yet to take.
-    asks: Vec<GatewayRequest>,
+    member_requests: Vec<GatewayRequest>,
     outbox: Outbox,
     seen_paths: SeenPaths,
+    /// The session's password: a random one for a new session, or else the one in the handshake.
     secret: Secret,
+    /// The attachment of the client's session, while this connection has it.
     session: Option<Attachment>,
+    /// The identities that the client has proven: its address, its certificate and its passwords.
     identities: Identities,
     /// The latest zxid sent to the client.
     zxid: Zxid,
@@ -75,30 +86,35 @@ pub struct Connection {
     last_keep_alive: Duration,
     /// The time of the oldest keep-alive that the member has not confirmed.
     unconfirmed_since: Option<Duration>,
+    /// The time that the owner has last passed in.
     now: Duration,
     traffic: Traffic,
     /// The client has closed its session and will send nothing more.
-    parted: bool,
+    has_closed_session: bool,
     /// The client has closed its side. Packets already received are still submitted.
     hung_up: bool,
-    /// Whether a request for a session closes the connection.
+    /// Whether a handshake closes the connection, because it was accepted beyond a limit and may
+    /// only send a four-letter word.
     denies_session: bool,
-    /// Whether the requests behind the handshake have to wait.
+    /// Whether the requests behind the handshake wait until the listener has created
+    /// `/zookeeper/config`.
     holds_requests: bool,
     /// Whether the client has tried SASL since the owner last asked.
     has_tried_sasl: bool,
     /// Whether the owner handles `reconfig` requests.
-    reconfigures: bool,
+    accepts_reconfig: bool,
     /// The `reconfig` request that the owner has yet to take.
     reconfig: Option<Reconfig>,
     /// The number of listings that the connection may start without waiting for its turn.
-    listings: Permit,
+    listing_permit: Permit,
     /// Whether this connection's responses and notifications wait in the listener's backlog.
     lags: bool,
     /// Whether the next write waits until the notifications of earlier ones have been queued.
     holds_writes: bool,
-    /// Whether another cluster may replace this one once the session can have expired.
+    /// Whether an automatic recovery may replace this cluster once the session can have expired.
+    /// See [`withholds_output`](Self::withholds_output).
     is_replaceable: bool,
+    /// Maps member ids to the server numbers that the client sees in `/zookeeper/config`.
     numbering: Numbering,
 }
 
@@ -106,23 +122,24 @@ pub struct Connection {
 enum Phase {
     /// Waiting for the first packet.
     Handshake,
-    /// Waiting for the response to a four-letter word.
+    /// Waiting for the owner to answer a four-letter word.
     Word,
-    /// Waiting for a session. `says_read_only` is set if the handshake had a `read_only` field.
+    /// Waiting for the member to open or resume the session.
     Opening {
+        /// Whether the handshake had the field `read_only`. The response must have it only if so.
         says_read_only: bool,
         /// Whether the handshake asked for an existing session.
         resumes: bool,
     },
+    /// Processing requests.
     Serving,
     /// Waiting for the session to reattach with the identity that request `xid` authenticated.
-    Identifying {
-        xid: i32,
-    },
+    Identifying { xid: i32 },
     /// Waiting for a membership change.
     Reconfiguring,
     /// Flushing the remaining output.
     Closing,
+    /// Ended. The socket is closed even if output remains.
     Closed,
 }
 
@@ -144,7 +161,7 @@ impl Connection {
             input: BytesMut::new(),
             complete_bytes: 0,
             slots: Slots::default(),
-            asks: Vec::new(),
+            member_requests: Vec::new(),
             outbox: Outbox::default(),
             seen_paths: SeenPaths::default(),
             secret,
@@ -157,14 +174,14 @@ impl Connection {
             unconfirmed_since: None,
             now,
             traffic: Traffic::default(),
-            parted: false,
+            has_closed_session: false,
             hung_up: false,
             denies_session: false,
             holds_requests: false,
             has_tried_sasl: false,
-            reconfigures: false,
+            accepts_reconfig: false,
             reconfig: None,
-            listings: Permit::Any,
+            listing_permit: Permit::Any,
             lags: false,
             holds_writes: false,
             is_replaceable: false,
@@ -220,6 +237,8 @@ impl Connection {
                 self.respond_to_auth(xid, ErrorCode::Ok);
             }
             (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.handle_detach(cause),
+            // Neither this nor `Replaceable` answers a request, so no further input can be
+            // processed.
             (_, GatewayAnswer::Renewed(until)) => return self.renewed(until),
             (_, GatewayAnswer::Replaceable(is_replaceable)) => {
                 self.is_replaceable = is_replaceable;
@@ -231,6 +250,7 @@ impl Connection {
             (Phase::Serving, GatewayAnswer::Read { zxid, result }) => {
                 self.answer_read(zxid, result, watches);
             }
+            // The response does not fit the phase, or reattaching the session has failed.
             _ => self.abort(),
         }
         self.advance(watches, now);
@@ -240,11 +260,12 @@ impl Connection {
     pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
         let (kind, path) = notification;
         let who = &self.identities_at(path.as_str());
-        let shown = match kind {
+        let is_readable = match kind {
+            // This notification is about the parent of the znode that has changed.
             EventType::NodeChildrenChanged => event.shows_above_to(who),
             _ => event.shows_to(who),
         };
-        if !self.phase.has_session() || !shown {
+        if !self.phase.has_session() || !is_readable {
             return;
         }
         self.send_event(Some(event.zxid), kind, path);
@@ -253,7 +274,7 @@ impl Connection {
     /// Advances time: sends keep-alives to the member and enforces timeouts.
     pub fn tick(&mut self, now: Duration) {
         self.now = now;
-        let silent = now.saturating_sub(self.last_activity);
+        let silence = now.saturating_sub(self.last_activity);
         let timeout = self.timeout();
         match self.phase {
             Phase::Handshake | Phase::Opening { .. } | Phase::Word => {
@@ -263,12 +284,12 @@ impl Connection {
             }
             Phase::Serving | Phase::Identifying { .. } | Phase::Reconfiguring => {
                 self.keep_alive(now);
-                if silent > timeout || self.is_cut_off(now) {
+                if silence > timeout || self.is_cut_off(now) {
                     self.abort();
                 }
             }
             // The client did not read the remaining output in time.
-            Phase::Closing if silent > timeout => self.abort(),
+            Phase::Closing if silence > timeout => self.abort(),
             Phase::Closing | Phase::Closed => {}
         }
     }
@@ -280,9 +301,10 @@ impl Connection {
         if self.is_resuming() && !Mutant::ReplacedConnectionWrites.active() {
             // The client may have resumed the session elsewhere. This handshake would take it back,
             // and the writes behind the handshake would follow the client's later ones.
-            self.asks.clear();
+            self.member_requests.clear();
             self.abort();
         } else if self.complete_bytes == 0 {
+            // Otherwise `advance` aborts once it has processed the last complete packet.
             self.abort();
         }
     }
@@ -321,17 +343,22 @@ impl Connection {
 
     /// Closes the connection immediately. The session survives until it times out.
     pub fn abort(&mut self) {
-        // The output would otherwise be sent, as soon as the connection has no session.
+        // Output is withheld only while there is a session, so it must be dropped together with the
+        // session, or it would be sent after all.
         if self.withholds_output() {
             self.outbox = Outbox::default();
         }
-        let asked = matches!(self.phase, Phase::Opening { .. });
+        let is_opening = matches!(self.phase, Phase::Opening { .. });
         let session = self.session.take();
+        // The client counts its session timeout from its last packet, so report activity that no
+        // keep-alive has covered yet.
         if session.is_some() && self.last_activity > self.last_keep_alive {
-            self.asks.push(GatewayRequest::KeepAlive);
+            self.member_requests.push(GatewayRequest::KeepAlive);
         }
-        if session.is_some() || asked {
-            self.asks.push(GatewayRequest::Leave);
+        // The member may be about to attach a session that has been requested, and must release
+        // that too.
+        if session.is_some() || is_opening {
+            self.member_requests.push(GatewayRequest::Leave);
         }
         self.phase = Phase::Closed;
         self.slots = Slots::default();
@@ -340,6 +367,7 @@ impl Connection {
     /// Closes the connection after flushing its output. The session survives until it times out.
     pub fn leave(&mut self) {
         if self.phase != Phase::Closed {
+            // `abort` releases the session. Unlike `Closed`, `Closing` lets the output be sent.
             self.abort();
             self.phase = Phase::Closing;
         }
@@ -348,21 +376,23 @@ impl Connection {
     /// Records that `bytes` bytes of [`output`](Self::output) were sent.
     pub fn sent(&mut self, bytes: usize, watches: &mut Watches, now: Duration) {
         self.now = now;
-        // While input is paused, consuming output counts as activity.
+        // While input is not read, the client's pings go unnoticed. Its reading of output then
+        // counts as activity, so that it is not timed out.
         if self.phase == Phase::Closing || !self.wants_input() {
             self.last_activity = now;
         }
-        let full = self.outbox.len() >= OUTPUT_BYTES_MAX;
+        let was_full = self.outbox.len() >= OUTPUT_PAUSE_BYTES;
         self.outbox.sent(bytes);
-        if full {
+        // Requests were paused for lack of space, and may now continue.
+        if was_full {
             self.advance(watches, now);
         }
     }
 
     /// Passes the queued requests for the member to `take`. They must be submitted in this order.
     pub fn take_asks(&mut self, mut take: impl FnMut(GatewayRequest)) {
-        for ask in self.asks.drain(..) {
-            take(ask);
+        for request in self.member_requests.drain(..) {
+            take(request);
         }
     }
 
@@ -377,14 +407,16 @@ impl Connection {
     /// It accepts input while responses are pending, because a ping may follow the requests, and
     /// while it resumes a session, because the client may hang up.
     pub fn wants_input(&self) -> bool {
-        let listens =
+        let is_open_for_input =
             self.phase == Phase::Handshake || self.is_resuming() || self.phase.has_session();
-        listens
+        // The buffer must have room for the largest packet and its length prefix, but no more.
+        is_open_for_input
             && !self.hung_up
             && self.input.len() < self.options.packet_bytes_max.saturating_add(4)
     }
 
-    /// Returns whether the connection has ended, so that the socket should be closed.
+    /// Returns whether the connection has ended, so that the socket should be closed. It was either
+    /// aborted, or [closed gracefully](Self::is_finished).
     pub fn is_over(&self) -> bool {
         match self.phase {
             Phase::Closed => true,
@@ -395,18 +427,20 @@ impl Connection {
 
     /// Returns whether a tick has queued a request or ended the connection.
     pub(super) fn wants_service(&self) -> bool {
-        !self.asks.is_empty() || self.is_over()
+        !self.member_requests.is_empty() || self.is_over()
     }
 
     /// Returns whether the connection has closed gracefully and flushed its output. The client may
     /// still be sending.
+    ///
+    /// This implies [`is_over`](Self::is_over).
     pub fn is_finished(&self) -> bool {
         self.phase == Phase::Closing && self.outbox.len() == 0
     }
 
     /// Returns whether the client has closed its session, so that no more input is expected.
     pub fn has_parted(&self) -> bool {
-        self.parted
+        self.has_closed_session
     }
 
     /// Takes the four-letter word, if the client sent one instead of a handshake. Respond with
@@ -447,9 +481,12 @@ impl Connection {
 
     /// Returns whether all requests have been answered and all output has been sent.
     pub fn is_idle(&self) -> bool {
-        let waits =
+        let awaits_answer =
             matches!(self.phase, Phase::Opening { .. } | Phase::Identifying { .. } | Phase::Word);
-        self.slots.is_empty() && self.asks.is_empty() && self.outbox.len() == 0 && !waits
+        self.slots.is_empty()
+            && self.member_requests.is_empty()
+            && self.outbox.len() == 0
+            && !awaits_answer
     }
 
     /// Returns the bytes used by incomplete packets, pending requests and unsent output.
@@ -460,6 +497,7 @@ impl Connection {
     /// Returns the four-letter word with which the input starts, if there has been no handshake.
     fn word(&self) -> Option<[u8; 4]> {
         let word: [u8; 4] = self.input.get(..4)?.try_into().ok()?;
+        // Read as a length prefix, four lowercase letters exceed 1 GiB, so this is no packet.
         (self.phase == Phase::Handshake && word.iter().all(u8::is_ascii_lowercase)).then_some(word)
     }
 
@@ -469,7 +507,7 @@ impl Connection {
             && self.slots.len() < self.options.requests_max
             && self.slots.views < VIEWS_MAX
             && self.slots.kept_bytes < KEPT_BYTES_MAX
-            && self.outbox.len() < OUTPUT_BYTES_MAX
+            && self.outbox.len() < OUTPUT_PAUSE_BYTES
     }
 
     /// Processes as much buffered input as possible.
@@ -487,6 +525,7 @@ impl Connection {
             }
             self.answer_local_requests(watches);
         }
+        // The client has closed its side, and its last complete packet has been submitted.
         if self.hung_up && self.complete_bytes == 0 {
             return self.abort();
         }
@@ -520,8 +559,10 @@ impl Connection {
         if self.phase == Phase::Serving && self.must_wait() {
             return None;
         }
-        if self.listings == Permit::One {
-            self.listings = Permit::None;
+        // `start_listing` grants the permit only when the next packet is a listing, so this packet
+        // uses it up.
+        if self.listing_permit == Permit::One {
+            self.listing_permit = Permit::None;
         }
         self.complete_bytes = self.complete_bytes.saturating_sub(4 + length);
         self.input.advance(4);
@@ -537,9 +578,10 @@ impl Connection {
     /// are held, a listing for its turn, and `auth` and `reconfig` for all earlier requests.
     fn must_wait(&self) -> bool {
         match self.next_op() {
-            Some(op) if op.is_listing() => self.listings == Permit::None,
+            Some(op) if op.is_listing() => self.listing_permit == Permit::None,
             Some(OpCode::Auth | OpCode::Reconfig) => !self.slots.is_empty(),
-            // Closing a session only releases its znodes, which should not be delayed.
+            // Closing a session is not held with other writes, because other clients may be waiting
+            // for its locks.
             Some(OpCode::CloseSession) => self.slots.syncs > 0,
             Some(op) => op.is_write() && (self.slots.syncs > 0 || self.holds_writes),
             None => false,
@@ -549,7 +591,7 @@ impl Connection {
     /// Takes the oldest pending request, and records it as answered in the statistics.
     fn next_slot(&mut self) -> Option<Slot> {
         let slot = self.slots.pop()?;
-        self.traffic.answered(&slot.header, (slot.since, self.now), self.wire_zxid());
+        self.traffic.answered(&slot.header, (slot.arrived_at, self.now), self.wire_zxid());
         Some(slot)
     }
 
@@ -557,11 +599,12 @@ impl Connection {
     /// a zxid: a client that recorded it and then disconnected before receiving the rest would not
     /// request them again.
     fn send_event(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
-        // A ping may be answered before the other events of this transaction.
+        // Advance only to the zxid before this transaction. A ping may be answered before its other
+        // events, and a client that has seen the zxid would not ask for those after a reconnect.
         self.zxid = self.zxid.max(zxid.map_or(Zxid::ZERO, Zxid::before));
         let zxid = zxid.map_or(-1, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
         self.traffic.sent += 1;
-        if self.outbox.len() > WAITING_BYTES_MAX {
+        if self.outbox.len() > OUTPUT_ABORT_BYTES {
             // The client is not reading, and events would accumulate without limit.
             return self.abort();
         }
@@ -572,6 +615,7 @@ impl Connection {
         });
     }
 
+    /// Returns the zxid for the header of a response.
     fn wire_zxid(&self) -> i64 {
         i64::try_from(self.zxid.as_u64()).unwrap_or(i64::MAX)
     }
@@ -596,9 +640,10 @@ impl Phase {
 }
 
 /// The unsent bytes at which request processing pauses.
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
-/// The unsent bytes above which a further event or view read closes the connection.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
+/// The unsent bytes above which a further event, or a response from a view, closes the connection.
+/// Pausing requests does not stop those.
+const OUTPUT_ABORT_BYTES: usize = 64 << 20;
 /// The bytes of pending requests at which request processing pauses.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of pending view reads, each of which may have a large response.

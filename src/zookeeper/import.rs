@@ -1,5 +1,9 @@
 //! Creates the store of a new cluster from a tree of ZooKeeper (docs/design/zookeeper.md,
 //! "Importing").
+//!
+//! No write can set a znode's versions, so the znodes are encoded directly as a snapshot. A real
+//! member first restores an empty backup, which gives the store a cluster and ZooKeeper's last
+//! zxid. The snapshot then replaces that member's state.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -49,9 +53,11 @@ use crate::{
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct StoreBuilder {
+    /// Encodes the znodes as the records of a snapshot.
     assembler: Assembler,
     config: Config,
     parameters: Parameters,
+    /// Whether `/zookeeper` and its two children have been added.
     has_system_znodes: bool,
 }
 
@@ -124,6 +130,8 @@ impl StoreBuilder {
     pub fn convert_acl(entries: &[AclEntry<'_>]) -> Result<Acl, ImportError> {
         let mut grants = Vec::new();
         for entry in entries {
+            // An `auth` entry stands for the client that sets the ACL, so a stored ACL cannot have
+            // one.
             let grant = grant_of(entry).filter(|grant| grant.principal != Principal::Auth);
             let grant = grant.ok_or_else(|| unsupported(entry))?;
             if entries.len() <= Acl::GRANTS_MAX || !grants.contains(&grant) {
@@ -165,6 +173,7 @@ impl StoreBuilder {
         if bytes > payload_bytes_max {
             return Err(ImportError::DataTooLarge { bytes, max: payload_bytes_max });
         }
+        // Leave room for the system znodes that have yet to be added.
         let system_znodes = if self.has_system_znodes { 0 } else { reserved::ZOOKEEPER.len() };
         if self.assembler.znodes() + system_znodes as u64 >= nodes_max {
             return Err(ImportError::TooManyZnodes { max: nodes_max });
@@ -184,6 +193,7 @@ impl StoreBuilder {
         if !self.assembler.is_next(path) {
             return Err(ImportError::OutOfOrder);
         }
+        // Siblings must be added in byte order, and this one sorts after `/zookeeper`.
         if path.parent_str() == Some("/") && path.as_str() > SYSTEM_ROOT {
             self.add_system_znodes();
         }
@@ -221,7 +231,9 @@ impl StoreBuilder {
         }
         let read = Grant { principal: Principal::World, rights: Rights::READ };
         let readable = Acl::new([read]).expect("one entry is a valid ACL");
-        let first = Zxid::new(1);
+        let first_zxid = Zxid::new(1);
+        // `/zookeeper` has had two children, so its next sequence number is 2. As in ZooKeeper,
+        // clients may only read `/zookeeper/config`.
         let [root, config, quota] = reserved::ZOOKEEPER;
         for (path, acl, next_sequence) in
             [(root, Acl::open(), 2), (config, readable, 0), (quota, Acl::open(), 0)]
@@ -230,7 +242,12 @@ impl StoreBuilder {
                 path: Path::new(path).expect("reserved paths are valid"),
                 data: Bytes::new(),
                 acl,
-                stat: Stat { czxid: first, mzxid: first, pzxid: first, ..Stat::default() },
+                stat: Stat {
+                    czxid: first_zxid,
+                    mzxid: first_zxid,
+                    pzxid: first_zxid,
+                    ..Stat::default()
+                },
                 next_sequence,
             });
         }
@@ -246,6 +263,8 @@ fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result
     if opened.1.has_state() {
         return Err(format!("{} already holds a cluster", dir.display()).into());
     }
+    // Take the settings that make a sole founder restore the backup, and keep the caller's other
+    // settings. There is no peer to listen for before founding.
     let Config { founders, backup, configured_voters, configured_members, .. } =
         Config::restoring(config.cluster(), id, [id], backup).build()?;
     let config = Config {
@@ -259,8 +278,10 @@ fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result
     let inbox = Inbox::new();
     let network = MemoryNetwork::new().connect(id, inbox.clone());
     let driver = Driver::spawn(Host::with_storage(config, opened, network, inbox)?)?;
+    // A linearizable read completes only once the member leads, and so has restored the backup.
     let read = driver.client().exists(&Path::root(), Consistency::Linearizable).wait();
     let image = read.and_then(|_| driver.client().image().wait());
+    // A full disk makes the requests fail with errors that do not name it.
     let is_full = || driver.client().status().wait().is_ok_and(|status| status.disk.is_full);
     let lacks_space = image.is_err() && is_full();
     match driver.stop() {
@@ -285,7 +306,8 @@ fn replace_state(
     let mut crc = 0;
     let mut chunks = snapshot.into_iter().peekable();
     while chunks.peek().is_some() {
-        // Each znode with children has a chunk of its own, and each step is a system call.
+        // Join the chunks, because each step is a system call and most chunks are small. The last
+        // chunk of a step takes it beyond `STEP_BYTES`.
         let mut bytes = Vec::with_capacity(2 * STEP_BYTES);
         while let Some(chunk) = chunks.next_if(|_| bytes.len() < STEP_BYTES) {
             bytes.extend_from_slice(&chunk);
@@ -299,6 +321,7 @@ fn replace_state(
     steps.push(SnapshotWrite::Finish { length, crc });
     // Without the old log, neither recovery nor a joining member can arrive at the empty tree.
     steps.push(SnapshotWrite::Install { index, term, reset_log: true });
+    // The commit index must not be below the index of the snapshot.
     let committed = |old: HardState| HardState::new(old.term, old.vote, old.commit.max(index));
     let hard_state = restored.hard_state.map(committed);
     let entries = restored.entries.into_iter().filter(|entry| entry.index > index).collect();
@@ -322,6 +345,7 @@ fn check_kind(path: &Path, lifetime: Lifetime) -> Result<(), ImportError> {
         return Err(ImportError::Reserved);
     }
     let ttls = Duration::from_millis(1)..=CreateMode::TTL_MAX;
+    // A TTL is stored in whole milliseconds.
     let has_invalid_ttl = matches!(lifetime, Lifetime::Ttl(ttl)
         if !ttls.contains(&ttl) || ttl.subsec_nanos() % 1_000_000 != 0);
     if has_invalid_ttl || (path.is_root() && is_limited) {
@@ -332,6 +356,7 @@ fn check_kind(path: &Path, lifetime: Lifetime) -> Result<(), ImportError> {
 
 /// Converts the zxids, times and versions of a znode. A negative version has wrapped around.
 fn convert(path: &Path, stat: &StatRecord) -> Result<Stat, ImportError> {
+    // Zxid 0 is the time before the first transaction, when only the root exists.
     let czxid = if path.is_root() { Zxid::ZERO } else { zxid_of(stat.czxid)?.max(Zxid::new(1)) };
     Ok(Stat {
         czxid,
@@ -352,6 +377,7 @@ fn zxid_of(zxid: i64) -> Result<Zxid, ImportError> {
     }
 }
 
+/// Returns the error for an ACL entry, without the password hash that its id may contain.
 fn unsupported(entry: &AclEntry<'_>) -> ImportError {
     let scheme = entry.id.scheme;
     let id = match entry.id.id.split_once(':') {
@@ -363,10 +389,12 @@ fn unsupported(entry: &AclEntry<'_>) -> ImportError {
 
 /// The size of one write to the snapshot file.
 const STEP_BYTES: usize = 1 << 20;
+/// The path `/zookeeper`.
 const SYSTEM_ROOT: &str = reserved::ZOOKEEPER[0];
 /// The predecessor of every imported cluster, by which it counts as restored.
 const LINEAGE: [u8; 16] = *b"ZooKeeper import";
-/// Half of the range of zxids, which ZooKeeper reaches after 2^29 elections.
+/// The highest zxid that can be imported, which leaves room for the later ones. ZooKeeper counts
+/// its elections in the upper 32 bits, so it gets there after 2^29 of them.
 const ZXID_MAX: i64 = 1 << 61;
 
 #[cfg(test)]

@@ -55,6 +55,7 @@ impl<'a> Reader<'a> {
         Self { rest }
     }
 
+    /// Returns the number of unread bytes.
     pub(crate) fn left(&self) -> usize {
         self.rest.len()
     }
@@ -78,15 +79,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a length prefix for elements of at least `each` bytes. Returns `None` for -1.
-    fn length(&mut self, each: usize) -> Result<Option<usize>, JuteError> {
+    /// Reads a length prefix for elements of at least `element_bytes_min` bytes. Returns `None`
+    /// for -1.
+    fn length(&mut self, element_bytes_min: usize) -> Result<Option<usize>, JuteError> {
         let length: i32 = self.get()?;
         let left = self.rest.len();
         if length == -1 {
             return Ok(None);
         }
         match usize::try_from(length) {
-            Ok(count) if count <= left / each => Ok(Some(count)),
+            // The elements must fit into the input, or a false length could allocate much memory.
+            Ok(count) if count <= left / element_bytes_min => Ok(Some(count)),
             _ => Err(JuteError::Length { length, left }),
         }
     }
@@ -100,7 +103,7 @@ impl<'a> Reader<'a> {
 
 /// A record or field that has a Jute encoding.
 pub(crate) trait Jute<'a>: Sized {
-    /// The minimum encoded size.
+    /// The minimum encoded size, by which the announced length of a list is checked.
     const BYTES_MIN: usize;
 
     fn read(from: &mut Reader<'a>) -> Result<Self, JuteError>;
@@ -209,6 +212,9 @@ fn write_length(length: usize, out: &mut Vec<u8>) {
 }
 
 /// Defines records whose fields are encoded in declaration order.
+///
+/// The rules `@impl` and `@body` are internal. They implement [`Jute`] for a record with or without
+/// a lifetime.
 macro_rules! records {
     // For records that can hold a secret, and implement `Debug` themselves.
     (@without_debug $($(#[$doc:meta])* $name:ident$(<$life:lifetime>)? {

@@ -2,6 +2,13 @@
 //!
 //! It performs socket I/O and runs a [`Connection`](super::Connection) for each socket. Requests go
 //! to the member in one batch per turn, and responses and events also come back in batches.
+//!
+//! - The *gateway* is the channel to the member. It delivers responses and changes in one stream.
+//! - A socket is *touched* when it has work, which is then done in `serve`.
+//! - A *four-letter word* is a command for monitoring, which is sent in place of the handshake.
+//! - The *system znodes* are `/zookeeper` and its children. Requests are held back until they
+//!   exist, at which point the listener is *established*.
+//! - A listener that is stopping *drains*: it only completes the requests in flight.
 
 mod accept;
 mod events;
@@ -65,13 +72,15 @@ use crate::{
 /// ```
 #[derive(Debug)]
 pub struct Listener {
-    /// Empty only if there is a TLS port.
+    /// The plaintext addresses. Empty only if there is a TLS port.
     addresses: Vec<SocketAddr>,
+    /// The TLS addresses.
     secure: Vec<SocketAddr>,
+    /// Tells the [`Server`] to drain.
     stopping: Arc<AtomicBool>,
     service_waker: ServiceWaker,
     drain_max: Duration,
-    /// Disconnects when the last connection is closed.
+    /// Never receives a value. It disconnects when the [`Server`] is dropped.
     serves: Receiver<()>,
     /// The listener's own thread, if there is no driver event loop to run on.
     thread: Option<JoinHandle<()>>,
@@ -111,36 +120,43 @@ impl Listener {
         let mut ports: Vec<Port> = Vec::new();
         #[cfg(feature = "tls-no-provider")]
         if let Some(secure) = &options.secure {
+            // TLS clients may use only the plaintext ports. Otherwise, an empty list of addresses
+            // is an error, which `bind` reports.
             if !(secure.shares_plain_ports && secure.addresses.is_empty()) {
                 ports.extend(sockets::bind(&secure.addresses)?.into_iter().map(port(true)));
             }
         }
+        // Likewise, the plaintext addresses may be empty only if there is a TLS port.
         if ports.is_empty() || !addresses.is_empty() {
             ports.extend(sockets::bind(addresses)?.into_iter().map(port(false)));
         }
-        let listens = |is_secure| {
+        let bound_addresses = |is_secure| {
             let ports = ports.iter().filter(move |port| port.is_secure == is_secure);
             ports.map(|port| port.socket.local_addr()).collect::<io::Result<Vec<_>>>()
         };
-        let addresses = listens(false)?;
-        let secure = listens(true)?;
+        let addresses = bound_addresses(false)?;
+        let secure = bound_addresses(true)?;
         let [plain_port, secure_port] =
             [&addresses, &secure].map(|bound| bound.first().map(SocketAddr::port));
         let stopping = Arc::new(AtomicBool::new(false));
         let drain_max = options.drain_max;
-        let (ends, serves) = crossbeam_channel::bounded(0);
-        let stops = Arc::clone(&stopping);
+        let (running, serves) = crossbeam_channel::bounded(0);
+        let server_stopping = Arc::clone(&stopping);
+        // The server can be built only once its event loop has given it a registration. `make` does
+        // that before `register` or `spawn` returns, and leaves these handles behind.
         let mut handles = None;
         let make = |registration: Registration| -> io::Result<Box<dyn Service>> {
             for port in &mut ports {
-                registration.register(&mut port.socket, LISTENER, Interest::READABLE)?;
+                registration.register(&mut port.socket, PORT_TOKEN, Interest::READABLE)?;
             }
-            let listens = (ports, plain_port, secure_port);
-            let server = Server::new(registration, listens, client, options, (stops, ends));
+            let bound = (ports, plain_port, secure_port);
+            let server =
+                Server::new(registration, bound, client, options, (server_stopping, running));
             let monitor = server.scrapes.monitor(server.registration.service_waker());
             handles = Some((server.system_znodes.servers(), monitor));
             Ok(Box::new(server))
         };
+        // Share the member's event loop if it has one, and otherwise start a thread.
         let (service_waker, thread) =
             match client.signal().event_loop().filter(|event_loop| event_loop.is_open()) {
                 Some(driver) => (driver.register(make)?, None),
@@ -231,29 +247,35 @@ struct Server {
     ports: Vec<Port>,
     plain_port: Option<u16>,
     secure_port: Option<u16>,
+    /// Reloads the certificates of the TLS port when their files change.
     #[cfg(feature = "tls-no-provider")]
-    renewal: Option<Renewal>,
+    certificate_renewal: Option<Renewal>,
     log_limiter: LogRateLimiter,
     client: Client,
     gateway: Gateway,
+    /// Set by [`Listener::stop`].
     stopping: Arc<AtomicBool>,
     /// Dropping this sender tells [`Listener::stop`] that the server has ended.
-    _ends: Sender<()>,
+    _running: Sender<()>,
     options: ListenerOptions,
     /// The options that all connections share.
-    shared: Arc<ConnectionOptions>,
+    connection_options: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
     /// The numbering that the connections have been given.
     numbering: Numbering,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// The number of open connections from each IP address, without those in `overflow`.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
+    /// The connections that were accepted beyond a limit, only for a four-letter word.
     overflow: Overflow,
     /// The id of the next accepted connection.
-    next: u64,
+    next_connection_id: u64,
     watches: Watches,
+    /// The order in which connections may start reads that visit many znodes.
     listings: Listings,
     status_queries: StatusQueries,
+    /// The requests for metrics from other threads. It also has the flag that tells them whether
+    /// the listener is established.
     scrapes: Scrapes,
     reconfigs: Reconfigs,
     /// Connections that are being sent the response to a four-letter word.
@@ -262,26 +284,30 @@ struct Server {
     traffic: Traffic,
     /// The number of connections that were refused.
     rejected: u64,
-    started: Duration,
+    /// The time at which the listener started, on the member's clock.
+    started_at: Duration,
+    /// The real time. All times named `now` are on the member's clock instead.
     clock: SystemClock,
     /// The responses and changes from the member that have yet to be dispatched.
     gateway_events: VecDeque<GatewayEvent>,
+    /// The notifications that did not fit into earlier turns.
     backlog: Backlog,
     /// The next batch of requests for the member, each with the id of its connection.
-    asks: Vec<(u64, GatewayRequest)>,
+    member_requests: Vec<(u64, GatewayRequest)>,
     /// Connections that have input, requests or output to process.
     touched: Vec<u64>,
+    /// The scratch space for reading from sockets.
     buffer: Vec<u8>,
     next_tick: Duration,
     /// There may be connections to accept.
-    accepts: bool,
+    may_accept: bool,
     /// Accepting failed for lack of file descriptors or memory, and is retried on the next tick.
-    accepts_later: bool,
-    /// The gateway has closed. A later tick replaces it.
-    gone: bool,
-    /// The deadline for stopping, on `clock`. The member's clock can stand still, as it does before
-    /// a host's first turn.
-    draining: Option<Duration>,
+    retries_accept: bool,
+    /// Whether the gateway has ended, as it does when the member stops. A later tick replaces it.
+    is_gateway_gone: bool,
+    /// While the listener drains, the deadline for that on `clock`. The member's clock can stand
+    /// still, as it does before a host's first turn.
+    drain_deadline: Option<Duration>,
 }
 
 impl Server {
@@ -290,13 +316,13 @@ impl Server {
         (ports, plain_port, secure_port): (Vec<Port>, Option<u16>, Option<u16>),
         client: &Client,
         options: ListenerOptions,
-        (stopping, ends): (Arc<AtomicBool>, Sender<()>),
+        (stopping, running): (Arc<AtomicBool>, Sender<()>),
     ) -> Self {
         let allows_reconfig = options.allows_reconfig;
-        let shared = Arc::new(options.connection.clone());
+        let connection_options = Arc::new(options.connection.clone());
         let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
-        let renewal = options.secure.as_ref().map(|secure| {
+        let certificate_renewal = options.secure.as_ref().map(|secure| {
             Renewal::new(secure.certificates.clone(), secure.logger.clone())
                 .of_port("zookeeper", &client.shared().mailbox)
         });
@@ -305,22 +331,23 @@ impl Server {
             plain_port,
             secure_port,
             #[cfg(feature = "tls-no-provider")]
-            renewal,
+            certificate_renewal,
             log_limiter: LogRateLimiter::default(),
             client: client.clone(),
             gateway: gateway(client, registration.service_waker()),
             registration,
             stopping,
-            _ends: ends,
+            _running: running,
             system_znodes: SystemZnodes::new(client, &options.servers),
             numbering: Numbering::default(),
+            // The backlog may take half of the memory for connections.
             backlog: Backlog::new(options.held_bytes_max / 2),
             options,
-            shared,
+            connection_options,
             client_sockets: HashMap::default(),
             connections_by_address: HashMap::default(),
             overflow: Overflow::default(),
-            next: FIRST_CONNECTION,
+            next_connection_id: FIRST_CONNECTION,
             watches: Watches::default(),
             listings: Listings::default(),
             status_queries: StatusQueries::new(client, waker.clone()),
@@ -329,17 +356,17 @@ impl Server {
             word_connections: BTreeSet::new(),
             traffic: Traffic::default(),
             rejected: 0,
-            started: client.now(),
+            started_at: client.now(),
             clock: SystemClock::start(),
             gateway_events: VecDeque::new(),
-            asks: Vec::new(),
+            member_requests: Vec::new(),
             touched: Vec::new(),
             buffer: vec![0; READ_BYTES],
             next_tick: Duration::ZERO,
-            accepts: true,
-            accepts_later: false,
-            gone: false,
-            draining: None,
+            may_accept: true,
+            retries_accept: false,
+            is_gateway_gone: false,
+            drain_deadline: None,
         }
     }
 
@@ -359,6 +386,7 @@ impl Server {
         if self.scrapes.is_established() {
             return;
         }
+        // Advance in every turn, and not only at ticks, because clients are waiting.
         if self.system_znodes.is_being_established() {
             self.system_znodes.tick(now);
         }
@@ -371,36 +399,40 @@ impl Server {
         }
     }
 
+    /// Enforces the timeouts and the memory limit, and retries what has failed.
     fn tick(&mut self, now: Duration) {
         self.next_tick = now.saturating_add(TICK);
         self.system_znodes.tick(now);
         #[cfg(feature = "tls-no-provider")]
-        if let Some(renewal) = &mut self.renewal {
+        if let Some(renewal) = &mut self.certificate_renewal {
             renewal.tick(now, self.clock.now(), self.registration.service_waker());
         }
-        if self.gone && self.draining.is_none() {
-            self.gone = false;
+        if self.is_gateway_gone && self.drain_deadline.is_none() {
+            self.is_gateway_gone = false;
             self.gateway = gateway(&self.client, self.registration.service_waker());
         }
-        if self.accepts_later {
+        if self.retries_accept {
             self.accept(now);
         }
-        let mut held = self.watches.held_bytes() + self.backlog.held_bytes();
+        let mut held_bytes = self.watches.held_bytes() + self.backlog.held_bytes();
         for (&id, client_socket) in &mut self.client_sockets {
             client_socket.connection.tick(now);
-            held += client_socket.connection.held_bytes();
-            let late = client_socket.lingers.is_some_and(|until| now >= until);
+            held_bytes += client_socket.connection.held_bytes();
+            let has_lingered_enough = client_socket.lingers_until.is_some_and(|until| now >= until);
             // Skip idle connections, which are usually the vast majority.
-            if late || client_socket.connection.wants_service() || self.draining.is_some() {
+            if has_lingered_enough
+                || client_socket.connection.wants_service()
+                || self.drain_deadline.is_some()
+            {
                 client_socket.touch(id, &mut self.touched);
             }
         }
-        self.shed_load(held);
+        self.shed_load(held_bytes);
     }
 
     /// Stops accepting connections and requests.
     fn start_draining(&mut self) {
-        self.draining = Some(self.clock.now().mono.saturating_add(self.options.drain_max));
+        self.drain_deadline = Some(self.clock.now().mono.saturating_add(self.options.drain_max));
         // Close the ports so that new clients try another server immediately.
         self.ports.clear();
         for client_socket in self.client_sockets.values_mut() {
@@ -409,40 +441,41 @@ impl Server {
     }
 
     /// Closes the connections that use the most memory until the total is within the limit.
-    fn shed_load(&mut self, mut held: usize) {
-        if held <= self.options.held_bytes_max {
+    fn shed_load(&mut self, mut held_bytes: usize) {
+        if held_bytes <= self.options.held_bytes_max {
             return;
         }
-        let holds = |(id, client_socket): (&u64, &ClientSocket)| {
+        let usage = |(id, client_socket): (&u64, &ClientSocket)| {
             (client_socket.connection.held_bytes() + self.watches.held_bytes_of(*id), *id)
         };
-        let mut all: Vec<(usize, u64)> = self.client_sockets.iter().map(holds).collect();
-        all.sort_unstable();
-        while held > self.options.held_bytes_max {
-            let Some((bytes, id)) = all.pop() else { return };
-            held = held.saturating_sub(bytes);
+        let mut by_usage: Vec<(usize, u64)> = self.client_sockets.iter().map(usage).collect();
+        by_usage.sort_unstable();
+        while held_bytes > self.options.held_bytes_max {
+            let Some((bytes, id)) = by_usage.pop() else { return };
+            held_bytes = held_bytes.saturating_sub(bytes);
             self.close(id);
         }
     }
 }
 
 impl Service for Server {
-    fn notice(&mut self, number: usize, event: &Readiness) {
-        let id = number as u64;
+    fn notice(&mut self, token: usize, event: &Readiness) {
+        let id = token as u64;
         match self.client_sockets.get_mut(&id) {
             Some(client_socket) => {
                 client_socket.stream.notice(event);
                 client_socket.discard_if_abandoned();
                 client_socket.touch(id, &mut self.touched);
             }
-            None => self.accepts |= number == LISTENER,
+            // Any other token is that of a socket that has been closed since.
+            None => self.may_accept |= token == PORT_TOKEN,
         }
     }
 
     fn turn(&mut self) -> NextTurn {
         let _guard = self.client.signal().panic_guard();
         let now = self.client.now();
-        if self.accepts {
+        if self.may_accept {
             self.accept(now);
         }
         self.take_events(now);
@@ -450,7 +483,7 @@ impl Service for Server {
         self.update_numbering();
         self.answer_words(now);
         self.answer_reconfigs(now);
-        if self.draining.is_none() && self.stopping.load(Ordering::Acquire) {
+        if self.drain_deadline.is_none() && self.stopping.load(Ordering::Acquire) {
             self.start_draining();
         }
         if now >= self.next_tick {
@@ -458,7 +491,7 @@ impl Service for Server {
         }
         self.serve(now);
         let is_drained = |until| self.client_sockets.is_empty() || self.clock.now().mono >= until;
-        if self.draining.is_some_and(is_drained) {
+        if self.drain_deadline.is_some_and(is_drained) {
             self.close_all();
             return NextTurn::Over;
         }
@@ -469,23 +502,29 @@ impl Service for Server {
         if !is_idle {
             return NextTurn::Again;
         }
-        let longest = if self.system_znodes.is_being_established() { SETUP_INTERVAL } else { TICK };
-        NextTurn::Within(self.next_tick.saturating_sub(now).min(longest))
+        let wait_max =
+            if self.system_znodes.is_being_established() { SETUP_INTERVAL } else { TICK };
+        NextTurn::Within(self.next_tick.saturating_sub(now).min(wait_max))
     }
 }
 
+/// Opens a gateway that wakes the listener when it has events.
 fn gateway(client: &Client, service_waker: &ServiceWaker) -> Gateway {
     let service_waker = service_waker.clone();
     client.gateway(move || service_waker.wake())
 }
 
-/// The time that stopping may take beyond `drain_max`.
+/// The time that [`Listener::stop`] waits beyond `drain_max` for the event loop to drop the server.
 const STOP_GRACE: Duration = Duration::from_secs(5);
-const LISTENER: usize = 0;
+/// The token of all listening sockets in the event loop. The token of a connection is its id.
+const PORT_TOKEN: usize = 0;
+/// The id of the first connection, which must differ from [`PORT_TOKEN`].
 const FIRST_CONNECTION: u64 = 1;
+/// The size of one read from a socket.
 const READ_BYTES: usize = 64 << 10;
-/// The time in each turn for the member's responses, and again for reading sockets. It is measured,
-/// because TLS and system calls take much of it.
+/// The time in each turn for the member's responses, and again for reading sockets. Unlike the
+/// member's own budget, it is measured with a clock and not counted, because TLS and system calls
+/// take much of it.
 const STAGE_TIME_MAX: Duration = Duration::from_millis(20);
 /// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);

@@ -16,7 +16,7 @@ pub(crate) struct Listings {
     /// The connections whose next request is a listing, in the order in which they may start.
     waiting: VecDeque<u64>,
     /// The same ids as in `waiting`, for lookup.
-    is_waiting: BTreeSet<u64>,
+    waiting_ids: BTreeSet<u64>,
     /// The connections that may have listings in flight.
     running: BTreeSet<u64>,
 }
@@ -24,18 +24,20 @@ pub(crate) struct Listings {
 impl Listings {
     /// Queues a connection, if its next request is a listing. Call this after it has had input.
     pub(crate) fn notice(&mut self, id: u64, connection: &Connection) {
-        if connection.awaits_listing() && self.is_waiting.insert(id) {
+        if connection.awaits_listing() && self.waiting_ids.insert(id) {
             self.waiting.push_back(id);
         }
     }
 
-    /// Returns the connection that may [start a listing](Connection::start_listing) now.
+    /// Returns the connection that may [start a listing](Connection::start_listing) now. `find`
+    /// looks up a connection that is still open.
     pub(crate) fn next<'a>(&mut self, find: impl Fn(u64) -> Option<&'a Connection>) -> Option<u64> {
+        debug_assert_eq!(self.waiting.len(), self.waiting_ids.len());
         if self.waiting.is_empty() {
             return None;
         }
-        // The listings of a lagging connection wait in the backlog, and must not keep the places of
-        // other connections for that long.
+        // A connection *lags* if its responses wait in the backlog of notifications. Its listings
+        // must not keep the places of other connections for that long.
         let in_flight = |id: &u64| match find(*id) {
             Some(connection) if !connection.lags() => connection.listings_in_flight(),
             _ => 0,
@@ -47,7 +49,7 @@ impl Listings {
         }
         loop {
             let id = self.waiting.pop_front()?;
-            self.is_waiting.remove(&id);
+            self.waiting_ids.remove(&id);
             // A connection that waits for a commit may only start while half of the places are
             // free, to leave room for connections that do not. A lagging connection may only have
             // one listing in flight. A connection that is skipped for either reason is queued again
@@ -65,4 +67,5 @@ impl Listings {
     }
 }
 
+/// The number of places, which bounds the listings that any response can wait behind.
 const IN_FLIGHT_MAX: usize = 8;

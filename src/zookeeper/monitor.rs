@@ -1,4 +1,9 @@
 //! Access to a listener's readiness and metrics from other threads.
+//!
+//! `quorate serve` answers HTTP probes and metrics requests with a [`Monitor`]. A *scrape* is one
+//! request for the metrics, which are the text of ZooKeeper's command `mntr`. A listener is
+//! *established* once it has created `/zookeeper/config`, and holds back its clients' requests
+//! until then.
 
 use std::{
     sync::{
@@ -12,9 +17,10 @@ use crossbeam_channel::{Receiver, Sender};
 
 use crate::net::ServiceWaker;
 
-/// A handle to a listener for an HTTP port.
+/// A handle through which another thread, such as that of an HTTP port, queries a listener.
 #[derive(Clone, Debug)]
 pub struct Monitor {
+    /// Each request is the channel for its response.
     requests: Sender<Sender<String>>,
     is_established: Arc<AtomicBool>,
     service_waker: ServiceWaker,
@@ -22,6 +28,7 @@ pub struct Monitor {
 
 /// The listener's side of its monitors.
 pub(super) struct Scrapes {
+    /// The other end of `requests`, of which each new monitor gets a clone.
     sender: Sender<Sender<String>>,
     requests: Receiver<Sender<String>>,
     /// The requests that the status query in flight will answer.
@@ -86,12 +93,15 @@ impl Scrapes {
     /// Answers the waiting requests. Without a text, they fail.
     pub(super) fn answer(&mut self, text: Option<&str>) {
         for request in self.waiting.drain(..) {
-            // The monitor may have given up.
-            let _ = text.map(|text| request.try_send(text.to_owned()));
+            if let Some(text) = text {
+                // The monitor may have given up.
+                let _ = request.try_send(text.to_owned());
+            }
         }
     }
 }
 
 /// The reason why a listener is not ready although its member is.
 pub(super) const NOT_ESTABLISHED: &str = "/zookeeper/config is being created";
+/// The most scrapes that can be queued. Further ones fail at once.
 const REQUESTS_MAX: usize = 64;

@@ -10,33 +10,38 @@ use crate::zookeeper::{
     record::{ReplyHeader, StatRecord},
 };
 
+/// The unsent output: first the `chunks`, and then the `tail`.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Sent before `tail`.
+    /// Large data that is shared with the tree, and the former tails that precede it.
     chunks: VecDeque<Bytes>,
+    /// The buffer to which new packets are appended.
     tail: Vec<u8>,
     /// Bytes already sent from the first chunk, or from the tail if there are no chunks.
     sent: usize,
-    length: usize,
+    /// The total number of unsent bytes.
+    unsent_bytes: usize,
 }
 
 impl Outbox {
     /// Queues a packet with a length prefix.
     pub(super) fn packet(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.tail.len();
+        // The 4-byte prefix is filled in once the length is known.
         self.tail.extend_from_slice(&[0; 4]);
         write(&mut self.tail);
         let length = self.tail.len() - start - 4;
-        let said = i32::try_from(length).unwrap_or(i32::MAX);
-        self.tail[start..start + 4].copy_from_slice(&said.to_be_bytes());
-        self.length += length + 4;
+        let prefix = i32::try_from(length).unwrap_or(i32::MAX);
+        self.tail[start..start + 4].copy_from_slice(&prefix.to_be_bytes());
+        self.unsent_bytes += length + 4;
     }
 
     /// Queues bytes without a length prefix.
     pub(super) fn raw(&mut self, bytes: Bytes) {
-        self.length += bytes.len();
-        let head = std::mem::take(&mut self.tail);
-        let chunks = [Bytes::from(head), bytes].into_iter().filter(|chunk| !chunk.is_empty());
+        self.unsent_bytes += bytes.len();
+        let former_tail = std::mem::take(&mut self.tail);
+        let chunks =
+            [Bytes::from(former_tail), bytes].into_iter().filter(|chunk| !chunk.is_empty());
         self.chunks.extend(chunks);
     }
 
@@ -66,16 +71,18 @@ impl Outbox {
                 stat.write(out);
             });
         };
+        // The packet has a header, the length of the data, the data and the stat. The header and
+        // the stat have fixed sizes.
         let length = HEADER_BYTES + 4 + data.len() + StatRecord::BYTES_MIN;
         i32::try_from(length).unwrap_or(i32::MAX).write(&mut self.tail);
         ReplyHeader { xid, zxid, err: 0 }.write(&mut self.tail);
         i32::try_from(data.len()).unwrap_or(i32::MAX).write(&mut self.tail);
-        let head = std::mem::take(&mut self.tail);
+        let former_tail = std::mem::take(&mut self.tail);
         // `sent` stays valid: if it referred to the tail, that is now the first chunk.
-        self.chunks.push_back(Bytes::from(head));
+        self.chunks.push_back(Bytes::from(former_tail));
         self.chunks.push_back(data.clone());
         stat.write(&mut self.tail);
-        self.length += length + 4;
+        self.unsent_bytes += length + 4;
     }
 
     /// Returns the next bytes to send, which are empty if nothing is queued.
@@ -87,7 +94,7 @@ impl Outbox {
     /// Consumes `bytes` bytes of the front.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.sent += bytes;
-        self.length = self.length.saturating_sub(bytes);
+        self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         match self.chunks.front() {
             Some(chunk) if self.sent >= chunk.len() => {
                 self.sent = 0;
@@ -98,6 +105,8 @@ impl Outbox {
                 self.tail.clear();
                 self.tail.shrink_to(TAIL_BYTES_KEPT);
             }
+            // The tail of a busy connection may never become empty, so drop its sent part. Waiting
+            // until that is the larger half keeps the cost of moving the rest low.
             None if self.sent > TAIL_BYTES_KEPT && self.sent > self.tail.len() / 2 => {
                 self.tail.drain(..self.sent);
                 self.sent = 0;
@@ -108,7 +117,7 @@ impl Outbox {
 
     /// Returns the number of unsent bytes.
     pub(super) fn len(&self) -> usize {
-        self.length
+        self.unsent_bytes
     }
 }
 

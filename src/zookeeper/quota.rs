@@ -15,27 +15,28 @@ use crate::{
 /// # Errors
 ///
 /// Returns [`ErrorCode::BadArguments`] if `data` is not a valid list of limits.
-pub(super) fn change(path: &str, data: Option<&[u8]>) -> Result<Option<Op>, ErrorCode> {
-    let Some(path) = below(path, "/zookeeper_limits") else {
+pub(super) fn implied_op(path: &str, data: Option<&[u8]>) -> Result<Option<Op>, ErrorCode> {
+    let Some(path) = subject(path, "/zookeeper_limits") else {
         return Ok(None);
     };
-    let quota = data.map(|data| bounds(data).ok_or(ErrorCode::BadArguments)).transpose()?;
+    let quota = data.map(|data| parse_limits(data).ok_or(ErrorCode::BadArguments)).transpose()?;
     Ok(Some(Op::SetQuota { path, quota }))
 }
 
 /// Returns the znode whose usage is reported at `path`, if that is a statistics znode.
-pub(super) fn counted(path: &str) -> Option<Path> {
-    below(path, "/zookeeper_stats")
+pub(super) fn subject_of_stats(path: &str) -> Option<Path> {
+    subject(path, "/zookeeper_stats")
 }
 
-/// Returns the znode that a quota path refers to. As in ZooKeeper, the root cannot have a quota.
-fn below(path: &str, name: &str) -> Option<Path> {
+/// Returns the znode that `path` is about, if `path` is below [`ROOT`] and ends with `name`. As in
+/// ZooKeeper, the root cannot have a quota.
+fn subject(path: &str, name: &str) -> Option<Path> {
     let path = path.strip_prefix(ROOT)?.strip_suffix(name)?;
     Path::new(path).ok()
 }
 
 /// Parses limits such as `count=5,bytes=-1;countHardLimit=9`. A negative value means unlimited.
-fn bounds(data: &[u8]) -> Option<Quota> {
+fn parse_limits(data: &[u8]) -> Option<Quota> {
     let mut quota = Quota::default();
     let pairs = std::str::from_utf8(data).ok()?.split([',', ';']).filter(|pair| !pair.is_empty());
     for pair in pairs {
@@ -43,12 +44,13 @@ fn bounds(data: &[u8]) -> Option<Quota> {
         let name = parts.next()?;
         let value = parts.next()?;
         let value: i64 = if value.is_empty() { -1 } else { value.parse().ok()? };
-        let bound = u64::try_from(value).ok();
+        let limit = u64::try_from(value).ok();
         match name {
-            "count" => quota.nodes_soft = bound,
-            "bytes" => quota.bytes_soft = bound,
-            "countHardLimit" => quota.nodes_hard = bound,
-            "byteHardLimit" => quota.bytes_hard = bound,
+            "count" => quota.nodes_soft = limit,
+            "bytes" => quota.bytes_soft = limit,
+            "countHardLimit" => quota.nodes_hard = limit,
+            "byteHardLimit" => quota.bytes_hard = limit,
+            // Unknown names are ignored.
             _ => {}
         }
     }
@@ -89,19 +91,19 @@ mod tests {
             ("count=many", None),
             ("count=99999999999999999999", None),
         ] {
-            assert_eq!(bounds(data.as_bytes()), expected, "{data}");
+            assert_eq!(parse_limits(data.as_bytes()), expected, "{data}");
         }
-        assert_eq!(bounds(&[0xff]), None);
+        assert_eq!(parse_limits(&[0xff]), None);
         assert_eq!(stats(Usage { nodes: 2, bytes: 10 }), "count=2,bytes=10");
     }
 
     #[test]
     fn only_these_names_below_the_root_of_quotas_mean_a_quota() {
         let path = |text: &str| Path::new(text).ok();
-        assert_eq!(counted("/zookeeper/quota/a/b/zookeeper_stats"), path("/a/b"));
+        assert_eq!(subject_of_stats("/zookeeper/quota/a/b/zookeeper_stats"), path("/a/b"));
         let taken = Op::SetQuota { path: path("/a").expect("a path"), quota: None };
-        assert_eq!(change("/zookeeper/quota/a/zookeeper_limits", None), Ok(Some(taken)));
-        let bad = change("/zookeeper/quota/a/zookeeper_limits", Some(b"count"));
+        assert_eq!(implied_op("/zookeeper/quota/a/zookeeper_limits", None), Ok(Some(taken)));
+        let bad = implied_op("/zookeeper/quota/a/zookeeper_limits", Some(b"count"));
         assert_eq!(bad, Err(ErrorCode::BadArguments));
         for other in [
             "/zookeeper/quota/zookeeper_limits",
@@ -110,8 +112,8 @@ mod tests {
             "/zookeeper/quotas/a/zookeeper_limits",
             "/a/zookeeper_limits",
         ] {
-            assert_eq!(change(other, Some(b"count")), Ok(None), "{other}");
+            assert_eq!(implied_op(other, Some(b"count")), Ok(None), "{other}");
         }
-        assert_eq!(counted("/zookeeper/quota/a/zookeeper_limits"), None);
+        assert_eq!(subject_of_stats("/zookeeper/quota/a/zookeeper_limits"), None);
     }
 }

@@ -4,6 +4,12 @@
 //! added as learners. Their addresses are then published in `/zookeeper/config` so that peers can
 //! reach them, and they are promoted once they have caught up. Leaving members are removed last. A
 //! failure does not roll back the earlier steps.
+//!
+//! ZooKeeper's *observer* is a learner here. Clients name a *server* by its number, which stays the
+//! same, while the server takes a new member id whenever it loses its store. The number is the id
+//! modulo `Status::id_modulus`, or the id itself if there is no modulus.
+//!
+//! In this file, `Err(None)` means that the outcome of the change is unknown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,19 +45,24 @@ use crate::{
 /// A `reconfig` request, with the identities of its client.
 #[derive(Clone, Debug)]
 pub(super) struct Reconfig {
+    /// The servers to add or promote, in the format of `/zookeeper/config`.
     joining: String,
+    /// The numbers of the servers to remove.
     leaving: String,
+    /// The complete new list of servers. Unless it is empty, it replaces `joining` and `leaving`.
     members: String,
+    /// The version that the configuration must have, or -1 for any.
     config_id: i64,
     who: Identities,
     /// The deadline for the response.
-    until: Duration,
+    deadline: Duration,
 }
 
 /// The `reconfig` requests in progress, one per connection.
 pub(super) struct Reconfigs {
     /// A superuser client. The requester's permission is checked separately.
     client: Client,
+    /// Wakes the listener, which polls the requests.
     waker: Waker,
     is_enabled: bool,
     /// Whether one of the requests is changing the membership.
@@ -59,6 +70,7 @@ pub(super) struct Reconfigs {
     running: Vec<Running>,
 }
 
+/// A request in progress, with the id of its connection.
 struct Running {
     connection: u64,
     change: Pin<Box<dyn Future<Output = Reconfigured> + Send>>,
@@ -75,14 +87,14 @@ pub(super) enum Reconfigured {
 }
 
 impl Reconfig {
-    pub(super) fn new(asked: &ReconfigRequest<'_>, who: Identities, until: Duration) -> Self {
+    pub(super) fn new(request: &ReconfigRequest<'_>, who: Identities, deadline: Duration) -> Self {
         Self {
-            joining: asked.joining.to_owned(),
-            leaving: asked.leaving.to_owned(),
-            members: asked.members.to_owned(),
-            config_id: asked.config_id,
+            joining: request.joining.to_owned(),
+            leaving: request.leaving.to_owned(),
+            members: request.members.to_owned(),
+            config_id: request.config_id,
             who,
-            until,
+            deadline,
         }
     }
 
@@ -91,6 +103,7 @@ impl Reconfig {
     fn with_id_of_server_zero(&self, status: &Status) -> Self {
         let numbering = Numbering(status.id_modulus);
         let zeros = status.members.iter().filter(|(id, _)| numbering.number(**id) == 0);
+        // A server that is being replaced has two members. Prefer the one that votes.
         let Some((id, _)) = zeros.max_by_key(|(_, member)| member.voter) else {
             return self.clone();
         };
@@ -109,7 +122,7 @@ impl Reconfigs {
         Self { client, waker, is_enabled, busy: Arc::default(), running: Vec::new() }
     }
 
-    pub(super) fn begin(&mut self, connection: u64, asked: Reconfig) {
+    pub(super) fn begin(&mut self, connection: u64, request: Reconfig) {
         let client = self.client.clone();
         let busy = Arc::clone(&self.busy);
         let is_enabled = self.is_enabled;
@@ -117,7 +130,7 @@ impl Reconfigs {
             if !is_enabled {
                 return Reconfigured::Refused(ErrorCode::ReconfigDisabled);
             }
-            match reconfigure(client, asked, busy).await {
+            match reconfigure(client, request, busy).await {
                 Ok((data, stat)) => Reconfigured::Done(data, stat),
                 Err(Some(code)) => Reconfigured::Refused(code),
                 Err(None) => Reconfigured::Unknown,
@@ -144,91 +157,104 @@ impl Reconfigs {
 /// The membership changes that a `reconfig` requires.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
+    /// The member ids to add as learners.
     add: Vec<NodeId>,
-    /// The marker for each observer in `add`, if its server can take new ids. A *marker* is a
-    /// member id that holds the server's place until the server's real id replaces it.
+    /// The marker to add in place of an observer in `add`, if the observer's id turns out to have
+    /// been used before. A *marker* is a special member id that holds the server's place until its
+    /// real id replaces it, and tells every leader not to promote that server.
     markers: BTreeMap<NodeId, NodeId>,
     /// The servers to promote. These are server numbers, because a server may take a new member id
     /// meanwhile.
     promote: Vec<NodeId>,
     remove: Vec<NodeId>,
-    /// The members for which the request lists other addresses than the published ones.
+    /// The members for which the request lists other addresses than the published ones. They must
+    /// not be running.
     moved: Vec<NodeId>,
     /// The addresses that the request lists, by server number.
     addresses: BTreeMap<NodeId, ServerAddress>,
 }
 
 impl Plan {
-    /// Returns `None` if the request is malformed or the resulting membership is invalid.
+    /// Compares the request with the members in `status`, and with the addresses that are
+    /// `published` in `/zookeeper/config`. Returns `None` if the request is malformed or the
+    /// resulting membership is invalid.
     fn of(
-        asked: &Reconfig,
+        request: &Reconfig,
         status: &Status,
-        written: &BTreeMap<NodeId, ServerAddress>,
+        published: &BTreeMap<NodeId, ServerAddress>,
     ) -> Option<Self> {
-        let asked = asked.with_id_of_server_zero(status);
-        let now = &status.members;
-        let mut stays = BTreeSet::new();
-        let joining = if asked.members.is_empty() {
-            let leaving = items(&asked.leaving).map(|item| NodeId::new(item.parse().ok()?));
+        let request = request.with_id_of_server_zero(status);
+        let members = &status.members;
+        // The members that stay although the request does not list them. A complete list has none.
+        let mut staying = BTreeSet::new();
+        let joining = if request.members.is_empty() {
+            let leaving = items(&request.leaving).map(|item| NodeId::new(item.parse().ok()?));
             let leaving = leaving.collect::<Option<BTreeSet<NodeId>>>()?;
             let leaves = |id| leaving.contains(&id) || leaving.contains(&status.server_number(id));
-            stays.extend(now.keys().copied().filter(|id| !leaves(*id)));
+            staying.extend(members.keys().copied().filter(|id| !leaves(*id)));
             // A joining server must have a client address.
             let has_client = |server: &Server| server.address.client.is_some();
-            parse_joining(&asked.joining).filter(|servers| servers.iter().all(has_client))?
+            parse_joining(&request.joining).filter(|servers| servers.iter().all(has_client))?
         } else {
-            parse_members(&asked.members)?
+            parse_members(&request.members)?
         };
         let mut plan = Self::default();
-        let mut has_voter = stays.iter().any(|id| now[id].voter);
+        let mut has_voter = staying.iter().any(|id| members[id].voter);
         for Server { id, votes, address } in joining {
+            // The request may name a server by its number or by its current member id.
             let server = status.server_number(id);
             let id =
-                if now.contains_key(&id) { id } else { status.member_id(server).unwrap_or(id) };
-            match now.get(&id) {
+                if members.contains_key(&id) { id } else { status.member_id(server).unwrap_or(id) };
+            match members.get(&id) {
                 None if votes => plan.add.push(id),
                 None => plan.add_observer(id, status),
                 // Demoting a voter to a learner is not supported.
                 Some(member) if member.voter && !votes => return None,
                 Some(_) => {}
             }
-            if votes && now.get(&id).is_none_or(|member| !member.voter) {
+            if votes && members.get(&id).is_none_or(|member| !member.voter) {
                 plan.promote.push(server);
             }
-            if written.get(&id).is_some_and(|published| published.differs_from(&address)) {
+            if published.get(&id).is_some_and(|old| old.differs_from(&address)) {
                 plan.moved.push(id);
             }
             has_voter |= votes;
+            // The request lists the same server twice.
             if plan.addresses.insert(server, address).is_some() {
                 return None;
             }
         }
         let is_listed = |id: &NodeId| plan.addresses.contains_key(&status.server_number(*id));
         plan.remove =
-            now.keys().filter(|id| !stays.contains(id) && !is_listed(id)).copied().collect();
+            members.keys().filter(|id| !staying.contains(id) && !is_listed(id)).copied().collect();
+        // No two servers of the new configuration may have the same address.
         let kept =
-            stays.iter().filter_map(|id| Some((status.server_number(*id), written.get(id)?)));
+            staying.iter().filter_map(|id| Some((status.server_number(*id), published.get(id)?)));
         let listed = plan.addresses.iter().map(|(server, address)| (*server, address));
         let by_server: BTreeMap<NodeId, &ServerAddress> = kept.chain(listed).collect();
-        let mut places = BTreeSet::new();
+        let mut taken = BTreeSet::new();
         let is_unique = by_server
             .into_values()
-            .flat_map(ServerAddress::places)
-            .all(|place| places.insert(place));
+            .flat_map(ServerAddress::exclusive_addresses)
+            .all(|address| taken.insert(address));
         if !is_unique || !has_voter {
             return None;
         }
         Some(plan)
     }
 
-    /// Adds an observer. If the leader could take it for a voter that has lost its disk, a marker
-    /// holds its place first.
+    /// Adds an observer, which must stay a learner.
+    ///
+    /// With self-healing, the leader promotes a learner whose server it knows as a voter, because
+    /// it takes it for a voter that has lost its disk. A marker prevents that.
     fn add_observer(&mut self, id: NodeId, status: &Status) {
         let marker = match status.id_modulus {
             Some(numbered::MODULUS) => observer_marker(id, numbered::MODULUS),
             _ => None,
         };
         let Some(marker) = marker else { return self.add.push(id) };
+        // This member's configuration lists the server as a voter, or the server was removed
+        // earlier and another member's configuration may still list it.
         let may_be_promoted = status.removed_applicants.contains(&id)
             || status.configured.contains(&status.server_number(id));
         if may_be_promoted {
@@ -240,6 +266,7 @@ impl Plan {
     }
 }
 
+/// Splits a list that is separated by commas or newlines.
 fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split([',', '\n']).map(str::trim).filter(|item| !item.is_empty())
 }
@@ -274,6 +301,7 @@ fn parse_members(text: &str) -> Option<Vec<Server>> {
 fn is_running(status: &Status, id: NodeId) -> bool {
     match status.peers.get(&id) {
         Some(peer) => peer.connected,
+        // The transport does not report on this member. One that has a store has run before.
         None => status.members.get(&id).is_some_and(|member| member.store.is_some()),
     }
 }
@@ -282,17 +310,17 @@ fn is_running(status: &Status, id: NodeId) -> bool {
 async fn make_plan(
     client: &Client,
     config: &Path,
-    asked: &Reconfig,
+    request: &Reconfig,
 ) -> Result<(Plan, Status), Option<ErrorCode>> {
-    let retry_until = client.now().saturating_add(DISCONNECT_NOTICE_MAX).min(asked.until);
+    let retry_until = client.now().saturating_add(DISCONNECT_NOTICE_MAX).min(request.deadline);
     loop {
         let (data, _) = client.get(config, Consistency::Linearizable).await.map_err(refusal)?;
         let status = client.status().await.map_err(refusal)?;
         let text = String::from_utf8_lossy(&data);
-        if asked.config_id != -1 && asked.config_id != servers::version(&text) {
+        if request.config_id != -1 && request.config_id != servers::version(&text) {
             return Err(Some(ErrorCode::BadVersion));
         }
-        let plan = Plan::of(asked, &status, &servers::addresses(&text));
+        let plan = Plan::of(request, &status, &servers::addresses(&text));
         let plan = plan.ok_or(Some(ErrorCode::BadArguments))?;
         // A running server keeps its sockets, and would publish its old addresses again.
         if !plan.moved.iter().any(|id| is_running(&status, *id)) {
@@ -310,27 +338,28 @@ async fn make_plan(
 /// `/zookeeper/config`. The error is `None` if the outcome is unknown.
 async fn reconfigure(
     client: Client,
-    asked: Reconfig,
+    request: Reconfig,
     busy: Arc<AtomicBool>,
 ) -> Result<(Bytes, Stat), Option<ErrorCode>> {
     let config = Path::new(CONFIG).map_err(|_| None)?;
-    let (plan, status) = make_plan(&client, &config, &asked).await?;
-    let seen = client.with_identities(asked.who).view().await.map_err(refusal)?;
-    if !seen.allows(&config, Rights::WRITE) {
+    let (plan, status) = make_plan(&client, &config, &request).await?;
+    // As in ZooKeeper, a `reconfig` needs the permission to write `/zookeeper/config`.
+    let requester_view = client.with_identities(request.who).view().await.map_err(refusal)?;
+    if !requester_view.allows(&config, Rights::WRITE) {
         return Err(Some(ErrorCode::NoAuth));
     }
     if busy.swap(true, Ordering::AcqRel) {
         return Err(Some(ErrorCode::ReconfigInProgress));
     }
     let _busy = Busy(busy);
-    let until = asked.until;
+    let deadline = request.deadline;
     let takes_new_ids = status.id_modulus == Some(numbered::MODULUS);
     let change = Change {
         client,
         config,
-        until,
+        deadline,
         takes_new_ids,
-        changed: false,
+        has_changed: false,
         silent: BTreeSet::new(),
         tried_leaders: BTreeSet::new(),
     };
@@ -350,11 +379,11 @@ impl Drop for Busy {
 struct Change {
     client: Client,
     config: Path,
-    until: Duration,
+    deadline: Duration,
     /// Whether the leader replaces a member whose server answers with another id.
     takes_new_ids: bool,
     /// Whether any step has been applied.
-    changed: bool,
+    has_changed: bool,
     /// The unresponsive voters without which the last step would have left no quorum.
     silent: BTreeSet<NodeId>,
     /// The voters to which a leaving leader has been asked to hand over.
@@ -377,18 +406,20 @@ impl Change {
             self.step(Step::Add(id), &plan).await?;
         }
         if !plan.add.is_empty() {
+            // The new learners can catch up only once their peers know their addresses.
             self.write(&plan.addresses, None).await?;
         }
         for &id in &plan.promote {
             self.step(Step::Promote(id), &plan).await?;
         }
-        let own = self.client.status().await.map_err(refusal)?.id;
-        self.remove(plan.remove.iter().copied().filter(|&id| id != own).collect(), &plan).await?;
+        let own_id = self.client.status().await.map_err(refusal)?.id;
+        self.remove(plan.remove.iter().copied().filter(|&id| id != own_id).collect(), &plan)
+            .await?;
         // A removed member cannot write, so write the configuration first.
-        let leaves = if plan.remove.contains(&own) { Some(own) } else { None };
-        let written = self.write(&plan.addresses, leaves).await?;
-        if leaves.is_some() {
-            self.step(Step::Remove(own), &plan).await?;
+        let omitted = if plan.remove.contains(&own_id) { Some(own_id) } else { None };
+        let written = self.write(&plan.addresses, omitted).await?;
+        if omitted.is_some() {
+            self.step(Step::Remove(own_id), &plan).await?;
         }
         Ok(written)
     }
@@ -409,6 +440,8 @@ impl Change {
                 leaving.iter().position(|id| silent.contains(id) && moved_to_front.insert(*id));
             match (result, next) {
                 (Ok(()), _) => drop(leaving.remove(0)),
+                // The removal would have left no quorum without a voter that leaves too. Remove
+                // that voter first.
                 (Err(_), Some(next)) if next > 0 => leaving[..=next].rotate_right(1),
                 (Err(why), _) => return Err(why),
             }
@@ -421,7 +454,7 @@ impl Change {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let asked = match step {
+            let change = match step {
                 Step::Add(id) => self.client.add_learner(id),
                 Step::Promote(server) => match self.learner_of(server, attempts).await? {
                     Some(id) => self.client.promote(id),
@@ -429,9 +462,9 @@ impl Change {
                 },
                 Step::Remove(id) => self.client.remove(id),
             };
-            let why = match asked.await {
+            let why = match change.await {
                 Ok(()) => {
-                    self.changed = true;
+                    self.has_changed = true;
                     return Ok(());
                 }
                 Err(Error::Request(RequestError::Membership(why))) => why,
@@ -441,7 +474,7 @@ impl Change {
                 }
                 Err(error) => return Err(refusal(error)),
             };
-            let is_late = self.client.now() >= self.until;
+            let is_late = self.client.now() >= self.deadline;
             match (why, step) {
                 // The server must take a new id. Until it has, an unused id holds its address.
                 (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !is_late => {
@@ -460,7 +493,10 @@ impl Change {
                 | (MembershipError::NotAMember(_), Step::Remove(_)) => {
                     return Ok(());
                 }
-                (MembershipError::UnderWay, _) if !self.changed || is_late => {
+                // Before the first step, the change in progress belongs to another request.
+                // Afterwards it may be the previous step, which the leader finishes shortly after
+                // acknowledging it.
+                (MembershipError::UnderWay, _) if !self.has_changed || is_late => {
                     return Err(Some(ErrorCode::ReconfigInProgress));
                 }
                 (MembershipError::NotCaughtUp { .. }, _) if is_late => {
@@ -469,6 +505,7 @@ impl Change {
                 (MembershipError::RemovesLeader, Step::Remove(id)) if !is_late => {
                     self.replace_leader(id, plan).await?;
                 }
+                // Both are temporary, and there is time to retry.
                 (MembershipError::UnderWay | MembershipError::NotCaughtUp { .. }, _) => {}
                 (MembershipError::RemovesLeader, _) => {
                     return Err(Some(ErrorCode::NewConfigNoQuorum));
@@ -479,11 +516,12 @@ impl Change {
         }
     }
 
-    /// Returns each learner of `server` in turn, or `None` once the server votes.
+    /// Returns a learner of `server`, or `None` once the server votes. A server that is being
+    /// replaced has several, so successive `attempt`s take them in turn.
     async fn learner_of(
         &self,
         server: NodeId,
-        turn: usize,
+        attempt: usize,
     ) -> Result<Option<NodeId>, Option<ErrorCode>> {
         let status = self.client.status().await.map_err(refusal)?;
         let members = status.members.iter().filter(|(id, _)| status.server_number(**id) == server);
@@ -492,8 +530,9 @@ impl Change {
             return Ok(None);
         }
         // A concurrent change may have removed the server.
-        let at = turn.checked_rem(members.len()).ok_or(Some(ErrorCode::ReconfigInProgress))?;
-        Ok(Some(*members[at].0))
+        let index =
+            attempt.checked_rem(members.len()).ok_or(Some(ErrorCode::ReconfigInProgress))?;
+        Ok(Some(*members[index].0))
     }
 
     /// Transfers leadership from a leaving leader to a voter that stays, and waits for the result.
@@ -508,6 +547,7 @@ impl Change {
         }
         let excluded = plan.remove.iter().chain(&self.tried_leaders).copied().collect();
         let Some(next) = status.next_leader(&excluded) else {
+            // Every voter has been tried, so start over with the next attempt.
             self.tried_leaders.clear();
             return Ok(());
         };
@@ -517,7 +557,7 @@ impl Change {
         let _ = self.client.transfer_leader(next).await;
         // Wait instead of asking again, because each request for a transfer would make the leader
         // reject writes for another election timeout.
-        let until = self.client.now().saturating_add(TRANSFER_MAX).min(self.until);
+        let until = self.client.now().saturating_add(TRANSFER_MAX).min(self.deadline);
         while self.client.now() < until
             && self.client.status().await.map_err(refusal)?.leader == Some(leader)
         {
@@ -526,20 +566,21 @@ impl Change {
         Ok(())
     }
 
-    /// Writes `/zookeeper/config` without the member `leaves`. Returns the new data and stat.
+    /// Writes `/zookeeper/config` with the current members, except `omitted`. The `addresses` of
+    /// the request take precedence over the published ones. Returns the new data and stat.
     async fn write(
         &self,
         addresses: &BTreeMap<NodeId, ServerAddress>,
-        leaves: Option<NodeId>,
+        omitted: Option<NodeId>,
     ) -> Result<(Bytes, Stat), Option<ErrorCode>> {
         loop {
             let read = self.client.get(&self.config, Consistency::Linearizable);
             let (data, stat) = read.await.map_err(refusal)?;
             let mut status = self.client.status().await.map_err(refusal)?;
-            status.members.retain(|id, _| Some(*id) != leaves);
-            let written = servers::addresses(&String::from_utf8_lossy(&data));
+            status.members.retain(|id, _| Some(*id) != omitted);
+            let published = servers::addresses(&String::from_utf8_lossy(&data));
             let address =
-                |id| addresses.get(&status.server_number(id)).or(written.get(&id)).cloned();
+                |id| addresses.get(&status.server_number(id)).or(published.get(&id)).cloned();
             let text = Bytes::from(servers::text(&status.members, address, status.zxid));
             let set = self.client.set(&self.config, text.clone(), Some(stat.version));
             match set.await.map(|written| written.outcome) {
@@ -600,8 +641,8 @@ mod tests {
 
     fn plan(joining: &str, leaving: &str, status: &Status) -> Option<Plan> {
         let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
-        let asked = Reconfig::new(&request, Identities::default(), Duration::ZERO);
-        Plan::of(&asked, status, &BTreeMap::new())
+        let request = Reconfig::new(&request, Identities::default(), Duration::ZERO);
+        Plan::of(&request, status, &BTreeMap::new())
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! The records of ZooKeeper 3.9's client protocol (`zookeeper.jute`).
 //!
 //! Strings and buffers borrow from the packet. Paths and ACLs are not validated here.
+//!
+//! The first group of records can hold passwords, so their `Debug` is written by hand, in
+//! `redacted`.
 
 use crate::zookeeper::jute::{Jute, JuteError, Reader, records};
 
@@ -317,6 +320,7 @@ pub struct ConnectResponse<'a> {
 }
 
 impl<'a> Jute<'a> for ConnectRequest<'a> {
+    // All fields up to the length of the password.
     const BYTES_MIN: usize = 28;
 
     fn read(from: &mut Reader<'a>) -> Result<Self, JuteError> {
@@ -343,6 +347,7 @@ impl<'a> Jute<'a> for ConnectRequest<'a> {
 }
 
 impl<'a> Jute<'a> for ConnectResponse<'a> {
+    // All fields up to the length of the password.
     const BYTES_MIN: usize = 20;
 
     fn read(from: &mut Reader<'a>) -> Result<Self, JuteError> {

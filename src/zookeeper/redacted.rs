@@ -1,4 +1,7 @@
 //! The `Debug` output of the records and options that can hold a password or its hash.
+//!
+//! Each implementation destructures its type, so that a new field does not compile until it has
+//! been shown or left out on purpose.
 
 use std::fmt;
 

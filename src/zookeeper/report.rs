@@ -1,4 +1,7 @@
-//! Responses to four-letter words, in ZooKeeper's formats.
+//! Responses to four-letter words, ZooKeeper's commands for monitoring.
+//!
+//! Tools parse these responses, so names and formats are ZooKeeper's. A value that has no
+//! counterpart here is a constant.
 //!
 //! JVM-specific values are omitted. Long responses are truncated at a line boundary: see
 //! [`WORD_BYTES_MAX`].
@@ -31,6 +34,7 @@ use crate::{
 /// The server state from which responses are rendered.
 pub(super) struct Report<'a> {
     pub(super) status: &'a Status,
+    /// A view of the tree, which only `dump` needs.
     pub(super) view: Option<&'a View>,
     pub(super) options: &'a ListenerOptions,
     /// The contents of `/zookeeper/config`.
@@ -44,11 +48,12 @@ pub(super) struct Report<'a> {
     /// Connections that were closed at once, because there were too many.
     pub(super) rejected: u64,
     pub(super) uptime: Duration,
+    /// The current time, in milliseconds since the Unix epoch.
     pub(super) wall_ms: u64,
 }
 
 /// Returns whether the member is active in a cluster that has a leader.
-pub(super) fn serves(status: &Status) -> bool {
+pub(super) fn is_serving(status: &Status) -> bool {
     status.leader.is_some() && status.ended.is_none() && status.waiting.is_none()
 }
 
@@ -56,15 +61,17 @@ pub(super) fn serves(status: &Status) -> bool {
 ///
 /// The words that scripts use as probes require readiness. The others help to find out why a member
 /// lags or has a full disk, so they do not.
-pub(super) fn answers(word: Word, status: &Status, is_established: bool) -> bool {
+///
+/// `is_established` tells whether the listener has created `/zookeeper/config`.
+pub(super) fn can_answer(word: Word, status: &Status, is_established: bool) -> bool {
     match word {
         Word::Isro | Word::Srvr | Word::Stat => status.check_ready().is_ok() && is_established,
-        _ => serves(status),
+        _ => is_serving(status),
     }
 }
 
 /// Returns the reason that the member is not serving, unless it only lacks a leader.
-pub(super) fn waits(status: &Status, is_established: bool) -> Option<String> {
+pub(super) fn not_serving_reason(status: &Status, is_established: bool) -> Option<String> {
     match status.check_ready() {
         Ok(()) => (!is_established).then(|| NOT_ESTABLISHED.to_owned()),
         Err(NotReady::NoLeader) => None,
@@ -73,7 +80,7 @@ pub(super) fn waits(status: &Status, is_established: bool) -> Option<String> {
 }
 
 /// Returns the response to a word that does not need the member's status.
-pub(super) fn plain(word: Word) -> String {
+pub(super) fn local_text(word: Word) -> String {
     match word {
         Word::Ruok => "imok".into(),
         Word::Envi => machine::environment(VERSION),
@@ -85,7 +92,8 @@ pub(super) fn plain(word: Word) -> String {
 impl Report<'_> {
     pub(super) fn text(&self, word: Word) -> String {
         match word {
-            Word::Ruok | Word::Envi | Word::Gtmk => plain(word),
+            Word::Ruok | Word::Envi | Word::Gtmk => local_text(word),
+            // Members have no read-only mode.
             Word::Isro => "rw".into(),
             Word::Conf => self.conf(),
             Word::Cons => self.connections(Detail::Whole) + "\n",
@@ -96,6 +104,7 @@ impl Report<'_> {
             Word::Hash => {
                 let zxid = self.status.zxid.as_u64();
                 let digest = self.status.digest;
+                // Java prints the digest as a signed number.
                 format!("{zxid:x}: {}\n", digest as i64)
             }
             Word::Mntr => self.monitor(),
@@ -127,6 +136,7 @@ impl Report<'_> {
         self.client_sockets.values().map(|socket| socket.connection.pending()).sum()
     }
 
+    /// Renders the summary that `srvr` and `stat` share.
     fn server(&self) -> String {
         let Latency { min_ms, max_ms, .. } = self.traffic.latency;
         let mut out = String::new();
@@ -142,13 +152,14 @@ impl Report<'_> {
         out
     }
 
+    /// Renders one line for each connection, oldest first.
     fn connections(&self, detail: Detail) -> String {
         let mut ids: Vec<u64> = self.client_sockets.keys().copied().collect();
         ids.sort_unstable();
         let mut out = String::new();
         for socket in ids.iter().filter_map(|id| self.client_sockets.get(id)) {
             connection(socket, detail, &mut out);
-            if is_long(&mut out) {
+            if truncate_if_long(&mut out) {
                 break;
             }
         }
@@ -173,7 +184,7 @@ impl Report<'_> {
             put("dataLogDir", dir.display().to_string());
         }
         put("dataLogSize", status.disk.log_bytes.to_string());
-        // Sessions live for two ticks at least.
+        // ZooKeeper's minimum session timeout is two of its ticks, so derive a tick from that.
         put("tickTime", (connection.timeout_min.as_millis() / 2).to_string());
         put("maxClientCnxns", self.options.connections_of_address_max.to_string());
         put("minSessionTimeout", connection.timeout_min.as_millis().to_string());
@@ -182,11 +193,13 @@ impl Report<'_> {
         let numbering = Numbering(status.id_modulus);
         put("serverId", numbering.number(status.id).to_string());
         if status.members.len() > 1 {
-            let own = self.options.servers.get(&status.id).and_then(|address| address.peer_port());
-            if let Some(port) = own {
+            let own_port =
+                self.options.servers.get(&status.id).and_then(|address| address.peer_port());
+            if let Some(port) = own_port {
                 put("electionPort", "0".into());
                 put("quorumPort", port.to_owned());
             }
+            // ZooKeeper has 0 for a participant, and 1 for an observer.
             put("peerType", u8::from(status.role == Role::Learner).to_string());
             out += "membership: \n";
             out += &numbering.config(self.config);
@@ -203,6 +216,7 @@ impl Report<'_> {
     /// which they expire, and other members list their timeouts.
     fn dump(&self) -> String {
         let leases = self.leases();
+        // Each session has a lease with its own id. The others are additional leases.
         let is_session = |stat: &&LeaseStat| stat.lease == stat.session.lease();
         let sessions: Vec<&LeaseStat> = leases.iter().filter(is_session).collect();
         let mut out = String::from("SessionTracker dump:\n");
@@ -226,11 +240,12 @@ impl Report<'_> {
         }
         let _ = writeln!(out, "ephemeral nodes dump:\nSessions with Ephemerals ({count}):");
         out += &owned;
-        is_long(&mut out);
+        truncate_if_long(&mut out);
         out += "Connections dump:\n";
         out
     }
 
+    /// Returns the first sessions and leases, up to about [`DUMPED_LEASES_MAX`].
     fn leases(&self) -> Vec<LeaseStat> {
         let mut all: Vec<LeaseStat> = Vec::new();
         let Some(view) = self.view else { return all };
@@ -244,6 +259,7 @@ impl Report<'_> {
         all
     }
 
+    /// Lists the sessions by their expiry, which ZooKeeper rounds up to its next tick.
     fn dump_deadlines(&self, sessions: &[&LeaseStat], out: &mut String) {
         let tick_ms = u64::try_from(self.options.connection.timeout_min.as_millis() / 2);
         let tick_ms = tick_ms.unwrap_or(1).max(1);
@@ -262,6 +278,7 @@ impl Report<'_> {
         }
     }
 
+    /// Lists the ephemeral znodes of a session or lease.
     fn dump_owned(&self, lease: LeaseId, out: &mut String) {
         let Some(view) = self.view else { return };
         let mut after = None;
@@ -291,7 +308,7 @@ impl Report<'_> {
             while let Some(path) = paths.next_if(|_| out.len() < WORD_BYTES_MAX) {
                 let _ = writeln!(out, "\t{path}");
             }
-            if is_long(&mut out) {
+            if truncate_if_long(&mut out) {
                 break;
             }
         }
@@ -305,7 +322,7 @@ impl Report<'_> {
             for session in connections.into_iter().filter_map(|id| self.session_of(id)) {
                 let _ = writeln!(out, "\t{:#x}", session.as_u64());
             }
-            if is_long(&mut out) {
+            if truncate_if_long(&mut out) {
                 break;
             }
         }
@@ -342,13 +359,14 @@ impl Report<'_> {
         if let Some(max) = max {
             put("max_file_descriptor_count", &max);
         }
-        let both = [("readlatency", traffic.reads), ("updatelatency", traffic.updates)];
-        for (name, latency) in [("latency", traffic.latency)].into_iter().chain(both) {
+        let reads_and_updates =
+            [("readlatency", traffic.reads), ("updatelatency", traffic.updates)];
+        for (name, latency) in [("latency", traffic.latency)].into_iter().chain(reads_and_updates) {
             put(&format!("avg_{name}"), &format!("{:?}", latency.average_ms()));
             put(&format!("min_{name}"), &latency.min_ms);
             put(&format!("max_{name}"), &latency.max_ms);
         }
-        for (name, latency) in both {
+        for (name, latency) in reads_and_updates {
             put(&format!("cnt_{name}"), &latency.count);
             put(&format!("sum_{name}"), &latency.sum_ms);
         }
@@ -358,18 +376,22 @@ impl Report<'_> {
         out
     }
 
+    /// Renders the values of `mntr` that a standalone ZooKeeper server does not have.
     fn monitor_ensemble(&self) -> String {
         let status = self.status;
         let voters = status.members.values().filter(|member| member.voter).count();
         let is_voter = |id| status.members.get(id).is_some_and(|member| member.voter);
         let synced = status.synced.iter().filter(|id| is_voter(id)).count();
         let observers = status.synced.len() - synced;
-        let does = match status.role {
+        let peer_state = match status.role {
             Role::Leader => "leading",
             Role::Learner => "observing",
             _ => "following",
         };
-        let mut out = format!("zk_peer_state\t{does} - broadcast\nzk_quorum_size\t{voters}\n");
+        // `broadcast` is the phase of ZooKeeper's protocol in which a server is in normal
+        // operation.
+        let mut out =
+            format!("zk_peer_state\t{peer_state} - broadcast\nzk_quorum_size\t{voters}\n");
         if status.role == Role::Leader {
             for (name, value) in [
                 // The name up to 3.5, and the one since then.
@@ -390,14 +412,18 @@ impl Report<'_> {
 /// The level of detail in a connection listing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Detail {
+    /// For `stat`: the address and the packet counts.
     Brief,
+    /// For `cons`: also the session and the latencies.
     Whole,
 }
 
+/// Appends the line for one connection.
 fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     let traffic = &socket.traffic;
     // A connection that is waiting for a session or a word is not reported as throttled.
     let is_unthrottled = socket.connection.session().is_none() || socket.connection.wants_input();
+    // ZooKeeper prints the socket's interest set here, which is 1 while it is being read.
     let interest = u8::from(is_unthrottled);
     let queued = socket.connection.pending();
     let received = traffic.received;
@@ -415,9 +441,11 @@ fn session_details(socket: &ClientSocket, out: &mut String) {
     let Some(session) = socket.connection.session() else { return };
     let traffic = &socket.traffic;
     let last = traffic.last;
+    // In ZooKeeper's abbreviations, `est` is the time of the accept and `to` the timeout. The
+    // prefix `l` marks the last operation, xid, zxid, time of response and latency.
     let op = last.map_or("NA", |last| last.op);
     let _ = write!(out, ",sid={:#x},lop={op}", session.session.as_u64());
-    let _ = write!(out, ",est={},to={}", socket.since_ms, session.ttl.as_millis());
+    let _ = write!(out, ",est={},to={}", socket.accepted_at_ms, session.ttl.as_millis());
     if let Some(xid) = last.and_then(|last| last.xid) {
         let _ = write!(out, ",lcxid={xid:#x}");
     }
@@ -431,12 +459,12 @@ fn session_details(socket: &ClientSocket, out: &mut String) {
 }
 
 /// Truncates an oversized response after its last complete line. Returns whether it did so.
-fn is_long(out: &mut String) -> bool {
+fn truncate_if_long(out: &mut String) -> bool {
     if out.len() < WORD_BYTES_MAX {
         return false;
     }
-    let whole = out.as_bytes()[..WORD_BYTES_MAX].iter().rposition(|byte| *byte == b'\n');
-    let end = whole.map_or(0, |at| at + 1);
+    let last_newline = out.as_bytes()[..WORD_BYTES_MAX].iter().rposition(|byte| *byte == b'\n');
+    let end = last_newline.map_or(0, |at| at + 1);
     out.truncate(end);
     *out += "...\n";
     true
@@ -460,9 +488,9 @@ mod tests {
         let line = "x".repeat(99) + "\n";
         let mut text = line.repeat(WORD_BYTES_MAX / 100);
         let short = text.clone();
-        assert!(!is_long(&mut text) && text == short);
+        assert!(!truncate_if_long(&mut text) && text == short);
         text += &line;
-        assert!(is_long(&mut text));
+        assert!(truncate_if_long(&mut text));
         assert_eq!(text, short + "...\n");
     }
 }

@@ -153,11 +153,11 @@ impl<'a> Request<'a> {
             OpCode::Ping => Self::Ping,
             OpCode::GetChildren2 => Self::GetChildren2(from.get()?),
             OpCode::Check => Self::Check(from.get()?),
-            OpCode::Multi => Self::Multi(read_parts(from, is_change)?),
+            OpCode::Multi => Self::Multi(read_parts(from, is_allowed_in_multi)?),
             OpCode::Reconfig => Self::Reconfig(from.get()?),
             OpCode::CheckWatches => Self::CheckWatches(from.get()?),
             OpCode::RemoveWatches => Self::RemoveWatches(from.get()?),
-            OpCode::MultiRead => Self::MultiRead(read_parts(from, is_read)?),
+            OpCode::MultiRead => Self::MultiRead(read_parts(from, is_allowed_in_multi_read)?),
             OpCode::Auth => Self::Auth(from.get()?),
             OpCode::SetWatches => Self::SetWatches(from.get()?),
             OpCode::Sasl => Self::Sasl(from.get()?),
@@ -167,6 +167,7 @@ impl<'a> Request<'a> {
             OpCode::AddWatch => Self::AddWatch(from.get()?),
             OpCode::WhoAmI => Self::WhoAmI,
             OpCode::CloseSession => Self::CloseSession,
+            // No client may send these.
             OpCode::DeleteContainer | OpCode::CreateSession | OpCode::Error => {
                 return Err(JuteError::Operation(op.number()));
             }
@@ -189,6 +190,8 @@ impl<'a> Request<'a> {
             | Self::GetAllChildrenNumber(target) => target.write(out),
             Self::SetAcl(set_acl) => set_acl.write(out),
             Self::Multi(parts) | Self::MultiRead(parts) => {
+                // Each part has a header, and a further header ends the list. Requests set `err` to
+                // -1.
                 for part in parts {
                     MultiHeader { op: part.op().number(), done: false, err: -1 }.write(out);
                     part.write(out);
@@ -245,7 +248,7 @@ fn read_parts<'a>(
     }
 }
 
-fn is_change(op: OpCode) -> bool {
+fn is_allowed_in_multi(op: OpCode) -> bool {
     matches!(
         op,
         OpCode::Create
@@ -258,7 +261,7 @@ fn is_change(op: OpCode) -> bool {
     )
 }
 
-fn is_read(op: OpCode) -> bool {
+fn is_allowed_in_multi_read(op: OpCode) -> bool {
     matches!(op, OpCode::GetData | OpCode::GetChildren)
 }
 

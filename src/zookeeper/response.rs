@@ -65,6 +65,7 @@ impl<'a> Response<'a> {
         let header: ReplyHeader = from.get()?;
         let response = match op {
             None => Self::Event(from.get()?),
+            // A response with an error has no body.
             Some(_) if header.err != ErrorCode::Ok.number() => Self::Empty,
             Some(op) => Self::read(op, &mut from)?,
         };
@@ -142,6 +143,7 @@ impl PartResponse<'_> {
             Self::Failed(err) => {
                 let op = OpCode::Error.number();
                 MultiHeader { op, done: false, err: *err }.write(out);
+                // The protocol repeats the error code as the body of the part.
                 NumberResponse { number: *err }.write(out);
             }
         }
@@ -178,6 +180,7 @@ fn read_parts<'a>(from: &mut Reader<'a>) -> Result<Vec<PartResponse<'a>>, JuteEr
         }
         parts.push(match OpCode::from_number(header.op) {
             Some(OpCode::Error) => PartResponse::Failed(from.get::<NumberResponse>()?.number),
+            // Multis cannot be nested, which also bounds the recursion.
             Some(OpCode::Multi | OpCode::MultiRead) | None => {
                 return Err(JuteError::Operation(header.op));
             }

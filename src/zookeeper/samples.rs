@@ -1,4 +1,6 @@
 //! Sample packets of every kind, for tests and fuzz targets.
+//!
+//! The numbers are arbitrary, and only have to survive encoding and decoding.
 
 #[cfg(any(test, fuzzing))]
 use crate::zookeeper::response::{PartResponse, Response};
@@ -33,7 +35,7 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
     let version = -1;
     let create = CreateRequest { path, data: DATA, acl: acl(), flags: 3 };
     let watched = WatchedRequest { path, watch: true };
-    let at = PathRecord { path };
+    let path_only = PathRecord { path };
     let watch = WatchRequest { path, kind: 3 };
     let changes = vec![
         Request::Create(OpCode::Create, create.clone()),
@@ -50,9 +52,9 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
     let relative_zxid = 77;
     let others = vec![
         Request::Exists(watched.clone()),
-        Request::GetAcl(at.clone()),
+        Request::GetAcl(path_only.clone()),
         Request::SetAcl(SetAclRequest { path, acl: acl(), version }),
-        Request::Sync(at.clone()),
+        Request::Sync(path_only.clone()),
         Request::Ping,
         Request::GetChildren2(watched),
         Request::Multi(changes.clone()),
@@ -69,8 +71,8 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
             child: paths(),
         }),
         Request::Sasl(SaslRecord { token: DATA }),
-        Request::GetEphemerals(at.clone()),
-        Request::GetAllChildrenNumber(at),
+        Request::GetEphemerals(path_only.clone()),
+        Request::GetAllChildrenNumber(path_only),
         Request::SetWatches2(SetWatches2Request {
             relative_zxid,
             data: paths(),
@@ -91,12 +93,12 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
 pub(crate) fn responses() -> Vec<(OpCode, Response<'static>)> {
     let path = "/a";
     let names = vec!["x", "y"];
-    let made = Response::Path(PathRecord { path });
+    let path_response = Response::Path(PathRecord { path });
     let created = Response::Created(Create2Response { path, stat: stat() });
     let node = Response::Node(GetDataResponse { data: None, stat: stat() });
     let children = Response::Names(NamesResponse { names: names.clone() });
     let parts = vec![
-        PartResponse::Done(OpCode::Create, made.clone()),
+        PartResponse::Done(OpCode::Create, path_response.clone()),
         PartResponse::Done(OpCode::Create2, created.clone()),
         PartResponse::Done(OpCode::Delete, Response::Empty),
         PartResponse::Done(OpCode::SetData, Response::Stat(stat())),
@@ -107,8 +109,8 @@ pub(crate) fn responses() -> Vec<(OpCode, Response<'static>)> {
     ];
     let clients = vec![ClientIdentity { scheme: "ip", user: "127.0.0.1" }];
     vec![
-        (OpCode::Create, made.clone()),
-        (OpCode::Sync, made),
+        (OpCode::Create, path_response.clone()),
+        (OpCode::Sync, path_response),
         (OpCode::Create2, created),
         (OpCode::Exists, Response::Stat(stat())),
         (OpCode::GetData, node),

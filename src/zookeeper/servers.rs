@@ -1,7 +1,10 @@
 //! The format of `/zookeeper/config`: one line per member, followed by a version.
 //!
+//! A server has a fixed *number*, ZooKeeper's `myid`, but takes a new member id whenever it loses
+//! its store. All its ids are equal to that number modulo a large constant.
+//!
 //! The znode names each member by its id, from which the servers learn whom to dial. ZooKeeper's
-//! clients get the numbers of the servers instead, because some read each into 32 bits.
+//! clients get the numbers instead, because some read each into 32 bits.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, num::NonZeroU64};
 
@@ -64,6 +67,7 @@ impl Numbering {
 
     /// Returns the data and the stat of `/zookeeper/config` as clients see them.
     pub(super) fn config_znode(self, data: Bytes, mut stat: Stat) -> (Bytes, Stat) {
+        // Without a modulus, ids and numbers are the same.
         let (Some(_), Ok(stored)) = (self.0, std::str::from_utf8(&data)) else {
             return (data, stat);
         };
@@ -82,18 +86,20 @@ impl Server {
     pub(super) fn parse_unprefixed(line: &str) -> Option<Self> {
         let (id, address_text) = line.split_once('=')?;
         let id = NodeId::new(id.trim().parse().ok()?)?;
-        let (servers, client) = match address_text.trim().split_once(';') {
-            Some((servers, client)) => (servers, Some(client_of(client)?)),
+        let (member_part, client) = match address_text.trim().split_once(';') {
+            Some((member_part, client)) => (member_part, Some(parse_client_address(client)?)),
             None => (address_text.trim(), None),
         };
-        let (before, last) = servers.rsplit_once(':')?;
+        // The role is optional, and the default is a voter.
+        let (before, last) = member_part.rsplit_once(':')?;
         let (ports, votes) = match last.to_ascii_lowercase().as_str() {
             "participant" => (before, true),
             "observer" => (before, false),
-            _ => (servers, true),
+            _ => (member_part, true),
         };
         let (peer, election) = ports.rsplit_once(':')?;
-        let address = ServerAddress { peer: address_of(peer)?, election: port(election)?, client };
+        let address =
+            ServerAddress { peer: parse_address(peer)?, election: port(election)?, client };
         Some(Self { id, votes, address })
     }
 }
@@ -105,7 +111,7 @@ impl ServerAddress {
 
     /// Returns the socket addresses of this entry that no other member may use. As in ZooKeeper,
     /// servers on different hosts may all serve clients at a wildcard or loopback address.
-    pub(super) fn places(&self) -> impl Iterator<Item = String> + '_ {
+    pub(super) fn exclusive_addresses(&self) -> impl Iterator<Item = String> + '_ {
         let host = self.peer.rsplit_once(':').map_or("", |(host, _)| host);
         let election = (self.election != 0).then(|| format!("{host}:{}", self.election));
         let for_members =
@@ -133,7 +139,8 @@ impl ServerAddress {
     }
 }
 
-/// Returns whether two addresses have different ports, or name different hosts.
+/// Returns whether two addresses have different ports, or name different hosts. A wildcard or
+/// loopback address may stand for any host, so only its port is compared.
 fn are_different(one: &str, other: &str) -> bool {
     if is_on_every_host(one) || is_on_every_host(other) {
         return one.rsplit(':').next() != other.rsplit(':').next();
@@ -141,6 +148,7 @@ fn are_different(one: &str, other: &str) -> bool {
     !one.eq_ignore_ascii_case(other)
 }
 
+/// Returns whether this is a wildcard or loopback address, which every machine has.
 fn is_on_every_host(address: &str) -> bool {
     let is_local = |socket: SocketAddr| socket.ip().is_unspecified() || socket.ip().is_loopback();
     address.parse().is_ok_and(is_local) || address.starts_with("localhost:")
@@ -166,34 +174,36 @@ pub(super) fn text(
     format!("{}{VERSION}{:x}", lines(members, address), zxid.as_u64())
 }
 
-/// Returns the configuration that should replace `now`, or `None` if `now` is up to date.
+/// Returns the configuration that should replace `current`, or `None` if that is up to date.
+/// `known` has the addresses in the options of this listener, whose member is `own`.
 ///
 /// A listener is authoritative for its own member's address. Other existing entries are kept,
-/// except for those with a wildcard host if `replaces_wildcards` is set.
+/// except for those with a wildcard host if `replaces_wildcards` is set. Otherwise, listeners with
+/// different options would keep overwriting each other.
 pub(super) fn rewritten(
-    now: &str,
+    current: &str,
     (own, zxid, members): (NodeId, Zxid, &BTreeMap<NodeId, MemberEntry>),
     known: &BTreeMap<NodeId, ServerAddress>,
     replaces_wildcards: bool,
 ) -> Option<String> {
-    let mut written = addresses(now);
+    let mut written = addresses(current);
     let is_routable = |id: &NodeId| known.get(id).is_some_and(|address| !address.is_wildcard());
     written.retain(|id, address| !(replaces_wildcards && address.is_wildcard() && is_routable(id)));
     let address = |id| {
         let known = known.get(&id);
         let written = written.get(&id);
-        let moved = |address: &&ServerAddress| {
-            id == own && !address.is_wildcard() && written.is_none_or(|now| !address.is_at(now))
+        let is_own_new_address = |address: &&ServerAddress| {
+            id == own && !address.is_wildcard() && written.is_none_or(|old| !address.is_at(old))
         };
-        known.filter(moved).or(written).or(known).cloned()
+        known.filter(is_own_new_address).or(written).or(known).cloned()
     };
-    let before = now.lines().filter(|line| !line.starts_with(VERSION));
-    let before: String = before.map(|line| format!("{line}\n")).collect();
-    (lines(members, address) != before).then(|| text(members, address, zxid))
+    // Compare without the version, which differs with every write.
+    let current_lines = current.lines().filter(|line| !line.starts_with(VERSION));
+    let current_lines: String = current_lines.map(|line| format!("{line}\n")).collect();
+    (lines(members, address) != current_lines).then(|| text(members, address, zxid))
 }
 
-/// Formats a line for each member whose address is known. ZooKeeper's Java code, which Curator
-/// uses, rejects a line that has the same port twice.
+/// Formats a line for each member whose address is known.
 fn lines(
     members: &BTreeMap<NodeId, MemberEntry>,
     address: impl Fn(NodeId) -> Option<ServerAddress>,
@@ -202,6 +212,8 @@ fn lines(
     for (id, member) in members {
         let Some(address) = address(*id) else { continue };
         let role = if member.voter { "participant" } else { "observer" };
+        // The election port is unused, and usually 0. It cannot repeat the peer's port, because
+        // ZooKeeper's Java code, which Curator uses, rejects a line that has the same port twice.
         let _ = write!(out, "server.{id}={}:{}:{role}", address.peer, address.election);
         if let Some(client) = &address.client {
             let _ = write!(out, ";{client}");
@@ -212,25 +224,28 @@ fn lines(
 }
 
 /// Parses a client address. A missing host means the wildcard address.
-fn client_of(text: &str) -> Option<String> {
+fn parse_client_address(text: &str) -> Option<String> {
     match port(text) {
         Some(port) => Some(format!("0.0.0.0:{port}")),
-        None => address_of(text),
+        None => parse_address(text),
     }
 }
 
 /// Validates `HOST:PORT`. A host that contains colons must be in brackets.
-fn address_of(text: &str) -> Option<String> {
+fn parse_address(text: &str) -> Option<String> {
     let (host, number) = text.rsplit_once(':')?;
-    let whole = host.starts_with('[') && host.ends_with(']') || !host.contains(':');
-    let readable = host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:[]%".contains(c));
-    (whole && readable && !host.is_empty() && port(number)? > 0).then(|| text.to_owned())
+    let is_unambiguous = host.starts_with('[') && host.ends_with(']') || !host.contains(':');
+    let has_valid_characters =
+        host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:[]%".contains(c));
+    (is_unambiguous && has_valid_characters && !host.is_empty() && port(number)? > 0)
+        .then(|| text.to_owned())
 }
 
 fn port(text: &str) -> Option<u16> {
     text.parse().ok()
 }
 
+/// The prefix of the last line, which has the version in hexadecimal.
 pub(super) const VERSION: &str = "version=";
 
 #[cfg(test)]

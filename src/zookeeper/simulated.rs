@@ -20,6 +20,7 @@ pub(crate) struct Administration {
 
 impl Administration {
     pub(crate) fn new(client: &Client, servers: &BTreeMap<NodeId, ServerAddress>) -> Self {
+        // `tick` polls the requests, so nothing needs to be woken.
         let reconfigs = Reconfigs::new(client, Waker::noop().clone(), true);
         Self { znodes: SystemZnodes::new(client, servers), reconfigs, result: None }
     }
@@ -28,7 +29,7 @@ impl Administration {
         let before = self.znodes.config().to_owned();
         self.znodes.tick(now);
         if self.znodes.config() != before {
-            // A listener has a watch for this.
+            // A real listener learns of the change from its watch on the tree.
             self.znodes.notice(&Path::new(CONFIG).expect("it is a valid path"));
         }
         for (_, result) in self.reconfigs.poll() {
@@ -43,6 +44,7 @@ impl Administration {
     pub(crate) fn reconfig(&mut self, joining: &str, leaving: &str, until: Duration) {
         let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
         self.result = None;
+        // There is no connection, so its id is arbitrary.
         self.reconfigs.begin(0, Reconfig::new(&request, Identities::superuser(), until));
     }
 

@@ -1,4 +1,9 @@
 //! A connection's queue of pending requests, and their translation into transactions and reads.
+//!
+//! Responses must be sent in the order of the requests, so each request takes a *slot* in the
+//! queue. A *view* is an immutable copy of the tree, from which the connection itself answers the
+//! reads that the member has no operation for. A *part* is one request within a `multi`, and
+//! becomes up to two *steps* of the transaction.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -30,7 +35,7 @@ pub(super) struct Slots {
     pub(super) writes: usize,
     /// The number of pending view reads.
     pub(super) views: usize,
-    /// The number of pending view reads that are listings, which have to wait for their turn.
+    /// The number of pending view reads that are listings: reads that may visit many znodes.
     pub(super) listings: usize,
     /// The size of the packets that pending requests retain, here or in the member.
     pub(super) kept_bytes: usize,
@@ -38,9 +43,9 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn push(&mut self, slot: Slot) {
-        self.syncs += usize::from(matches!(slot.waits, Waits::Sync(_)));
-        self.writes += usize::from(matches!(slot.waits, Waits::Write(_) | Waits::Multi(_)));
-        self.views += usize::from(matches!(slot.waits, Waits::View(_)));
+        self.syncs += usize::from(matches!(slot.awaited, Awaited::Sync(_)));
+        self.writes += usize::from(matches!(slot.awaited, Awaited::Write(_) | Awaited::Multi(_)));
+        self.views += usize::from(matches!(slot.awaited, Awaited::View(_)));
         self.listings += usize::from(slot.is_listing());
         self.kept_bytes += slot.bytes;
         self.queue.push_back(slot);
@@ -48,13 +53,14 @@ impl Slots {
 
     pub(super) fn pop(&mut self) -> Option<Slot> {
         let slot = self.queue.pop_front()?;
-        self.syncs -= usize::from(matches!(slot.waits, Waits::Sync(_)));
-        self.writes -= usize::from(matches!(slot.waits, Waits::Write(_) | Waits::Multi(_)));
-        self.views -= usize::from(matches!(slot.waits, Waits::View(_)));
+        self.syncs -= usize::from(matches!(slot.awaited, Awaited::Sync(_)));
+        self.writes -= usize::from(matches!(slot.awaited, Awaited::Write(_) | Awaited::Multi(_)));
+        self.views -= usize::from(matches!(slot.awaited, Awaited::View(_)));
         self.listings -= usize::from(slot.is_listing());
         self.kept_bytes -= slot.bytes;
         debug_assert!(
-            !self.queue.is_empty() || (self.syncs, self.views, self.kept_bytes) == (0, 0, 0),
+            !self.queue.is_empty()
+                || [self.syncs, self.writes, self.views, self.listings, self.kept_bytes] == [0; 5],
             "the counters of an empty queue must be zero"
         );
         Some(slot)
@@ -77,22 +83,22 @@ impl Slots {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) header: RequestHeader,
-    pub(super) since: Duration,
+    pub(super) arrived_at: Duration,
     /// The size of the packet, if it is retained.
     pub(super) bytes: usize,
-    pub(super) waits: Waits,
+    pub(super) awaited: Awaited,
 }
 
 impl Slot {
     fn is_listing(&self) -> bool {
-        matches!(self.waits, Waits::View(_))
+        matches!(self.awaited, Awaited::View(_))
             && OpCode::from_number(self.header.op).is_some_and(OpCode::is_listing)
     }
 }
 
 /// The result that a pending request is waiting for.
 #[derive(Debug)]
-pub(super) enum Waits {
+pub(super) enum Awaited {
     /// Only the completion of earlier requests.
     Local(LocalRequest),
     /// A transaction of one operation.
@@ -145,20 +151,22 @@ impl Plan {
     pub(super) fn of(parts: &[Request<'_>], origin: (&Bytes, &Identities)) -> (Self, Txn) {
         let mut plan = Self::default();
         let mut then = Vec::with_capacity(parts.len());
-        for (at, part) in parts.iter().enumerate() {
+        for (index, part) in parts.iter().enumerate() {
             plan.parts.push(answered_as(part.op()));
             match steps_of(part, origin) {
-                Ok(its) => {
-                    for (step, code) in its.into_iter().flatten() {
+                Ok(steps) => {
+                    for (step, code) in steps.into_iter().flatten() {
                         then.push(step);
-                        plan.ops.push((at, code));
+                        plan.ops.push((index, code));
                     }
                 }
                 Err(code) => {
-                    // Deleting the root always fails, regardless of the state and the client.
+                    // The error must appear only if the earlier parts succeed, which is known when
+                    // the transaction is applied. Deleting the root takes the place of the invalid
+                    // part, because that always fails.
                     then.push(Op::Delete { path: Path::root(), version: None }.into());
-                    plan.ops.push((at, code));
-                    plan.parts.extend(parts[at + 1..].iter().map(|part| answered_as(part.op())));
+                    plan.ops.push((index, code));
+                    plan.parts.extend(parts[index + 1..].iter().map(|part| answered_as(part.op())));
                     break;
                 }
             }
@@ -198,7 +206,9 @@ fn steps_of(
     origin: (&Bytes, &Identities),
 ) -> Result<[Option<(Step, ErrorCode)>; 2], ErrorCode> {
     let (packet, who) = origin;
-    let two = |first: Option<Op>, last| {
+    // A write to the znode with the limits of a quota also changes the quota itself, in a first
+    // step. Neither step is a guard, so the error code is never used.
+    let with_quota_step = |first: Option<Op>, last| {
         [first.map(Step::from), Some(last)]
             .map(|optional| optional.map(|step| (step, ErrorCode::BadVersion)))
     };
@@ -213,9 +223,14 @@ fn steps_of(
                 )?,
                 _ => create(request, None, origin)?,
             };
-            let stays = matches!(step.op, Op::Create { mode: CreateMode::Persistent, .. });
+            // Only a plain persistent znode sets a quota. The cluster deletes other kinds without
+            // removing it, and a sequential one gets another name.
+            let is_persistent = matches!(step.op, Op::Create { mode: CreateMode::Persistent, .. });
             let data = Some(request.data.unwrap_or_default());
-            two(if stays { quota::change(request.path, data)? } else { None }, step)
+            with_quota_step(
+                if is_persistent { quota::implied_op(request.path, data)? } else { None },
+                step,
+            )
         }
         Request::CreateTtl(request) => {
             let without_ttl = CreateRequest {
@@ -224,39 +239,44 @@ fn steps_of(
                 acl: request.acl.clone(),
                 flags: request.flags,
             };
-            two(None, create(&without_ttl, Some(request.ttl), origin)?)
+            with_quota_step(None, create(&without_ttl, Some(request.ttl), origin)?)
         }
         Request::Delete(VersionRequest { path, version }) => {
-            let quota = quota::change(path, None)?;
-            let path = checked(path)?;
+            let quota = quota::implied_op(path, None)?;
+            let path = checked_path(path)?;
             if path.is_root() || reserved::ZOOKEEPER.contains(&path.as_str()) {
                 return Err(ErrorCode::BadArguments);
             }
-            two(quota, Op::Delete { path, version: version_of(*version) }.into())
+            with_quota_step(quota, Op::Delete { path, version: version_of(*version) }.into())
         }
         Request::SetData(SetDataRequest { path, data, version }) => {
-            let quota = quota::change(path, Some(data.unwrap_or_default()))?;
-            let path = checked(path)?;
+            let quota = quota::implied_op(path, Some(data.unwrap_or_default()))?;
+            let path = checked_path(path)?;
             let null = data.is_none();
+            // The data shares the buffer of the packet, and is not copied.
             let data = packet.slice_ref(data.unwrap_or_default());
-            two(quota, Step { op: Op::Set { path, data, version: version_of(*version) }, null })
+            with_quota_step(
+                quota,
+                Step { op: Op::Set { path, data, version: version_of(*version) }, null },
+            )
         }
         Request::SetAcl(SetAclRequest { path, acl, version }) => {
-            let path = checked(path)?;
+            let path = checked_path(path)?;
             let acl = acl_of(acl, who).ok_or(ErrorCode::InvalidAcl)?;
-            two(None, Op::SetAcl { path, acl, version: version_of(*version) }.into())
+            with_quota_step(None, Op::SetAcl { path, acl, version: version_of(*version) }.into())
         }
         Request::Check(VersionRequest { path, version }) => {
-            let path = checked(path)?;
+            let path = checked_path(path)?;
             let check = |check| Step::from(Op::Check(Guard { path: path.clone(), check }));
-            let there = Some((check(Check::Exists(true)), ErrorCode::NoNode));
-            let at = |version| (check(Check::Version(version)), ErrorCode::BadVersion);
-            [there, version_of(*version).map(at)]
+            let exists = Some((check(Check::Exists(true)), ErrorCode::NoNode));
+            let has_version = |version| (check(Check::Version(version)), ErrorCode::BadVersion);
+            [exists, version_of(*version).map(has_version)]
         }
         _ => return Err(ErrorCode::Unimplemented),
     })
 }
 
+/// Converts a create request. `ttl_ms` is set only for `createTTL`.
 fn create(
     request: &CreateRequest<'_>,
     ttl_ms: Option<i64>,
@@ -266,7 +286,7 @@ fn create(
     let path: PathPrefix = if mode.is_sequential() {
         Path::sequential_prefix(request.path).map_err(|_| ErrorCode::BadArguments)?
     } else {
-        checked(request.path)?.into()
+        checked_path(request.path)?.into()
     };
     if request.path == "/" && !mode.is_sequential() {
         return Err(ErrorCode::NodeExists);
@@ -292,14 +312,15 @@ fn mode_of(flags: i32, ttl_ms: Option<i64>) -> Option<CreateMode> {
         flag::PERSISTENT_SEQUENTIAL_TTL => return ttl().map(CreateMode::SequentialTtl),
         _ => return None,
     };
-    // Only TTL modes may have a TTL.
+    // Only TTL modes may have a TTL. A negative one means that there is none.
     if ttl_ms.is_some_and(|ttl| ttl >= 0) {
         return None;
     }
     Some(mode)
 }
 
-pub(super) fn checked(path: &str) -> Result<Path, ErrorCode> {
+/// Parses a path. An invalid one is `BadArguments`.
+pub(super) fn checked_path(path: &str) -> Result<Path, ErrorCode> {
     Path::new(path).map_err(|_| ErrorCode::BadArguments)
 }
 
@@ -308,28 +329,29 @@ pub(super) fn read_of(
     request: &Request<'_>,
     packet: &Bytes,
     consistency: Consistency,
-) -> Result<(GatewayRequest, Waits), ErrorCode> {
+) -> Result<(GatewayRequest, Awaited), ErrorCode> {
     let path = |path: &str| Path::new(path).map_err(|_| ErrorCode::NoNode);
     Ok(match request {
-        Request::Exists(request) if quota::counted(request.path).is_none() => {
+        // The statistics znode of a quota has computed data, so it is read from a view.
+        Request::Exists(request) if quota::subject_of_stats(request.path).is_none() => {
             let path = path(request.path)?;
-            let ask = GatewayRequest::Read(ReadOp::Exists(path.clone()), consistency);
-            (ask, Waits::Exists(path, request.watch))
+            let read = GatewayRequest::Read(ReadOp::Exists(path.clone()), consistency);
+            (read, Awaited::Exists(path, request.watch))
         }
-        Request::GetData(request) if quota::counted(request.path).is_none() => {
+        Request::GetData(request) if quota::subject_of_stats(request.path).is_none() => {
             let path = path(request.path)?;
-            let ask = GatewayRequest::Read(ReadOp::Get(path.clone()), consistency);
-            (ask, Waits::Data(path, request.watch))
+            let read = GatewayRequest::Read(ReadOp::Get(path.clone()), consistency);
+            (read, Awaited::Data(path, request.watch))
         }
         Request::Sync(_) => {
-            let ask = GatewayRequest::Read(ReadOp::Barrier, Consistency::Linearizable);
-            (ask, Waits::Sync(packet.clone()))
+            let read = GatewayRequest::Read(ReadOp::Barrier, Consistency::Linearizable);
+            (read, Awaited::Sync(packet.clone()))
         }
         _ => view_of(packet, consistency),
     })
 }
 
 /// Like [`read_of`], but for any read that is answered from a view.
-pub(super) fn view_of(packet: &Bytes, consistency: Consistency) -> (GatewayRequest, Waits) {
-    (GatewayRequest::Read(ReadOp::View, consistency), Waits::View(packet.clone()))
+pub(super) fn view_of(packet: &Bytes, consistency: Consistency) -> (GatewayRequest, Awaited) {
+    (GatewayRequest::Read(ReadOp::View, consistency), Awaited::View(packet.clone()))
 }

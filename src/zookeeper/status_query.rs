@@ -1,4 +1,4 @@
-//! Batched status queries for four-letter words.
+//! Batched status queries for four-letter words, ZooKeeper's commands for monitoring.
 //!
 //! At most one query is in flight, regardless of the number of clients. Words that arrive in the
 //! meantime share the next query.
@@ -19,10 +19,11 @@ use crate::{
 /// The four-letter words that are waiting for the member's status.
 pub(super) struct StatusQueries {
     client: Client,
+    /// Wakes the listener when a result arrives.
     waker: Waker,
     /// Connection ids and their words, in arrival order.
     waiting: Vec<(u64, Word)>,
-    out: Option<StatusQuery>,
+    in_flight: Option<StatusQuery>,
 }
 
 struct StatusQuery {
@@ -32,8 +33,10 @@ struct StatusQuery {
     view: Option<Fetch<View>>,
 }
 
+/// A request to the member, or its result. The result is kept until the other request of the query
+/// has one too.
 enum Fetch<T> {
-    Waits(Completion<T>),
+    Pending(Completion<T>),
     Done(Result<T, Error>),
 }
 
@@ -46,8 +49,9 @@ pub(super) struct QueryResult {
 
 impl StatusQueries {
     pub(super) fn new(client: &Client, waker: Waker) -> Self {
+        // Words are not authenticated, and `dump` lists ephemeral znodes regardless of their ACLs.
         let client = client.with_identities(Identities::superuser());
-        Self { client, waker, waiting: Vec::new(), out: None }
+        Self { client, waker, waiting: Vec::new(), in_flight: None }
     }
 
     pub(super) fn submit(&mut self, connection: u64, word: Word) {
@@ -56,19 +60,19 @@ impl StatusQueries {
 
     /// Starts a query if words are waiting and none is in flight. Returns its result once complete.
     pub(super) fn poll(&mut self) -> Option<QueryResult> {
-        if self.out.is_none() && !self.waiting.is_empty() {
+        if self.in_flight.is_none() && !self.waiting.is_empty() {
             let words = std::mem::take(&mut self.waiting);
-            let looks = words.iter().any(|(_, word)| *word == Word::Dump);
-            let status = Fetch::Waits(self.client.status());
-            let view = looks.then(|| Fetch::Waits(self.client.view()));
-            self.out = Some(StatusQuery { words, status, view });
+            let needs_view = words.iter().any(|(_, word)| *word == Word::Dump);
+            let status = Fetch::Pending(self.client.status());
+            let view = needs_view.then(|| Fetch::Pending(self.client.view()));
+            self.in_flight = Some(StatusQuery { words, status, view });
         }
-        let mut status_query = self.out.take()?;
+        let mut status_query = self.in_flight.take()?;
         let mut context = Context::from_waker(&self.waker);
-        let known = status_query.status.poll(&mut context);
-        let seen = status_query.view.as_mut().is_none_or(|view| view.poll(&mut context));
-        if !(known && seen) {
-            self.out = Some(status_query);
+        let has_status = status_query.status.poll(&mut context);
+        let has_view = status_query.view.as_mut().is_none_or(|view| view.poll(&mut context));
+        if !(has_status && has_view) {
+            self.in_flight = Some(status_query);
             return None;
         }
         let status = status_query.status.done()?;
@@ -78,14 +82,14 @@ impl StatusQueries {
 
     /// Returns whether a new query can be started.
     pub(super) fn has_more(&self) -> bool {
-        self.out.is_none() && !self.waiting.is_empty()
+        self.in_flight.is_none() && !self.waiting.is_empty()
     }
 }
 
 impl<T> Fetch<T> {
     /// Returns whether the result is available. If not, registers the waker.
     fn poll(&mut self, context: &mut Context<'_>) -> bool {
-        if let Self::Waits(answer) = self {
+        if let Self::Pending(answer) = self {
             match Pin::new(answer).poll(context) {
                 Poll::Ready(result) => *self = Self::Done(result),
                 Poll::Pending => return false,
@@ -97,7 +101,7 @@ impl<T> Fetch<T> {
     fn done(self) -> Option<Result<T, Error>> {
         match self {
             Self::Done(result) => Some(result),
-            Self::Waits(_) => None,
+            Self::Pending(_) => None,
         }
     }
 }

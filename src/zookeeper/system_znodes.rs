@@ -1,4 +1,13 @@
 //! Creation of the `/zookeeper` znodes, and maintenance of `/zookeeper/config`.
+//!
+//! That znode, the *configuration*, lists the members and their addresses. Every listener maintains
+//! it, with two activities that run side by side:
+//!
+//! - `Step` creates the znodes, and then rewrites the configuration whenever it is outdated.
+//! - `refresh_config` keeps a local copy, from which the application learns whom to dial.
+//!
+//! A configuration is *inherited* if it comes from the backup that this cluster was restored from.
+//! It then lists the servers of another cluster, and is ignored until it has been replaced.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,7 +24,7 @@ use crate::{
     release::Release,
     zookeeper::{
         options::ServerAddress,
-        report::serves,
+        report::is_serving,
         servers::{self, Numbering},
     },
 };
@@ -29,22 +38,24 @@ pub(super) struct SystemZnodes {
     /// The znodes still to be created, in reverse order.
     to_create: Vec<Op>,
     step: Step,
-    /// The inputs that the configuration is known to reflect.
-    published: Option<Published>,
+    /// The inputs that the configuration is known to reflect, or `None` if it must be compared
+    /// again.
+    published: Option<ConfigInputs>,
     /// The configuration as last read.
     config: String,
     /// Whether the configuration may have changed since it was read.
-    unread: bool,
+    is_copy_stale: bool,
     /// The local read of the configuration that `refresh_config` has in flight.
     config_read: Option<Completion<(Bytes, Stat)>>,
     /// A configuration that has been read, its `mzxid`, and the request for the status that will
     /// show whether this cluster wrote it or inherited it from a backup.
-    undated: Option<(Bytes, Zxid, Box<Completion<Status>>)>,
+    unclassified: Option<(Bytes, Zxid, Box<Completion<Status>>)>,
     /// The `mzxid` of the last configuration whose origin is known, and whether it was inherited
     /// from a backup.
-    dated: Option<(Zxid, bool)>,
+    classified: Option<(Zxid, bool)>,
     /// Known from the first status, which precedes the first use of a configuration.
     numbering: Numbering,
+    /// The time of the next check for a change of the membership.
     next_check: Duration,
     setup: Setup,
 }
@@ -52,10 +63,12 @@ pub(super) struct SystemZnodes {
 /// The progress towards a configuration that clients may see.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Setup {
+    /// The first write has not succeeded yet, or the last one has failed for a temporary reason.
     AwaitsLeader,
+    /// Writes succeed, so the remaining steps follow quickly.
     UnderWay,
     /// The configuration has been written, has nothing to list, or cannot be written.
-    Over,
+    Done,
 }
 
 /// The addresses of the members, shared with the listener's handle.
@@ -69,18 +82,18 @@ pub(super) struct Servers {
 
 /// The inputs from which the configuration is derived.
 #[derive(PartialEq, Eq, Debug)]
-struct Published {
+struct ConfigInputs {
     members: BTreeMap<NodeId, MemberEntry>,
     known: BTreeMap<NodeId, ServerAddress>,
-    /// Whether entries with a wildcard host are replaced. A member of release 0.2 insists on its
-    /// own wildcard address, so this is set only once no such member is left.
+    /// Whether entries with a wildcard host are replaced. A member of release 0.2 would write its
+    /// own wildcard address back, so this is set only once no such member is left.
     replaces_wildcards: bool,
 }
 
 /// The request in flight.
 #[derive(Debug)]
 enum Step {
-    Nothing,
+    Idle,
     /// Creating the next system znode.
     Creating(Completion<Written>),
     /// Fetching the status to detect a membership change.
@@ -99,18 +112,19 @@ impl SystemZnodes {
         let mut znodes = Self {
             client,
             servers: Arc::new(Mutex::new(Servers { known: servers.clone(), ..Servers::default() })),
-            to_create: nodes(),
-            step: Step::Nothing,
+            to_create: creations(),
+            step: Step::Idle,
             published: None,
             config: String::new(),
-            unread: true,
+            is_copy_stale: true,
             config_read: None,
-            undated: None,
-            dated: None,
+            unclassified: None,
+            classified: None,
             numbering: Numbering::default(),
             next_check: Duration::ZERO,
             setup: Setup::AwaitsLeader,
         };
+        // Submit the first requests without waiting for a tick.
         znodes.tick(Duration::ZERO);
         znodes
     }
@@ -127,7 +141,7 @@ impl SystemZnodes {
     /// Returns whether clients may be served. Until then, the configuration may be incomplete, and
     /// a `reconfig` would omit servers.
     pub(super) fn is_established(&self) -> bool {
-        self.setup == Setup::Over
+        self.setup == Setup::Done
     }
 
     /// Returns whether only a few quick steps remain until clients may be served.
@@ -144,22 +158,22 @@ impl SystemZnodes {
     pub(super) fn notice(&mut self, path: &Path) {
         if path.as_str() == CONFIG {
             self.published = None;
-            self.unread = true;
+            self.is_copy_stale = true;
         }
     }
 
     /// Starts the next step if the previous one has completed.
     pub(super) fn tick(&mut self, now: Duration) {
         self.refresh_config();
-        self.step = match std::mem::replace(&mut self.step, Step::Nothing) {
-            Step::Nothing => self.begin(now),
+        self.step = match std::mem::replace(&mut self.step, Step::Idle) {
+            Step::Idle => self.begin(now),
             Step::Creating(mut request) => match request.try_take() {
                 None => Step::Creating(request),
                 Some(Ok(_)) => self.znode_created(now),
                 Some(Err(Error::Request(RequestError::Op(OpError::NodeExists { .. })))) => {
                     self.znode_created(now)
                 }
-                // There is no leader yet: retry.
+                // Retry. The usual cause is that there is no leader yet.
                 Some(Err(error)) => {
                     self.failed(&error);
                     self.begin(now)
@@ -167,11 +181,11 @@ impl SystemZnodes {
             },
             Step::CheckingMembers(mut request) => match request.try_take() {
                 None => Step::CheckingMembers(request),
-                Some(Ok(status)) if self.has_changed_since(&status) => match Path::new(CONFIG) {
+                Some(Ok(status)) if self.needs_comparison(&status) => match Path::new(CONFIG) {
                     Ok(path) => Step::Reading(self.client.get(&path, Consistency::Local)),
-                    Err(_) => Step::Nothing,
+                    Err(_) => Step::Idle,
                 },
-                Some(_) => Step::Nothing,
+                Some(_) => Step::Idle,
             },
             Step::Reading(mut request) => match request.try_take() {
                 None => Step::Reading(request),
@@ -179,14 +193,15 @@ impl SystemZnodes {
                     Step::Comparing(data, stat, Box::new(self.client.status()))
                 }
                 Some(Err(_)) => {
-                    self.to_create = nodes();
-                    Step::Nothing
+                    // The znode may be missing, so make sure again that all of them exist.
+                    self.to_create = creations();
+                    Step::Idle
                 }
             },
             Step::Comparing(data, stat, mut request) => match request.try_take() {
                 None => Step::Comparing(data, stat, request),
-                Some(Ok(status)) if serves(&status) => self.compare(status, &data, &stat),
-                Some(_) => Step::Nothing,
+                Some(Ok(status)) if is_serving(&status) => self.compare(status, &data, &stat),
+                Some(_) => Step::Idle,
             },
             Step::Writing(mut request) => match request.try_take() {
                 None => Step::Writing(request),
@@ -195,8 +210,8 @@ impl SystemZnodes {
                     if let Err(error) = written {
                         self.failed(&error);
                     }
-                    self.unread = true;
-                    Step::Nothing
+                    self.is_copy_stale = true;
+                    Step::Idle
                 }
             },
         };
@@ -207,44 +222,49 @@ impl SystemZnodes {
         if let Some(op) = self.to_create.last() {
             return Step::Creating(self.client.txn(Txn::new(op.clone())));
         }
+        // During the setup, clients are waiting, so the interval does not apply.
         if now < self.next_check && self.is_established() {
-            return Step::Nothing;
+            return Step::Idle;
         }
         self.next_check = now.saturating_add(CHECK_INTERVAL);
-        self.unread = true;
+        self.is_copy_stale = true;
         Step::CheckingMembers(Box::new(self.client.status()))
     }
 
     /// Refreshes the configuration with a local read. This must work without a leader, because
     /// members need the addresses to elect one.
     fn refresh_config(&mut self) {
-        if let Some((data, written, mut request)) = self.undated.take() {
+        if let Some((data, written, mut request)) = self.unclassified.take() {
             match request.try_take() {
-                None => self.undated = Some((data, written, request)),
+                None => self.unclassified = Some((data, written, request)),
                 Some(Ok(status)) => {
                     self.numbering = Numbering(status.id_modulus);
                     let is_inherited = is_inherited(written, &status);
-                    self.dated = Some((written, is_inherited));
+                    self.classified = Some((written, is_inherited));
                     self.take_config(&data, is_inherited);
                 }
                 Some(Err(_)) => {}
             }
             return;
         }
-        let request = self.config_read.as_mut().map(Completion::try_take);
-        match (request, Path::new(CONFIG)) {
-            (None, Ok(path)) if self.unread => {
-                self.unread = false;
+        // `None` means that no read is in flight, and `Some(None)` that it has no result yet.
+        let read = self.config_read.as_mut().map(Completion::try_take);
+        match (read, Path::new(CONFIG)) {
+            (None, Ok(path)) if self.is_copy_stale => {
+                self.is_copy_stale = false;
                 self.config_read = Some(self.client.get(&path, Consistency::Local));
             }
             (Some(Some(result)), _) => {
                 self.config_read = None;
                 let Ok((data, stat)) = result else { return };
-                match self.dated {
+                match self.classified {
+                    // This version has been classified before, which saves asking for the status.
                     Some((written, is_inherited)) if written == stat.mzxid => {
                         self.take_config(&data, is_inherited);
                     }
-                    _ => self.undated = Some((data, stat.mzxid, Box::new(self.client.status()))),
+                    _ => {
+                        self.unclassified = Some((data, stat.mzxid, Box::new(self.client.status())))
+                    }
                 }
             }
             _ => {}
@@ -258,8 +278,9 @@ impl SystemZnodes {
         self.config = String::from_utf8_lossy(data).into_owned();
         let mut servers = self.servers.lock();
         servers.found = servers::addresses(&self.config);
+        // Without known addresses, this listener would have nothing to write.
         if !self.config.is_empty() || servers.known.is_empty() {
-            self.setup = Setup::Over;
+            self.setup = Setup::Done;
         }
     }
 
@@ -274,19 +295,22 @@ impl SystemZnodes {
     fn failed(&mut self, error: &Error) {
         self.setup = match error {
             _ if self.is_established() => return,
+            // Another listener has written the configuration first, and it is read again.
             Error::Request(RequestError::Op(OpError::BadVersion { .. })) => return,
             Error::Request(RequestError::Op(_))
-            | Error::Submit(SubmitError::DiskFull | SubmitError::Limit { .. }) => Setup::Over,
+            | Error::Submit(SubmitError::DiskFull | SubmitError::Limit { .. }) => Setup::Done,
             _ => Setup::AwaitsLeader,
         };
     }
 
-    fn has_changed_since(&self, status: &Status) -> bool {
-        serves(status) && self.published.as_ref() != Some(&self.inputs(status))
+    /// Returns whether the configuration may be outdated, and the member is in a state to update
+    /// it.
+    fn needs_comparison(&self, status: &Status) -> bool {
+        is_serving(status) && self.published.as_ref() != Some(&self.inputs(status))
     }
 
-    fn inputs(&self, status: &Status) -> Published {
-        Published {
+    fn inputs(&self, status: &Status) -> ConfigInputs {
+        ConfigInputs {
             members: status.members.clone(),
             known: self.servers.lock().known.clone(),
             replaces_wildcards: status.release >= Release::V0_3,
@@ -297,11 +321,12 @@ impl SystemZnodes {
     fn compare(&mut self, status: Status, data: &[u8], stat: &Stat) -> Step {
         let cluster = (status.id, status.zxid, &status.members);
         let inputs = self.inputs(&status);
+        // An inherited configuration is replaced as a whole, so that none of its addresses is kept.
         let rewritten = if !data.is_empty() && is_inherited(stat.mzxid, &status) {
             Some(servers::text(&status.members, |id| inputs.known.get(&id).cloned(), status.zxid))
         } else {
-            let now = String::from_utf8_lossy(data);
-            servers::rewritten(&now, cluster, &inputs.known, inputs.replaces_wildcards)
+            let current = String::from_utf8_lossy(data);
+            servers::rewritten(&current, cluster, &inputs.known, inputs.replaces_wildcards)
         };
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {
@@ -312,33 +337,35 @@ impl SystemZnodes {
                 // A configuration that is not empty ends the setup only once `refresh_config` has
                 // read it, because the four-letter words rely on that copy.
                 if data.is_empty() {
-                    self.setup = Setup::Over;
+                    self.setup = Setup::Done;
                 }
-                Step::Nothing
+                Step::Idle
             }
         }
     }
 }
 
-/// Returns whether the cluster was restored after a znode was `written`.
+/// Returns whether a znode that was last changed at the zxid `written` comes from a backup. A
+/// restore makes the zxids jump, so the distance tells.
 fn is_inherited(written: Zxid, status: &Status) -> bool {
     !status.predecessors.is_empty() && may_have_been_restored(written, status.zxid)
 }
 
 /// Returns the operations that create the system znodes, in reverse order.
-fn nodes() -> Vec<Op> {
+fn creations() -> Vec<Op> {
     let node = |path: &str, acl| {
         let path = Path::new(path).ok()?.into();
         Some(Op::Create { path, data: Bytes::new(), mode: CreateMode::Persistent, acl: Some(acl) })
     };
+    // As in ZooKeeper, clients may read the configuration, but only a superuser may change it.
     let read = Grant { principal: Principal::World, rights: Rights::READ };
     let readable = Acl::new([read]).unwrap_or_else(|_| Acl::open());
-    let nodes = [
+    let creations = [
         node(CONFIG, readable),
         node("/zookeeper/quota", Acl::open()),
         node("/zookeeper", Acl::open()),
     ];
-    nodes.into_iter().flatten().collect()
+    creations.into_iter().flatten().collect()
 }
 
 pub(super) const CONFIG: &str = "/zookeeper/config";

@@ -37,15 +37,16 @@ pub struct Latency {
     pub max_ms: u64,
 }
 
-/// The last response of a connection.
+/// The last response of a connection, which ZooKeeper's command `cons` reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LastAnswer {
     /// ZooKeeper's abbreviation of the operation.
     pub(super) op: &'static str,
-    /// The last non-negative xid.
+    /// The last request id that the client has chosen. Pings and other special requests have fixed
+    /// negative ones.
     pub(super) xid: Option<i32>,
     pub(super) zxid: i64,
-    /// On the listener's clock.
+    /// The time of the response, on the listener's clock.
     pub(super) at: Duration,
     pub(super) latency_ms: u64,
 }
@@ -74,17 +75,18 @@ impl Traffic {
     ) {
         let latency_ms = u64::try_from(now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX);
         let op = OpCode::from_number(header.op);
-        let one = Latency { count: 1, sum_ms: latency_ms, min_ms: latency_ms, max_ms: latency_ms };
-        let updates = op.is_some_and(OpCode::is_write);
-        let its = if updates { &mut self.updates } else { &mut self.reads };
-        its.absorb(&one);
-        self.latency.absorb(&one);
+        let sample =
+            Latency { count: 1, sum_ms: latency_ms, min_ms: latency_ms, max_ms: latency_ms };
+        let is_write = op.is_some_and(OpCode::is_write);
+        let of_kind = if is_write { &mut self.updates } else { &mut self.reads };
+        of_kind.absorb(&sample);
+        self.latency.absorb(&sample);
         self.sent += 1;
         // Negative xids are reserved by the protocol.
         let xid = Some(header.xid)
             .filter(|xid| *xid >= 0)
             .or(self.last.and_then(|previous| previous.xid));
-        let op = op.map_or("NA", letters);
+        let op = op.map_or("NA", abbreviation);
         self.last = Some(LastAnswer { op, xid, zxid, at: now, latency_ms });
     }
 }
@@ -102,8 +104,9 @@ impl Latency {
         if later.count == 0 {
             return;
         }
-        let first = self.count == 0;
-        self.min_ms = if first { later.min_ms } else { self.min_ms.min(later.min_ms) };
+        let is_first = self.count == 0;
+        // Without samples, the minimum is 0, which must not count as one.
+        self.min_ms = if is_first { later.min_ms } else { self.min_ms.min(later.min_ms) };
         self.max_ms = self.max_ms.max(later.max_ms);
         self.count += later.count;
         self.sum_ms = self.sum_ms.saturating_add(later.sum_ms);
@@ -111,7 +114,7 @@ impl Latency {
 }
 
 /// Returns the abbreviation that ZooKeeper's `FinalRequestProcessor` uses.
-fn letters(op: OpCode) -> &'static str {
+fn abbreviation(op: OpCode) -> &'static str {
     match op {
         OpCode::Create | OpCode::Create2 | OpCode::CreateContainer | OpCode::CreateTtl => "CREA",
         OpCode::Delete | OpCode::DeleteContainer => "DELE",

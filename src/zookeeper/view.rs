@@ -1,4 +1,7 @@
 //! Reads that are served from a view: children, ACLs, `multiRead` and the restoration of watches.
+//!
+//! A view is an immutable copy of the tree, which the member takes at the request's place among the
+//! responses. It checks ACLs for the identities that it was taken for.
 
 use bytes::Bytes;
 
@@ -26,7 +29,7 @@ use crate::{
 /// Serves a read from `view`: sets the requested watches and writes the response body to `out`.
 ///
 /// After an error, the caller must discard `out`. An oversized response is a `MarshallingError`.
-pub(super) fn look(
+pub(super) fn read(
     request: &Request<'_>,
     view: &View,
     session: SessionId,
@@ -37,6 +40,7 @@ pub(super) fn look(
     match request {
         Request::GetAcl(request) => {
             let (acl, stat) = view.acl(&parse_path(request.path)?).map_err(code)?;
+            // The entries borrow their ids, so those are formatted first.
             let texts: Vec<_> =
                 acl.grants().iter().map(|grant| scheme_of(&grant.principal)).collect();
             let acl = acl.grants().iter().zip(&texts).map(|(grant, (scheme, id))| AclEntry {
@@ -47,7 +51,7 @@ pub(super) fn look(
         }
         Request::GetChildren(asked) | Request::GetChildren2(asked) => {
             let path = parse_path(asked.path)?;
-            let stat = children(view, &path, out)?;
+            let stat = write_children(view, &path, out)?;
             if matches!(request, Request::GetChildren2(_)) {
                 stat_of(&stat).write(out);
             }
@@ -61,6 +65,7 @@ pub(super) fn look(
         Request::Exists(request) => {
             let path = parse_path(request.path)?;
             let found = content(view, &path, numbering);
+            // An `exists` on a missing znode sets a watch too, which reports its creation.
             if request.watch && matches!(found, Ok(_) | Err(ErrorCode::NoNode)) {
                 watch(Kind::Data, path)?;
             }
@@ -74,9 +79,10 @@ pub(super) fn look(
                 watch(Kind::Data, path)?;
             }
         }
-        Request::GetEphemerals(request) => owned(view, session, request.path, out),
+        Request::GetEphemerals(request) => write_ephemerals(view, session, request.path, out),
         Request::GetAllChildrenNumber(request) => {
             let path = parse_path(request.path)?;
+            // Fail if the znode is missing, or if the client may not read it.
             view.stat(&path).map_err(code)?.ok_or(ErrorCode::NoNode)?;
             let (count, _) = view.descendants(&path, i32::MAX as u64).map_err(code)?;
             NumberResponse { number: i32::try_from(count).unwrap_or(i32::MAX) }.write(out);
@@ -100,8 +106,11 @@ pub(super) fn set_watches(
     mut watch: impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
     mut notify: impl FnMut(EventType, &Path),
 ) -> Result<(), ErrorCode> {
+    // `relative_zxid` is the last zxid that the client has seen.
     let is_missed =
         |zxid: Zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX) > request.relative_zxid;
+    // If the client may not read a znode, its watch is set. Events are checked against the ACL when
+    // they are sent.
     for path in paths(&request.data) {
         match view.stat(&path) {
             Ok(None) => notify(EventType::NodeDeleted, &path),
@@ -109,6 +118,7 @@ pub(super) fn set_watches(
             _ => watch(Kind::Data, path)?,
         }
     }
+    // These znodes were missing when the client set its watches.
     for path in paths(&request.exist) {
         match view.stat(&path) {
             Ok(Some(_)) => notify(EventType::NodeCreated, &path),
@@ -170,7 +180,7 @@ fn read_part(
         }),
         Request::GetChildren(request) => parse_path(request.path).and_then(|path| {
             MultiHeader { op: OpCode::GetChildren.number(), done: false, err: 0 }.write(out);
-            children(view, &path, out)?;
+            write_children(view, &path, out)?;
             if request.watch {
                 watch(Kind::Children, path)?;
             }
@@ -180,6 +190,7 @@ fn read_part(
     };
     check_length(out)?;
     if let Err(code) = read {
+        // Replace what the failed part has written with its error.
         out.truncate(start);
         PartResponse::Failed(code.number()).write(out);
     }
@@ -190,17 +201,19 @@ fn check_length(out: &[u8]) -> Result<(), ErrorCode> {
     if out.len() > ANSWER_BYTES_MAX { Err(ErrorCode::MarshallingError) } else { Ok(()) }
 }
 
-/// Returns a znode's data, or `None` if it is null, and its stat.
+/// Returns a znode's data, or `None` if it is null, and its stat. The data of a quota's statistics
+/// znode and of `/zookeeper/config` is computed for the client.
 fn content(
     view: &View,
     path: &Path,
     numbering: Numbering,
 ) -> Result<(Option<Bytes>, Stat), ErrorCode> {
     let (data, mut stat) = view.read(path).map_err(code)?;
-    let usage = quota::counted(path.as_str()).and_then(|counted| {
+    let usage = quota::subject_of_stats(path.as_str()).and_then(|counted| {
         // Permission to read the statistics znode is sufficient to see the usage.
-        let all = view.clone().seen_by(Identities::superuser());
-        Some(all.quota(&counted).ok()??.1)
+        let unrestricted = view.clone().seen_by(Identities::superuser());
+        let (_, usage) = unrestricted.quota(&counted).ok()??;
+        Some(usage)
     });
     let Some(usage) = usage else {
         let (data, stat) = numbering.znode(path, data, stat);
@@ -212,9 +225,10 @@ fn content(
 }
 
 /// Writes the list of a znode's children, and returns the znode's stat.
-fn children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCode> {
+fn write_children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCode> {
     let start = out.len();
     let mut count = 0i32;
+    // The count precedes the names, and is filled in after the last page.
     count.write(out);
     let mut list = List::of(path.clone());
     loop {
@@ -235,7 +249,7 @@ fn children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCo
 }
 
 /// Writes the paths of the session's ephemeral znodes that start with `prefix`.
-fn owned(view: &View, session: SessionId, prefix: &str, out: &mut Vec<u8>) {
+fn write_ephemerals(view: &View, session: SessionId, prefix: &str, out: &mut Vec<u8>) {
     let mut names: Vec<Path> = Vec::new();
     let mut after: Option<Path> = None;
     // A session may list its own znodes regardless of their ACLs.
@@ -262,6 +276,7 @@ fn parse_path(path: &str) -> Result<Path, ErrorCode> {
     Path::new(path).map_err(|_| ErrorCode::NoNode)
 }
 
+/// Returns the code for a failed read.
 fn code(error: OpError) -> ErrorCode {
     code_of_op(&error).unwrap_or(ErrorCode::SystemError)
 }

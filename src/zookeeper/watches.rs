@@ -5,7 +5,9 @@
 //! znodes of a subtree, but not `NodeChildrenChanged`. A connection gets each event once, even if
 //! several of its watches match.
 //!
-//! The watches of a connection that [lags](super::backlog) are triggered separately and later.
+//! A connection that gets very many notifications [lags](super::backlog): its changes wait in a
+//! queue, the *backlog*. Its watches are in a separate [`Lane`], and are triggered when a change
+//! leaves that queue.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -29,6 +31,7 @@ pub struct Watches {
     recursive: Index,
     /// The same watches, indexed by connection.
     by_connection: HashMap<u64, Own, FixedState>,
+    /// The total number of watches.
     count: usize,
     /// The memory used by the watches of all connections.
     held_bytes: usize,
@@ -36,8 +39,8 @@ pub struct Watches {
     in_table: [usize; 2],
     /// The connections in [`Lane::Lagging`].
     lagging: BTreeSet<u64>,
-    /// The lagging connections that were already notified of the changes at the front of the
-    /// backlog.
+    /// The connections that began to lag after the change at the front of the backlog. They were
+    /// notified of that change directly, so it must not trigger their watches again.
     ahead: BTreeSet<u64>,
 }
 
@@ -60,6 +63,7 @@ struct Own {
     held_bytes: usize,
 }
 
+/// The kind of a watch. Other code relies on this order, in which the one-shot kinds come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub(super) enum Kind {
     Data,
@@ -79,6 +83,7 @@ impl Watches {
     ) -> Result<(), ErrorCode> {
         let own = self.by_connection.entry(connection).or_default();
         let key = (kind, path.clone());
+        // Setting a watch again succeeds even at the limit.
         if own.all.len() >= watches_max {
             return if own.all.contains(&key) { Ok(()) } else { Err(ErrorCode::QuotaExceeded) };
         }
@@ -199,23 +204,27 @@ impl Watches {
         }
         let path = &event.path;
         let kind = event.kind;
-        let own = match kind {
+        let event_type = match kind {
             EventKind::Created => EventType::NodeCreated,
             EventKind::DataChanged => EventType::NodeDataChanged,
             EventKind::Deleted => EventType::NodeDeleted,
+            // ZooKeeper has no event for this.
             EventKind::AclChanged => return,
         };
         let mut recipients = self.take(lane, Kind::Data, path);
-        recipients.extend(self.due(lane, &self.persistent, path.as_str()));
+        recipients.extend(self.triggered(lane, &self.persistent, path.as_str()));
         if !self.recursive.is_empty() {
-            recipients.extend(path.upward().flat_map(|at| self.due(lane, &self.recursive, at)));
+            recipients
+                .extend(path.upward().flat_map(|at| self.triggered(lane, &self.recursive, at)));
         }
+        // A deletion also triggers the child watches on the znode itself.
         if kind == EventKind::Deleted {
             recipients.extend(self.take(lane, Kind::Children, path));
         }
         for &connection in &recipients {
-            notify(connection, own, path);
+            notify(connection, event_type, path);
         }
+        // Only a creation or a deletion changes the children of the parent.
         if kind == EventKind::DataChanged {
             return;
         }
@@ -224,7 +233,7 @@ impl Watches {
         }
         if let Some(parent) = path.parent() {
             let mut recipients = self.take(lane, Kind::Children, &parent);
-            recipients.extend(self.due(lane, &self.persistent, parent.as_str()));
+            recipients.extend(self.triggered(lane, &self.persistent, parent.as_str()));
             for &connection in &recipients {
                 notify(connection, EventType::NodeChildrenChanged, &parent);
             }
@@ -256,13 +265,16 @@ impl Watches {
         self.in_table.iter().sum()
     }
 
-    /// Returns the numbers of connections, paths and watches, for data and persistent watches.
+    /// Returns the numbers of connections, paths and watches in ZooKeeper's data table, which has
+    /// all kinds except child watches.
     pub(super) fn summary(&self) -> (usize, usize, usize) {
-        let of_data = |own: &&Own| {
+        let is_in_data_table = |own: &&Own| {
+            // The watches are sorted by kind, so if there are other kinds than child watches, one
+            // is at either end.
             let ends = [own.all.first(), own.all.last()];
             ends.into_iter().flatten().any(|(kind, _)| *kind != Kind::Children)
         };
-        let connections = self.by_connection.values().filter(of_data).count();
+        let connections = self.by_connection.values().filter(is_in_data_table).count();
         let paths = self.paths_of_data().count();
         (connections, paths, self.in_table[0])
     }
@@ -273,12 +285,12 @@ impl Watches {
             let of_data = own.all.iter().filter(|(kind, _)| *kind != Kind::Children);
             // The same path may be watched in several ways.
             let has = |kind, path: &Path| own.all.contains(&(kind, path.clone()));
-            let once = of_data.filter(move |(kind, path)| match kind {
+            let distinct = of_data.filter(move |(kind, path)| match kind {
                 Kind::Data | Kind::Children => true,
                 Kind::Persistent => !has(Kind::Data, path),
                 Kind::Recursive => !has(Kind::Data, path) && !has(Kind::Persistent, path),
             });
-            (connection, once.map(|(_, path)| path))
+            (connection, distinct.map(|(_, path)| path))
         })
     }
 
@@ -291,6 +303,7 @@ impl Watches {
         })
     }
 
+    /// Returns each path that has a watch other than a child watch, once.
     fn paths_of_data(&self) -> impl Iterator<Item = &Path> {
         let persistent = self.persistent.keys().filter(|path| !self.data.contains_key(*path));
         let recursive = self.recursive.keys();
@@ -300,16 +313,16 @@ impl Watches {
     }
 
     /// Returns the connections in `lane` whose watches on `path` are triggered by a change.
-    fn due<'a>(
+    fn triggered<'a>(
         &'a self,
         lane: Lane,
         index: &'a Index,
         path: &str,
     ) -> impl Iterator<Item = u64> + use<'a> {
         let watching = index.get(path).into_iter().flat_map(move |lanes| &lanes[lane as usize]);
-        let is_due =
+        let is_triggered =
             move |connection: &u64| lane == Lane::Current || !self.ahead.contains(connection);
-        watching.copied().filter(is_due)
+        watching.copied().filter(is_triggered)
     }
 
     fn move_watches(&mut self, connection: u64, from: Lane, to: Lane) {
@@ -329,6 +342,7 @@ impl Watches {
             return BTreeSet::new();
         };
         let mut taken = mem::take(&mut lanes[lane as usize]);
+        // The watches of connections that are ahead of this change stay set.
         if lane == Lane::Lagging {
             lanes[lane as usize] = &taken & &self.ahead;
             taken.retain(|connection| !self.ahead.contains(connection));
@@ -342,6 +356,7 @@ impl Watches {
         taken
     }
 
+    /// Removes a watch from both indexes. Returns whether it existed.
     fn remove_one(&mut self, connection: u64, kind: Kind, path: &Path) -> bool {
         let removed = self.remove_entry(connection, kind, path);
         if removed {
@@ -366,9 +381,11 @@ impl Watches {
         true
     }
 
-    /// Counts an added or removed watch in each table where the connection has no other watch on
-    /// the same path.
+    /// Updates `in_table` for an added or removed watch, by applying `count`. A table counts a
+    /// connection once for each path, so it changes only if the connection has no other watch of
+    /// that table on the path.
     fn tally(&mut self, connection: u64, kind: Kind, path: &Path, count: impl Fn(&mut usize)) {
+        // Without persistent watches, each table has only one kind, so the lookups can be skipped.
         let involves_persistent =
             !self.persistent.is_empty() || !self.recursive.is_empty() || kind > Kind::Children;
         let own = if involves_persistent { self.by_connection.get(&connection) } else { None };
@@ -392,6 +409,7 @@ impl Watches {
     }
 }
 
+/// Removes a connection from the watchers of `path`, and the entry if it becomes empty.
 fn unlist(index: &mut Index, path: &Path, connection: u64) {
     if let Some(lanes) = index.get_mut(path) {
         for connections in &mut *lanes {
@@ -418,6 +436,7 @@ fn kinds_of(watcher_type: WatcherType) -> &'static [Kind] {
     }
 }
 
+/// The estimated memory of a watch's entries in the indexes by path and by connection.
 const INDEX_ENTRIES_BYTES: usize = 384;
 /// ZooKeeper's data and child watch tables. Persistent watches are in both. Each table has at most
 /// one entry per connection and path.

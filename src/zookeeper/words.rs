@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+/// Defines [`Word`], and the letters of each variant.
 macro_rules! words {
     ($($(#[$doc:meta])* $one:ident = $letters:literal,)*) => {
         /// A four-letter word: a monitoring command that is sent instead of the handshake.

@@ -1,8 +1,13 @@
-//! Conversion of the member's results into responses, one for each slot.
+//! Conversion of the member's results into responses.
+//!
+//! Each pending request has a *slot* in a queue, and the member answers in the same order, so a
+//! result belongs to the oldest slot. A result that does not fit that slot closes the connection.
+//! `reply_ids` are the two numbers in the header of a response: the xid of its request, and the
+//! zxid that the client has now seen.
 
 use std::cmp::Ordering;
 
-use super::{Connection, Phase, WAITING_BYTES_MAX};
+use super::{Connection, OUTPUT_ABORT_BYTES, Phase};
 use crate::{
     client::{Error, GatewayRequest},
     id::Zxid,
@@ -19,7 +24,7 @@ use crate::{
         },
         request::Request,
         response::{PartResponse, Response},
-        slot::{LocalRequest, Plan, Slot, Slots, Waits, checked},
+        slot::{Awaited, LocalRequest, Plan, Slot, Slots, checked_path},
         view,
         watches::{Kind, Watches},
     },
@@ -28,15 +33,17 @@ use crate::{
 impl Connection {
     /// Answers the requests at the front of the queue that need no result from the member.
     pub(super) fn answer_local_requests(&mut self, watches: &mut Watches) {
-        while matches!(self.slots.first(), Some(Slot { waits: Waits::Local(_), .. })) {
-            let Some(Slot { header, waits: Waits::Local(turn), .. }) = self.next_slot() else {
+        while matches!(self.slots.first(), Some(Slot { awaited: Awaited::Local(_), .. })) {
+            let Some(Slot { header, awaited: Awaited::Local(request), .. }) = self.next_slot()
+            else {
                 return;
             };
-            let at = (header.xid, self.wire_zxid());
+            let reply_ids = (header.xid, self.wire_zxid());
             let mut code = ErrorCode::Ok;
-            let body = match turn {
+            let body = match request {
+                // As in ZooKeeper, an unknown operation closes the connection after the response.
                 LocalRequest::Unknown => {
-                    self.outbox.reply(at, ErrorCode::Unimplemented, |_| {});
+                    self.outbox.reply(reply_ids, ErrorCode::Unimplemented, |_| {});
                     return self.leave();
                 }
                 LocalRequest::Ping => Response::Empty,
@@ -50,6 +57,7 @@ impl Connection {
                     let op = Request::header(&packet).map(|header| header.op);
                     code = self.execute_watch_request(&packet, watches);
                     match code {
+                        // Of these three requests, only `addWatch` has a response with a body.
                         ErrorCode::Ok if op == Ok(OpCode::AddWatch.number()) => {
                             Response::Number(NumberResponse { number: 0 })
                         }
@@ -57,18 +65,18 @@ impl Connection {
                     }
                 }
                 LocalRequest::WhoAmI => {
-                    self.who_am_i(at);
+                    self.who_am_i(reply_ids);
                     continue;
                 }
             };
-            self.outbox.reply(at, code, |out| body.write(out));
+            self.outbox.reply(reply_ids, code, |out| body.write(out));
         }
     }
 
-    fn who_am_i(&mut self, at: (i32, i64)) {
+    fn who_am_i(&mut self, reply_ids: (i32, i64)) {
         let all: Vec<_> = self.identities.as_slice().iter().map(user_of).collect();
         let clients = all.iter().map(|(scheme, user)| ClientIdentity { scheme, user }).collect();
-        self.outbox.reply(at, ErrorCode::Ok, |out| WhoAmIResponse { clients }.write(out));
+        self.outbox.reply(reply_ids, ErrorCode::Ok, |out| WhoAmIResponse { clients }.write(out));
     }
 
     /// Executes an `addWatch`, `checkWatches` or `removeWatches` request.
@@ -82,20 +90,26 @@ impl Connection {
         else {
             return ErrorCode::MarshallingError;
         };
-        let path = match checked(watched.path) {
+        let path = match checked_path(watched.path) {
             Ok(path) => path,
             Err(code) => return code,
         };
         let found = match (&request, watched.kind, WatcherType::from_number(watched.kind)) {
+            // For `addWatch`, the field is a mode: 0 is persistent, and 1 is persistent and
+            // recursive.
             (Request::AddWatch(_), mode @ (0 | 1), _) => {
                 let kind = if mode == 0 { Kind::Persistent } else { Kind::Recursive };
-                return match watches.add(self.watcher(), kind, path) {
+                return match watches.add(self.id_and_watch_limit(), kind, path) {
                     Ok(()) => ErrorCode::Ok,
                     Err(code) => code,
                 };
             }
-            (Request::CheckWatches(_), _, Some(meant)) => watches.has(self.id, meant, &path),
-            (Request::RemoveWatches(_), _, Some(meant)) => watches.remove(self.id, meant, &path),
+            (Request::CheckWatches(_), _, Some(watcher_type)) => {
+                watches.has(self.id, watcher_type, &path)
+            }
+            (Request::RemoveWatches(_), _, Some(watcher_type)) => {
+                watches.remove(self.id, watcher_type, &path)
+            }
             // In ZooKeeper, an unknown mode or watcher type is a decoding error.
             _ => return ErrorCode::MarshallingError,
         };
@@ -103,28 +117,29 @@ impl Connection {
     }
 
     /// Returns the connection's id and its watch limit.
-    fn watcher(&self) -> (u64, usize) {
+    fn id_and_watch_limit(&self) -> (u64, usize) {
         (self.id, self.options.watches_max)
     }
 
     /// Answers the oldest pending request with the result of its write or close.
     pub(super) fn answer_write(&mut self, zxid: Zxid, result: Result<Outcome, Error>) {
         self.zxid = self.zxid.max(zxid);
-        let Some(Slot { header, waits, .. }) = self.next_slot() else {
+        let Some(Slot { header, awaited, .. }) = self.next_slot() else {
             return self.abort();
         };
-        let at = (header.xid, self.wire_zxid());
-        match waits {
-            Waits::Write(op) => self.respond_to_write(at, op, result),
-            Waits::Multi(plan) => self.respond_to_multi(at, &plan, result),
-            // The ephemeral znodes may still exist. The client must retry or wait for expiry.
-            Waits::Close if !has_ended(&result) => self.abort(),
-            Waits::Close => {
-                self.outbox.reply(at, ErrorCode::Ok, |_| {});
+        let reply_ids = (header.xid, self.wire_zxid());
+        match awaited {
+            Awaited::Write(op) => self.respond_to_write(reply_ids, op, result),
+            Awaited::Multi(plan) => self.respond_to_multi(reply_ids, &plan, result),
+            // The ephemeral znodes may still exist, so the close must not be confirmed. The client
+            // has to retry, or wait for the session to expire.
+            Awaited::Close if !has_ended(&result) => self.abort(),
+            Awaited::Close => {
+                self.outbox.reply(reply_ids, ErrorCode::Ok, |_| {});
                 self.session = None;
-                self.asks.push(GatewayRequest::Leave);
+                self.member_requests.push(GatewayRequest::Leave);
                 self.phase = Phase::Closing;
-                self.parted = true;
+                self.has_closed_session = true;
                 // Requests after the close are not answered.
                 self.slots = Slots::default();
             }
@@ -132,8 +147,14 @@ impl Connection {
         }
     }
 
-    /// Responds to a write other than `multi`. `at` is the xid and the zxid of the response.
-    fn respond_to_write(&mut self, at: (i32, i64), op: OpCode, result: Result<Outcome, Error>) {
+    /// Responds to a write other than `multi`.
+    fn respond_to_write(
+        &mut self,
+        reply_ids: (i32, i64),
+        op: OpCode,
+        result: Result<Outcome, Error>,
+    ) {
+        // Remember what the client learns about the path, for a later create below it.
         match &result {
             Ok(Outcome::Created { path, .. }) => self.seen_paths.record_creation(path.as_str()),
             Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
@@ -144,6 +165,8 @@ impl Connection {
         let outcome = match result {
             Ok(outcome) => outcome,
             Err(error) => {
+                // A `check` is submitted as two guards: that the znode exists, and that it has the
+                // version. ZooKeeper reports the failure of the first as `NoNode`.
                 let code = match (&error, op) {
                     (
                         Error::Request(RequestError::Op(OpError::InTxn { index: 0, cause })),
@@ -151,44 +174,53 @@ impl Connection {
                     ) if matches!(**cause, OpError::GuardFailed { .. }) => Some(ErrorCode::NoNode),
                     _ => code_of(&error),
                 };
-                return self.refuse(at, code);
+                return self.refuse(reply_ids, code);
             }
         };
-        // The last step is the operation that the client requested.
+        // If the request has become several operations, the last is the one that it asked for.
         let outcome = match &outcome {
             Outcome::Txn { results, .. } => results.last().unwrap_or(&outcome),
-            one => one,
+            single => single,
         };
         let body = response_of(op, outcome);
-        self.outbox.reply(at, ErrorCode::Ok, |out| body.write(out));
+        self.outbox.reply(reply_ids, ErrorCode::Ok, |out| body.write(out));
     }
 
     /// Responds with an error code. `None` means that the outcome of the request or the state of
     /// the session is unknown, and closes the connection.
-    pub(super) fn refuse(&mut self, at: (i32, i64), code: Option<ErrorCode>) {
+    pub(super) fn refuse(&mut self, reply_ids: (i32, i64), code: Option<ErrorCode>) {
         match code {
-            Some(code) => self.outbox.reply(at, code, |_| {}),
+            Some(code) => self.outbox.reply(reply_ids, code, |_| {}),
             None => self.abort(),
         }
     }
 
     /// Responds to a `multi` with one result for each of its parts.
-    fn respond_to_multi(&mut self, at: (i32, i64), plan: &Plan, result: Result<Outcome, Error>) {
+    fn respond_to_multi(
+        &mut self,
+        reply_ids: (i32, i64),
+        plan: &Plan,
+        result: Result<Outcome, Error>,
+    ) {
         let parts: Vec<PartResponse<'_>> = match &result {
             Ok(Outcome::Txn { results, .. }) => successful_parts(plan, results),
             Err(Error::Request(RequestError::Op(OpError::InTxn { index, cause }))) => {
-                let at_op = usize::try_from(*index).ok().and_then(|index| plan.ops.get(index));
-                let Some(&(failed, guarded)) = at_op else {
+                let failed_op = usize::try_from(*index).ok().and_then(|index| plan.ops.get(index));
+                let Some(&(failed_part, planned_code)) = failed_op else {
                     return self.abort();
                 };
                 let code = match &**cause {
-                    OpError::GuardFailed { .. } | OpError::Root => Some(guarded),
+                    // The plan has the code for a guard, and for the deletion of the root that it
+                    // has put in place of an invalid part.
+                    OpError::GuardFailed { .. } | OpError::Root => Some(planned_code),
                     cause => code_of_op(cause),
                 };
                 let Some(code) = code else {
                     return self.abort();
                 };
-                let code = |part: usize| match part.cmp(&failed) {
+                // ZooKeeper reports every part of a failed multi as an error: `Ok` for those before
+                // the cause, and `RuntimeInconsistency` for those after it.
+                let code = |part: usize| match part.cmp(&failed_part) {
                     Ordering::Less => ErrorCode::Ok,
                     Ordering::Equal => code,
                     Ordering::Greater => ErrorCode::RuntimeInconsistency,
@@ -197,9 +229,9 @@ impl Connection {
                 all.map(|part| PartResponse::Failed(code(part).number())).collect()
             }
             Ok(_) => return self.abort(),
-            Err(error) => return self.refuse(at, code_of(error)),
+            Err(error) => return self.refuse(reply_ids, code_of(error)),
         };
-        self.outbox.reply(at, ErrorCode::Ok, |out| Response::Multi(parts).write(out));
+        self.outbox.reply(reply_ids, ErrorCode::Ok, |out| Response::Multi(parts).write(out));
     }
 
     /// Answers the oldest pending request with the result of its read, and sets the watch that it
@@ -211,44 +243,49 @@ impl Connection {
         watches: &mut Watches,
     ) {
         self.zxid = self.zxid.max(zxid);
-        let Some(Slot { header, waits, .. }) = self.next_slot() else {
+        let Some(Slot { header, awaited, .. }) = self.next_slot() else {
             return self.abort();
         };
-        let at = (header.xid, self.wire_zxid());
-        let watcher = self.watcher();
+        let reply_ids = (header.xid, self.wire_zxid());
+        let watcher = self.id_and_watch_limit();
         let outcome = match result {
             Ok(outcome) => outcome,
-            Err(error) => return self.refuse(at, code_of(&error)),
+            Err(error) => return self.refuse(reply_ids, code_of(&error)),
         };
-        match (waits, outcome) {
-            (Waits::Exists(path, watch), ReadOutcome::Exists(stat)) => {
+        match (awaited, outcome) {
+            (Awaited::Exists(path, watch), ReadOutcome::Exists(stat)) => {
                 self.seen_paths.record_stat(path.as_str(), stat.as_ref());
-                let armed = if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
-                match armed.and(stat.ok_or(ErrorCode::NoNode)) {
+                // The watch is set even if the znode is missing, and then reports its creation.
+                let watch_result =
+                    if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
+                match watch_result.and(stat.ok_or(ErrorCode::NoNode)) {
                     Ok(stat) => {
-                        self.outbox.reply(at, ErrorCode::Ok, |out| stat_of(&stat).write(out));
+                        self.outbox
+                            .reply(reply_ids, ErrorCode::Ok, |out| stat_of(&stat).write(out));
                     }
-                    Err(code) => self.refuse(at, Some(code)),
+                    Err(code) => self.refuse(reply_ids, Some(code)),
                 }
             }
-            (Waits::Data(path, watch), ReadOutcome::Node { data, stat }) => {
+            (Awaited::Data(path, watch), ReadOutcome::Node { data, stat }) => {
                 let (data, stat) = self.numbering.znode(&path, data, stat);
-                let armed = if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
-                match armed {
+                let watch_result =
+                    if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
+                match watch_result {
                     Ok(()) => {
-                        self.outbox.node(at, (!stat.null).then_some(&data), &stat_of(&stat));
+                        self.outbox.node(reply_ids, (!stat.null).then_some(&data), &stat_of(&stat));
                     }
-                    Err(code) => self.refuse(at, Some(code)),
+                    Err(code) => self.refuse(reply_ids, Some(code)),
                 }
             }
-            (Waits::Sync(packet), ReadOutcome::Barrier) => match Request::decode(&packet) {
+            // The response to a `sync` repeats the path in its request.
+            (Awaited::Sync(packet), ReadOutcome::Barrier) => match Request::decode(&packet) {
                 Ok((_, Request::Sync(request))) => {
-                    self.outbox.reply(at, ErrorCode::Ok, |out| request.write(out));
+                    self.outbox.reply(reply_ids, ErrorCode::Ok, |out| request.write(out));
                 }
                 _ => self.abort(),
             },
-            (Waits::View(packet), ReadOutcome::View(view)) => {
-                self.respond_from_view(at, &packet, *view, watches);
+            (Awaited::View(packet), ReadOutcome::View(view)) => {
+                self.respond_from_view(reply_ids, &packet, *view, watches);
             }
             _ => self.abort(),
         }
@@ -257,7 +294,7 @@ impl Connection {
     /// Responds to a request that is evaluated on a view of the tree.
     fn respond_from_view(
         &mut self,
-        at: (i32, i64),
+        reply_ids: (i32, i64),
         packet: &[u8],
         tree: View,
         watches: &mut Watches,
@@ -265,30 +302,34 @@ impl Connection {
         let (Ok((_, request)), Some(session)) = (Request::decode(packet), self.session) else {
             return self.abort();
         };
-        if self.outbox.len() > WAITING_BYTES_MAX {
+        if self.outbox.len() > OUTPUT_ABORT_BYTES {
             // The client keeps requesting large responses without reading them.
             return self.abort();
         }
+        // With `skips_acls`, the view is a superuser's. ACLs still apply to quorate's own znodes,
+        // so restrict it to the identities that the client has proven.
         let needs_own_acl_check = self.needs_own_acl_check(&request);
         let tree = &if needs_own_acl_check { tree.seen_by(self.identities.clone()) } else { tree };
-        let watcher = self.watcher();
+        let watcher = self.id_and_watch_limit();
         let mut watch = |kind, path| watches.add(watcher, kind, path);
-        if let Some(all) = view::all_watches(&request) {
+        // After a reconnect, the client restores its watches, and gets the events that it has
+        // missed before the response.
+        if let Some(restored) = view::all_watches(&request) {
             let mut fired = Vec::new();
             let notify = |kind, path: &Path| fired.push((kind, path.clone()));
-            if view::set_watches(&all, tree, watch, notify).is_err() {
+            if view::set_watches(&restored, tree, watch, notify).is_err() {
                 // Clients ignore an error here, and would wait for events that never arrive.
                 return self.abort();
             }
             for (kind, path) in fired {
                 self.send_event(None, kind, &path);
             }
-            return self.outbox.reply(at, ErrorCode::Ok, |_| {});
+            return self.outbox.reply(reply_ids, ErrorCode::Ok, |_| {});
         }
         let mut body = Vec::new();
-        match view::look(&request, tree, session.session, self.numbering, &mut watch, &mut body) {
-            Ok(()) => self.outbox.reply(at, ErrorCode::Ok, |out| out.append(&mut body)),
-            Err(code) => self.refuse(at, Some(code)),
+        match view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body) {
+            Ok(()) => self.outbox.reply(reply_ids, ErrorCode::Ok, |out| out.append(&mut body)),
+            Err(code) => self.refuse(reply_ids, Some(code)),
         }
     }
 }

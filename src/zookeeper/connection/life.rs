@@ -25,22 +25,30 @@ impl Connection {
         let says_read_only = request.read_only.is_some();
         let resumes = request.session != 0;
         self.phase = Phase::Opening { says_read_only, resumes };
+        // The member must have applied this zxid before it serves the client, whose reads would
+        // otherwise go back in time.
         let seen = Zxid::new(u64::try_from(request.last_zxid_seen).unwrap_or(0));
         let identities = self.session_identities();
         if !resumes {
-            let asked = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
-            let ttl = asked.max(self.options.timeout_min).min(self.options.timeout_max);
+            let requested_ttl = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
+            let ttl = requested_ttl.max(self.options.timeout_min).min(self.options.timeout_max);
             let secret = self.secret;
-            return self.asks.push(GatewayRequest::Open { secret, ttl, identities, seen });
+            return self.member_requests.push(GatewayRequest::Open {
+                secret,
+                ttl,
+                identities,
+                seen,
+            });
         }
         let session = u64::try_from(request.session).ok().and_then(SessionId::new);
         let password = request.password.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
+        // No session has an id or a password of that form.
         let Some((session, password)) = session.zip(password) else {
             return self.respond_expired(says_read_only);
         };
         self.secret = Secret::from_bytes(password);
         let secret = self.secret;
-        self.asks.push(GatewayRequest::Attach { session, secret, identities, seen });
+        self.member_requests.push(GatewayRequest::Attach { session, secret, identities, seen });
     }
 
     /// Responds to the handshake once the member has opened or resumed the session, or failed to.
@@ -52,6 +60,7 @@ impl Connection {
     ) {
         let attachment = match result {
             Ok(attachment) => attachment,
+            // As in ZooKeeper, a wrong password looks like an expired session.
             Err(Error::Request(RequestError::Op(
                 OpError::SessionEnded { .. } | OpError::BadSecret { .. },
             ))) => return self.respond_expired(says_read_only),
@@ -63,6 +72,7 @@ impl Connection {
         self.session = Some(attachment);
         self.phase = Phase::Serving;
         self.unconfirmed_since = None;
+        // The statistics count the handshake as a `createSession` request.
         let header = RequestHeader { xid: 0, op: OpCode::CreateSession.number() };
         self.traffic.answered(&header, (self.last_activity, now), self.wire_zxid());
         self.last_keep_alive = now;
@@ -73,12 +83,13 @@ impl Connection {
             timeout,
             session,
             password: Some(&secret),
+            // Members have no read-only mode. Old clients neither send nor expect the field.
             read_only: says_read_only.then_some(false),
         };
         self.outbox.packet(|out| response.write(out));
     }
 
-    /// Responds to the handshake with "session expired".
+    /// Responds to the handshake with "session expired", which is encoded as a timeout of 0.
     fn respond_expired(&mut self, says_read_only: bool) {
         let response = ConnectResponse {
             protocol_version: 0,
@@ -94,12 +105,12 @@ impl Connection {
 
     /// Sends a keep-alive soon after client activity, at most once per interval.
     pub(super) fn keep_alive(&mut self, now: Duration) {
-        let interval = (self.timeout() / KEEP_ALIVES).min(KEEP_ALIVE_INTERVAL_MAX);
+        let interval = (self.timeout() / KEEP_ALIVES_PER_TIMEOUT).min(KEEP_ALIVE_INTERVAL_MAX);
         let due = now.saturating_sub(self.last_keep_alive) >= interval;
         if self.last_activity > self.last_keep_alive && due && self.session.is_some() {
             self.last_keep_alive = now;
             self.unconfirmed_since.get_or_insert(now);
-            self.asks.push(GatewayRequest::KeepAlive);
+            self.member_requests.push(GatewayRequest::KeepAlive);
         }
     }
 
@@ -113,8 +124,10 @@ impl Connection {
 
     /// Returns whether the client is active but the member cannot renew its session. The client
     /// must be disconnected before the session expires in the cluster.
+    ///
+    /// It can then resume the session on another member in time.
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
-        let margin = self.timeout() / KEEP_ALIVES;
+        let margin = self.timeout() / KEEP_ALIVES_PER_TIMEOUT;
         let is_overdue =
             self.unconfirmed_since.is_some_and(|since| now.saturating_sub(since) >= margin);
         let expires_soon =
@@ -125,8 +138,10 @@ impl Connection {
     /// Returns whether the output must wait for the next renewal (docs/design/recovery.md,
     /// "ZooKeeper clients").
     ///
-    /// A client trusts its session for two thirds of the timeout after each packet. If this process
-    /// then pauses, it cannot close the connection before another cluster grants the same locks.
+    /// A client trusts its session for two thirds of the timeout after each packet. With automatic
+    /// recovery, another cluster may grant the same locks once the session can have expired. If
+    /// this process paused, it could not close the connection before that. A packet is therefore
+    /// sent only if the trust that it gives ends before the session can.
     pub(super) fn withholds_output(&self) -> bool {
         let Some(session) = &self.session else { return false };
         self.is_replaceable && self.now.saturating_add(session.ttl / 3 * 2) > session.until
@@ -135,7 +150,7 @@ impl Connection {
     /// Handles a session that has ended or moved to another connection.
     pub(super) fn handle_detach(&mut self, cause: Detach) {
         self.session = None;
-        self.asks.push(GatewayRequest::Leave);
+        self.member_requests.push(GatewayRequest::Leave);
         match cause {
             // The response to the close is the last output.
             Detach::Closed => self.phase = Phase::Closing,
@@ -152,7 +167,10 @@ impl Connection {
 }
 
 /// The minimum number of keep-alives per session timeout for an active client.
-const KEEP_ALIVES: u32 = 6;
-/// A crash of the member can lose the keep-alive for the client's last packet. This interval plus
-/// the listener's tick stays within the renewal interval (500 ms) by which a leader delays expiry.
+const KEEP_ALIVES_PER_TIMEOUT: u32 = 6;
+/// The longest interval between the keep-alives for an active client.
+///
+/// A crash of the member can lose the keep-alive for the client's last packet, so the session must
+/// not depend on it. This interval plus the listener's tick (100 ms) stays within the renewal
+/// interval (500 ms) by which a leader delays expiry.
 const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_millis(400);

@@ -2,6 +2,9 @@
 //!
 //! Either is dispatched only after all earlier requests have been answered (`must_wait`), and no
 //! later request is dispatched until it has been answered itself.
+//!
+//! The connection's *owner* is the code that drives it, usually the listener. An *xid* is the
+//! number by which the client matches a response with its request.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use crate::{
         code::ErrorCode,
         reconfig::{Reconfig, Reconfigured},
         record::{ReconfigRequest, RequestHeader},
-        slot::{Slot, Waits},
+        slot::{Awaited, Slot},
         watches::Watches,
     },
 };
@@ -26,6 +29,7 @@ impl Connection {
     /// `proof` is the scheme and the credentials. If they are rejected, or the session cannot take
     /// another identity, the connection sends `AuthFailed` and then closes.
     pub(super) fn authenticate(&mut self, xid: i32, proof: (&str, &[u8])) {
+        debug_assert!(self.slots.is_empty(), "`auth` waits for all earlier requests");
         let digest = self.options.super_digest.as_deref();
         let proven = with_proof(&self.identities, proof, digest);
         let Some(identities) = proven.filter(|proven| self.has_room_for_superuser(proven)) else {
@@ -35,13 +39,14 @@ impl Connection {
         let Some(session) = self.session.map(|attached| attached.session) else {
             return self.abort();
         };
+        // The client has this identity already, so the session need not be reattached.
         if identities == self.identities {
             return self.respond_to_auth(xid, ErrorCode::Ok);
         }
         self.identities = identities;
         let identities = self.session_identities();
         self.phase = Phase::Identifying { xid };
-        self.asks.push(GatewayRequest::Attach {
+        self.member_requests.push(GatewayRequest::Attach {
             session,
             secret: self.secret,
             identities,
@@ -53,12 +58,13 @@ impl Connection {
     /// Queues the response to the `auth` request `xid`.
     pub(super) fn respond_to_auth(&mut self, xid: i32, code: ErrorCode) {
         self.traffic.sent += 1;
+        // As in ZooKeeper, this response carries no zxid.
         self.outbox.reply((xid, 0), code, |_| {});
     }
 
     /// Enables `reconfig` requests, which the connection's owner must then take and carry out.
     pub(in crate::zookeeper) fn with_reconfig(self) -> Self {
-        Self { reconfigures: true, ..self }
+        Self { accepts_reconfig: true, ..self }
     }
 
     /// Takes the pending `reconfig` request. Respond with [`reconfigured`](Self::reconfigured).
@@ -67,13 +73,14 @@ impl Connection {
     }
 
     /// Pauses the connection, and keeps a `reconfig` request for the owner to take.
-    pub(super) fn reconfigure(&mut self, header: RequestHeader, asked: &ReconfigRequest<'_>) {
-        self.push_slot(header, Waits::Reconfig);
+    pub(super) fn reconfigure(&mut self, header: RequestHeader, request: &ReconfigRequest<'_>) {
+        debug_assert!(self.slots.is_empty(), "`reconfig` waits for all earlier requests");
+        self.push_slot(header, Awaited::Reconfig);
         self.phase = Phase::Reconfiguring;
         // Pings are not answered meanwhile, and a client disconnects from a server that is silent
         // for two thirds of the session timeout. The request therefore gets only one third.
-        let until = self.now.saturating_add(self.timeout() / 3);
-        self.reconfig = Some(Reconfig::new(asked, self.session_identities(), until));
+        let deadline = self.now.saturating_add(self.timeout() / 3);
+        self.reconfig = Some(Reconfig::new(request, self.session_identities(), deadline));
     }
 
     /// Sends the result of a `reconfig` to the client.
@@ -84,26 +91,28 @@ impl Connection {
         now: Duration,
     ) {
         self.now = now;
+        // The connection has closed meanwhile.
         if self.phase != Phase::Reconfiguring {
             return;
         }
         self.phase = Phase::Serving;
+        // The client is about to see the write of the new configuration.
         if let Reconfigured::Done(_, stat) = &result {
             self.zxid = self.zxid.max(stat.mzxid);
         }
         // The queue was empty before the `reconfig`, so this is its only slot.
-        let Some(Slot { header, waits: Waits::Reconfig, .. }) = self.next_slot() else {
+        let Some(Slot { header, awaited: Awaited::Reconfig, .. }) = self.next_slot() else {
             return self.abort();
         };
-        let at = (header.xid, self.wire_zxid());
+        let reply_ids = (header.xid, self.wire_zxid());
         match result {
             Reconfigured::Done(data, stat) => {
                 let (data, stat) = self.numbering.config_znode(data, stat);
-                self.outbox.node(at, Some(&data), &stat_of(&stat));
+                self.outbox.node(reply_ids, Some(&data), &stat_of(&stat));
             }
-            Reconfigured::Refused(code) => self.refuse(at, Some(code)),
+            Reconfigured::Refused(code) => self.refuse(reply_ids, Some(code)),
             // An unknown outcome closes the connection without a response.
-            Reconfigured::Unknown => self.refuse(at, None),
+            Reconfigured::Unknown => self.refuse(reply_ids, None),
         }
         self.advance(watches, now);
     }

@@ -1,10 +1,13 @@
 //! The paths of locks that a client has seen, so that their removal does not make its create fail
 //! (docs/design/zookeeper.md, "Paths that a release removes").
 //!
-//! Curator and kazoo first make sure that each parent of a lock exists, and then create a child. If
-//! a service's acquisition has created that parent, the service's release can remove it between
-//! the two steps. Curator would then use up one of its retries, and kazoo would fail. A create
-//! below such a path therefore also creates its missing parents.
+//! A `Service` that acquires a lock creates its missing parents as *transient containers*, which
+//! are removed together with their last child when the lock is released.
+//!
+//! The client libraries Curator and kazoo first make sure that each parent of a lock exists, and
+//! then create a child. A release can remove a transient parent between the two steps. Curator
+//! would then use up one of its retries, and kazoo would fail. A create below such a path therefore
+//! also creates its missing parents.
 
 use std::{collections::VecDeque, hash::BuildHasher as _};
 
@@ -48,6 +51,8 @@ impl SeenPaths {
     /// Records that a create of `path` has failed with `NodeExists`.
     pub(super) fn record_conflict(&mut self, path: &str) {
         match self.take(path) {
+            // A transient container stays known as one. A path that the client never asked about is
+            // not remembered, because it is not being checked as the parent of a lock.
             Some(Sighting::Absent | Sighting::Appeared) => self.insert(path, Sighting::Appeared),
             Some(Sighting::Transient) => self.insert(path, Sighting::Transient),
             None => {}
@@ -79,7 +84,9 @@ impl SeenPaths {
         }
     }
 
+    /// Removes the entry for `path`, and returns it. Inserting it again makes it the newest.
     fn take(&mut self, path: &str) -> Option<Sighting> {
+        // Spare clients that never call `exists` the cost of hashing.
         if self.entries.is_empty() {
             return None;
         }

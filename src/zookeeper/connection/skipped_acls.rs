@@ -2,6 +2,7 @@
 //!
 //! The session then has the superuser's identity, and the connection protects quorate's own znodes:
 //! it refuses to change them, and reads them with the identities that the client has proven.
+//! Quorate's *own* znodes are those at and below `/quorate`.
 
 use std::borrow::Cow;
 
@@ -42,21 +43,25 @@ impl Connection {
         self.skips_acls() && concerns_own_znode(request)
     }
 
+    /// Returns whether the option applies. It does not to a client that has authenticated as the
+    /// superuser, which may also change quorate's own znodes.
     fn skips_acls(&self) -> bool {
         self.options.skips_acls && !self.identities.is_super()
     }
 }
 
+/// Returns whether `request` reads or changes one of quorate's own znodes. The list of members in
+/// `/zookeeper/config` and the quotas of own znodes are protected against changes too.
 fn concerns_own_znode(request: &Request<'_>) -> bool {
-    let changes = |path: &str| {
+    let is_write_protected = |path: &str| {
         is_own(path) || is_within(CONFIG, path) || path.strip_prefix(QUOTAS).is_some_and(is_own)
     };
     match request {
-        Request::Create(_, request) => changes(request.path),
-        Request::CreateTtl(request) => changes(request.path),
-        Request::Delete(request) => changes(request.path),
-        Request::SetData(request) => changes(request.path),
-        Request::SetAcl(request) => changes(request.path),
+        Request::Create(_, request) => is_write_protected(request.path),
+        Request::CreateTtl(request) => is_write_protected(request.path),
+        Request::Delete(request) => is_write_protected(request.path),
+        Request::SetData(request) => is_write_protected(request.path),
+        Request::SetAcl(request) => is_write_protected(request.path),
         Request::Check(request) => is_own(request.path),
         Request::Exists(request)
         | Request::GetData(request)
@@ -89,4 +94,5 @@ fn is_within(root: &str, path: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// The quota of a path is set through the znodes below this prefix plus that path.
 const QUOTAS: &str = "/zookeeper/quota";

@@ -1,5 +1,10 @@
-//! The connection's side of [`Listings`](crate::zookeeper::listings::Listings) and of the
-//! [`Backlog`](crate::zookeeper::backlog::Backlog).
+//! The connection's side of the two mechanisms that keep one client from delaying the others.
+//!
+//! - A *listing* is a read that may visit many znodes. Each one waits until
+//!   [`Listings`](crate::zookeeper::listings::Listings) gives the connection its turn.
+//! - The [`Backlog`](crate::zookeeper::backlog::Backlog) defers the output of a connection that
+//!   gets very many notifications, which then *lags*. It also *holds* the writes of a connection
+//!   that causes very many.
 
 use std::time::Duration;
 
@@ -12,21 +17,25 @@ use crate::{
 /// The number of listings that a connection may start before it must wait for other connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Permit {
+    /// The owner of the connection does not schedule listings.
     Any,
+    /// The connection has its turn, during [`Connection::start_listing`].
     One,
+    /// The connection waits for its turn.
     None,
 }
 
 impl Connection {
     /// Makes each listing wait for [`start_listing`](Self::start_listing).
     pub(crate) fn with_listings_in_turn(self) -> Self {
-        let listings = if Mutant::TurnsUnbounded.active() { Permit::Any } else { Permit::None };
-        Self { listings, ..self }
+        let listing_permit =
+            if Mutant::TurnsUnbounded.active() { Permit::Any } else { Permit::None };
+        Self { listing_permit, ..self }
     }
 
     /// Returns whether the next request is a listing that only waits for its turn.
     pub(crate) fn awaits_listing(&self) -> bool {
-        self.listings == Permit::None
+        self.listing_permit == Permit::None
             && self.complete_bytes > 0
             && self.phase == Phase::Serving
             && self.takes_requests()
@@ -36,9 +45,9 @@ impl Connection {
     /// Submits the listing that waits for its turn, and the requests up to the next one.
     pub(crate) fn start_listing(&mut self, watches: &mut Watches, now: Duration) {
         self.now = now;
-        self.listings = Permit::One;
+        self.listing_permit = Permit::One;
         self.advance(watches, now);
-        self.listings = Permit::None;
+        self.listing_permit = Permit::None;
     }
 
     /// Makes further writes wait until [`release_writes`](Self::release_writes). Returns the
@@ -69,7 +78,8 @@ impl Connection {
         self.slots.listings
     }
 
-    /// Returns whether a new read would wait for a request that needs a quorum.
+    /// Returns whether a write or a `sync` is pending. The member answers in order, so a new read
+    /// would then wait for a quorum too.
     pub(crate) fn awaits_quorum(&self) -> bool {
         self.slots.writes + self.slots.syncs > 0
     }

@@ -1,4 +1,7 @@
 //! Accepting connections.
+//!
+//! A connection beyond a limit is accepted too, into the *overflow*. It cannot open a session, but
+//! may send a four-letter word, so that a full server passes its health checks.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -14,22 +17,23 @@ use crate::{
 };
 
 impl Server {
+    /// Accepts all waiting connections, one port after the other.
     pub(super) fn accept(&mut self, now: Duration) {
-        self.accepts = false;
-        self.accepts_later = false;
-        let mut at = 0;
-        while let Some(Port { socket, is_secure }) = self.ports.get(at) {
+        self.may_accept = false;
+        self.retries_accept = false;
+        let mut port_index = 0;
+        while let Some(Port { socket, is_secure }) = self.ports.get(port_index) {
             let is_secure = *is_secure;
             match socket.accept() {
                 Ok((socket, peer)) => self.add_connection((socket, is_secure), peer, now),
                 Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => at += 1,
+                    io::ErrorKind::WouldBlock => port_index += 1,
                     // One aborted connection does not mean that the kernel's accept queue is empty.
                     io::ErrorKind::ConnectionAborted
                     | io::ErrorKind::ConnectionReset
                     | io::ErrorKind::Interrupted => {}
                     // Out of descriptors or memory. No readiness event signals recovery.
-                    _ => return self.accepts_later = true,
+                    _ => return self.retries_accept = true,
                 },
             }
         }
@@ -53,17 +57,20 @@ impl Server {
         if limit.is_some() {
             self.make_room_in_overflow(budget.probes_max(), now);
         }
-        let secret = if self.gone { None } else { crate::random::bytes().ok() };
+        // The secret becomes the password of a new session. Without a gateway to the member, or
+        // without randomness, the socket is dropped so that the client tries another server.
+        let secret = if self.is_gateway_gone { None } else { crate::random::bytes().ok() };
         let Some(secret) = secret else {
             self.rejected += 1;
             return;
         };
-        let id = self.next;
-        let Ok(number) = usize::try_from(id) else {
+        let id = self.next_connection_id;
+        // The id is also the socket's token in the event loop.
+        let Ok(token) = usize::try_from(id) else {
             return;
         };
         stream.set_nodelay();
-        if stream.register(&self.registration, number).is_err() {
+        if stream.register(&self.registration, token).is_err() {
             return;
         }
         #[cfg(feature = "tls-no-provider")]
@@ -75,12 +82,15 @@ impl Server {
             Some(secure) if secure.shares_plain_ports => ClientTls::Undecided,
             _ => ClientTls::Plain,
         };
-        self.next += 1;
+        self.next_connection_id += 1;
         let secret = Secret::from_bytes(secret);
-        let who = (id, peer.ip());
-        let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
+        let id_and_address = (id, peer.ip());
+        let connection =
+            Connection::new(Arc::clone(&self.connection_options), id_and_address, secret, now);
         let mut connection = connection.with_reconfig().with_listings_in_turn();
         connection.set_numbering(self.numbering);
+        // Clients must not see an incomplete `/zookeeper/config`. `await_system_znodes` releases
+        // the requests.
         if !self.scrapes.is_established() {
             connection.hold_requests();
         }
@@ -94,12 +104,12 @@ impl Server {
             stream,
             connection,
             peer,
-            since_ms: self.clock.now().wall_ms,
+            accepted_at_ms: self.clock.now().wall_ms,
             traffic: Traffic::default(),
             #[cfg(feature = "tls-no-provider")]
             tls,
             touched: false,
-            lingers: None,
+            lingers_until: None,
         };
         self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
     }

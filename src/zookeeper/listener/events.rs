@@ -1,4 +1,7 @@
 //! Passes the member's responses and changes to the connections.
+//!
+//! Both arrive from the *gateway*, in one stream. They pass through the *backlog*, which defers
+//! them for connections that get very many notifications.
 
 use std::{collections::HashMap, mem, time::Duration};
 
@@ -21,10 +24,11 @@ struct Sockets<'a> {
 }
 
 impl Server {
-    /// Dispatches gateway events to the connections, and works on the backlog. After slow listings,
-    /// the rest waits for the next turn.
+    /// Dispatches gateway events to the connections, and works on the backlog. If responses that
+    /// are built from a view of the tree have used up the time, the rest waits for the next turn.
     pub(super) fn take_events(&mut self, now: Duration) {
         if self.gateway_events.is_empty() {
+            // Converting the empty queue and back reuses its allocation.
             let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
             self.gateway.take(&mut buffer);
             self.gateway_events = buffer.into();
@@ -32,7 +36,7 @@ impl Server {
         let Self { client_sockets, touched, watches, backlog, client, .. } = self;
         let mut sockets = Sockets { client_sockets, touched };
         let has_time = || client.now().saturating_sub(now) <= STAGE_TIME_MAX;
-        let mut gone = false;
+        let mut has_gateway_ended = false;
         while let Some(event) = self.gateway_events.pop_front() {
             match event {
                 GatewayEvent::Guest(id, answer) => {
@@ -48,17 +52,19 @@ impl Server {
                     }
                     backlog.notify(changes, &mut sockets, watches);
                 }
-                GatewayEvent::Gone(_) => gone = true,
+                GatewayEvent::Gone(_) => has_gateway_ended = true,
             }
         }
         backlog.catch_up(&mut sockets, watches, now, has_time);
-        if gone {
+        if has_gateway_ended {
             // Flush responses first, so that a client that removed this member gets its result.
             self.answer_reconfigs(now);
             for id in mem::take(&mut self.touched) {
                 self.write(id, now);
             }
-            self.gone = true;
+            // The sessions and watches of all connections depended on the gateway, so their clients
+            // must reconnect.
+            self.is_gateway_gone = true;
             self.close_all();
         }
     }

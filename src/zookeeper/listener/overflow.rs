@@ -15,17 +15,23 @@ use crate::net::{DescriptorBudget, Stream, is_kept_for_others};
 /// The limit that keeps a connection from opening a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Limit {
+    /// `ListenerOptions::connections_max`.
     Connections,
+    /// `ListenerOptions::connections_of_address_max`.
     ConnectionsOfAddress,
+    /// The share of the process's file descriptors that ZooKeeper clients may use.
     Descriptors,
     /// The remaining connections or descriptors are kept for addresses that have fewer.
     Share,
 }
 
+/// The connections beyond a limit.
 #[derive(Debug, Default)]
 pub(super) struct Overflow {
-    /// The connections that have not sent a word. Ids are in order of age.
+    /// The connections that have not sent a word, with the limit that each exceeds. Ids count up,
+    /// so the first is the oldest.
     silent: BTreeMap<u64, Limit>,
+    /// The connections that have sent a word, and wait for the response.
     probes: BTreeSet<u64>,
     /// The time of the last warning about each limit.
     warned_at: BTreeMap<Limit, Duration>,
@@ -114,7 +120,8 @@ impl Server {
             "why" => why, "address" => %address, "total" => self.rejected);
     }
 
-    /// Closes connections until fewer than `max` are beyond a limit.
+    /// Closes connections until fewer than `max` are beyond a limit. Silent ones go first, and the
+    /// oldest first among each kind.
     pub(super) fn make_room_in_overflow(&mut self, max: usize, now: Duration) {
         while self.overflow.len() >= max {
             if let Some((&id, _)) = self.overflow.silent.first_key_value() {
@@ -124,6 +131,7 @@ impl Server {
                     self.close(id);
                 }
             } else if let Some(&id) = self.overflow.probes.first() {
+                // Send the response if it is ready.
                 self.write(id, now);
                 self.close(id);
             } else {
@@ -133,4 +141,5 @@ impl Server {
     }
 }
 
+/// The least time between two warnings about the same limit.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

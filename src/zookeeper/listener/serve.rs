@@ -1,4 +1,13 @@
 //! The work for each connection in one turn: reading, submitting requests and writing.
+//!
+//! Only the sockets in `touched` are served. A socket is added there when it becomes ready, when
+//! its connection gets output, and when it has work left for the next turn. The connections'
+//! requests for the member are collected in `member_requests`, and sent through the gateway in
+//! batches.
+//!
+//! A connection ends in one of two ways. If it is *aborted*, its socket is closed at once. If it is
+//! closed *gracefully*, its output is sent first, and the socket then *lingers* until the client
+//! has closed its side (docs/design/zookeeper.md, "Closing connections").
 
 use std::{
     collections::hash_map::Entry,
@@ -15,32 +24,35 @@ impl Server {
     /// Serves all connections that have pending work.
     pub(super) fn serve(&mut self, now: Duration) {
         let mut touched = mem::take(&mut self.touched);
-        let mut read = 0;
-        let began = self.client.now();
+        let mut read_count = 0;
+        let started_at = self.client.now();
         // The time budget keeps a burst of handshakes from delaying Raft heartbeats.
-        while read < touched.len() && self.client.now().saturating_sub(began) <= STAGE_TIME_MAX {
-            self.read(touched[read], now);
-            read += 1;
+        while read_count < touched.len()
+            && self.client.now().saturating_sub(started_at) <= STAGE_TIME_MAX
+        {
+            self.read(touched[read_count], now);
+            read_count += 1;
         }
         // Unserved connections go first next turn, so that a busy client cannot starve them.
-        let again = mem::replace(&mut self.touched, touched.split_off(read));
-        self.touched.extend(again);
-        self.gateway.send(mem::take(&mut self.asks));
+        let touched_again = mem::replace(&mut self.touched, touched.split_off(read_count));
+        self.touched.extend(touched_again);
+        // Submit before writing, so that the member need not wait for those system calls.
+        self.gateway.send(mem::take(&mut self.member_requests));
         for id in touched {
             self.write(id, now);
         }
         self.start_listings(now);
-        self.gateway.send(mem::take(&mut self.asks));
+        self.gateway.send(mem::take(&mut self.member_requests));
     }
 
-    /// Starts the listings whose turn has come.
+    /// Starts the listings, the reads that may visit many znodes, whose turn has come.
     fn start_listings(&mut self, now: Duration) {
         while let Some(id) =
             self.listings.next(|id| self.client_sockets.get(&id).map(|socket| &socket.connection))
         {
             let client_socket = self.client_sockets.get_mut(&id).expect("it was just found");
             client_socket.connection.start_listing(&mut self.watches, now);
-            client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
+            client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
             self.listings.notice(id, &client_socket.connection);
             client_socket.touch(id, &mut self.touched);
         }
@@ -52,7 +64,8 @@ impl Server {
             return;
         };
         client_socket.touched = false;
-        if client_socket.lingers.is_some() {
+        // A lingering socket only waits for the client to close its side.
+        if client_socket.lingers_until.is_some() {
             if !client_socket.discard_input(&mut self.buffer, now) {
                 self.close(id);
             } else if client_socket.stream.is_readable() {
@@ -69,18 +82,20 @@ impl Server {
                 }
             }
         }
-        let mut left = READS_PER_TURN;
+        let mut reads_left = READS_PER_TURN;
         let mut word = None;
         while client_socket.stream.is_readable()
-            && self.draining.is_none()
+            && self.drain_deadline.is_none()
             && client_socket.connection.wants_input()
         {
-            if left == 0 {
+            // More input may be waiting, and the socket will not signal that again.
+            if reads_left == 0 {
                 client_socket.touch(id, &mut self.touched);
                 break;
             }
-            left -= 1;
+            reads_left -= 1;
             match client_socket.stream.read(&mut self.buffer) {
+                // The client has closed its side.
                 Ok(0) => client_socket.connection.hang_up(),
                 Ok(count) => {
                     #[cfg(feature = "tls-no-provider")]
@@ -89,9 +104,11 @@ impl Server {
                     // Take the word now: the client may close its side right after sending it.
                     word = client_socket.connection.take_word();
                 }
+                // The stream now reports that it is not readable, which ends the loop.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 #[cfg(feature = "tls-no-provider")]
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    // The TLS layer reports its failures as invalid data.
                     client_socket.connection.abort();
                     let peer = client_socket.peer;
                     let why = crate::tls::explain(error);
@@ -106,18 +123,19 @@ impl Server {
             }
         }
         client_socket.discard_if_abandoned();
-        client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
-        self.serve_connection(id);
+        client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
+        self.follow_up(id);
         if let Some(letters) = word {
             self.take_word(id, letters);
         }
     }
 
-    /// Collects a connection's statistics, and starts its `reconfig` if it has requested one.
-    fn serve_connection(&mut self, id: u64) {
+    /// Acts on what a connection has recorded while it processed packets: a `reconfig` to start, an
+    /// attempt at SASL to log, a listing that waits for its turn, and its statistics.
+    fn follow_up(&mut self, id: u64) {
         if let Some(client_socket) = self.client_sockets.get_mut(&id) {
-            if let Some(asked) = client_socket.connection.take_reconfig() {
-                self.reconfigs.begin(id, asked);
+            if let Some(request) = client_socket.connection.take_reconfig() {
+                self.reconfigs.begin(id, request);
             }
             if client_socket.connection.take_sasl_attempt() {
                 let peer = client_socket.peer;
@@ -156,25 +174,30 @@ impl Server {
             }
         }
         // Sending may have unblocked requests that were waiting for buffer space.
-        client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
-        if self.draining.is_some() && client_socket.connection.is_idle() {
+        client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
+        // A listener that is stopping closes each connection once its requests are answered.
+        if self.drain_deadline.is_some() && client_socket.connection.is_idle() {
             client_socket.connection.leave();
-            client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
+            client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
         }
+        let has_ended_gracefully = client_socket.connection.is_finished();
         // The last responses may still be in the TLS buffer. The connection's timeout applies.
-        let is_flushing =
-            client_socket.connection.is_finished() && client_socket.stream.has_unsent();
-        if client_socket.connection.is_finished() && !is_flushing && !client_socket.has_parted() {
+        let is_flushing = has_ended_gracefully && client_socket.stream.has_unsent();
+        if has_ended_gracefully && !is_flushing && !client_socket.can_skip_linger() {
             client_socket.linger(now);
         }
-        let reads = self.draining.is_none() && client_socket.connection.wants_input();
-        if client_socket.stream.is_readable() && (reads || client_socket.lingers.is_some()) {
+        let wants_input = self.drain_deadline.is_none() && client_socket.connection.wants_input();
+        // Input that was left unread causes no further readiness event.
+        if client_socket.stream.is_readable()
+            && (wants_input || client_socket.lingers_until.is_some())
+        {
             client_socket.touch(id, &mut self.touched);
         }
-        let is_over =
-            client_socket.connection.is_over() && !is_flushing && client_socket.lingers.is_none();
-        self.serve_connection(id);
-        if is_over {
+        // The connection may have ended in either way. `read` closes a lingering socket.
+        let has_ended = client_socket.connection.is_over();
+        let may_close = has_ended && !is_flushing && client_socket.lingers_until.is_none();
+        self.follow_up(id);
+        if may_close {
             self.close(id);
         }
     }
@@ -185,8 +208,9 @@ impl Server {
             return;
         };
         client_socket.connection.abort();
-        client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
+        client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
         self.watches.leave(id);
+        // A connection that was accepted beyond a limit is not counted for its address.
         if self.overflow.contains(id) {
             self.leave_overflow(id, client_socket.peer.ip());
         } else if let Entry::Occupied(mut address_count) =
@@ -205,7 +229,7 @@ impl Server {
         for id in all {
             self.close(id);
         }
-        self.gateway.send(mem::take(&mut self.asks));
+        self.gateway.send(mem::take(&mut self.member_requests));
     }
 }
 

@@ -19,25 +19,27 @@ pub(super) struct Port {
 /// Binds each of the addresses that this machine has. Fails if it has none.
 pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut sockets: Vec<TcpListener> = Vec::new();
-    for (at, address) in addresses.iter().enumerate() {
+    for (index, address) in addresses.iter().enumerate() {
         // A host name may resolve to the same address twice.
-        if addresses[..at].contains(address) {
+        if addresses[..index].contains(address) {
             continue;
         }
         let mut address = *address;
+        // All addresses share the free port that the first one has got.
         if address.port() == 0 {
             if let Some(first) = sockets.first() {
                 address.set_port(first.local_addr()?.port());
             }
         }
+        // Binding the address would fail, because that socket has it already.
         if sockets.iter().any(|socket| covers(socket, address)) {
             continue;
         }
         match net::bind(address) {
             Ok(socket) => {
-                // After an outage all clients reconnect at once, and a full accept queue costs them
-                // 1 s.
-                net::set_backlog(&socket, BACKLOG)?;
+                // After an outage, all clients reconnect at once. A client that finds the accept
+                // queue full repeats its SYN only after 1 s.
+                net::set_backlog(&socket, ACCEPT_QUEUE_LENGTH)?;
                 sockets.push(socket);
             }
             Err(error) if is_unavailable(&error) => {}
@@ -60,4 +62,4 @@ fn is_unavailable(error: &io::Error) -> bool {
 }
 
 /// The length of the kernel's accept queue.
-const BACKLOG: i32 = 4096;
+const ACCEPT_QUEUE_LENGTH: i32 = 4096;

@@ -1,4 +1,8 @@
 //! The listener's handling of four-letter words and `reconfig` results.
+//!
+//! A four-letter word is a command for monitoring, which a client sends in place of the handshake.
+//! Most need the member's status, so they wait for a query. A *scrape* is a request for the text of
+//! `mntr` from another thread, and shares that query.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,7 +31,8 @@ impl Server {
         };
         let status = status.ok();
         let is_established = self.scrapes.is_established();
-        let waits = status.as_ref().and_then(|status| report::waits(status, is_established));
+        let not_serving_reason =
+            status.as_ref().and_then(|status| report::not_serving_reason(status, is_established));
         // Render each word only once.
         let mut texts: BTreeMap<Word, Bytes> = BTreeMap::new();
         for (id, word) in words {
@@ -36,19 +41,25 @@ impl Server {
                 self.scrapes.answer(text.as_deref());
                 continue;
             }
+            // `None` from here on means that the word is answered with "not serving".
             let status =
-                status.as_ref().filter(|status| report::answers(word, status, is_established));
+                status.as_ref().filter(|status| report::can_answer(word, status, is_established));
             if matches!(word, Word::Crst | Word::Srst) && status.is_some() {
+                // The texts that were rendered so far have the statistics from before the reset.
                 texts.clear();
                 self.reset_stats(word);
             }
-            let text = texts.entry(word).or_insert_with(|| match (status, word, &waits) {
-                (Some(status), ..) => self.report(status, view.as_ref(), now).text(word).into(),
-                (None, Word::Isro, _) => Bytes::from_static(b"null"),
-                (None, Word::Srvr, Some(why)) => format!("{NOT_SERVING}Waits: {why}\n").into(),
-                (None, Word::Mntr, Some(why)) => format!("{NOT_SERVING}zk_waits\t{why}\n").into(),
-                (None, ..) => Bytes::from_static(NOT_SERVING.as_bytes()),
-            });
+            let text =
+                texts.entry(word).or_insert_with(|| match (status, word, &not_serving_reason) {
+                    (Some(status), ..) => self.report(status, view.as_ref(), now).text(word).into(),
+                    // This is what ZooKeeper answers while it does not serve.
+                    (None, Word::Isro, _) => Bytes::from_static(b"null"),
+                    (None, Word::Srvr, Some(why)) => format!("{NOT_SERVING}Waits: {why}\n").into(),
+                    (None, Word::Mntr, Some(why)) => {
+                        format!("{NOT_SERVING}zk_waits\t{why}\n").into()
+                    }
+                    (None, ..) => Bytes::from_static(NOT_SERVING.as_bytes()),
+                });
             let text = text.clone();
             self.answer_word(id, text);
         }
@@ -71,11 +82,12 @@ impl Server {
             watches: &self.watches,
             traffic: &self.traffic,
             rejected: self.rejected,
-            uptime: now.saturating_sub(self.started),
+            uptime: now.saturating_sub(self.started_at),
             wall_ms: self.clock.now().wall_ms,
         }
     }
 
+    /// Resets the server's statistics for `srst`, and those of all connections for `crst`.
     fn reset_stats(&mut self, word: Word) {
         match word {
             Word::Srst => self.traffic = Traffic::default(),
@@ -87,18 +99,19 @@ impl Server {
         }
     }
 
+    /// Queues the response to a word, or closes the connection if too many responses are unsent.
     fn answer_word(&mut self, id: u64, text: Bytes) {
         let Self { client_sockets, word_connections, .. } = self;
         word_connections.retain(|id| client_sockets.contains_key(id));
-        let held = |id: &u64| {
+        let held_bytes = |id: &u64| {
             client_sockets.get(id).map_or(0, |client_socket| client_socket.connection.held_bytes())
         };
-        let waiting: usize = word_connections.iter().map(held).sum();
+        let unsent_bytes: usize = word_connections.iter().map(held_bytes).sum();
         let Some(client_socket) = client_sockets.get_mut(&id) else {
             return;
         };
         // Words are unauthenticated, so all their unsent responses share one memory limit.
-        if waiting + text.len() > WORDS_BYTES_MAX {
+        if unsent_bytes + text.len() > WORDS_BYTES_MAX {
             client_socket.connection.abort();
         } else {
             client_socket.connection.answer_word(text);
@@ -107,6 +120,7 @@ impl Server {
         client_socket.touch(id, &mut self.touched);
     }
 
+    /// Handles the word that a connection has sent. An unknown one closes the connection.
     pub(super) fn take_word(&mut self, id: u64, letters: [u8; 4]) {
         self.overflow.word_received(id);
         let known = std::str::from_utf8(&letters).ok().and_then(Word::from_letters);
@@ -121,7 +135,7 @@ impl Server {
             return self.answer_word(id, format!("{} {why}\n", word.letters()).into());
         }
         if word.is_local() {
-            self.answer_word(id, report::plain(word).into());
+            self.answer_word(id, report::local_text(word).into());
         } else {
             self.status_queries.submit(id, word);
         }
