@@ -94,6 +94,8 @@ pub(crate) fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     permute(order, &mut |left, right| items.swap(left, right));
 }
 
+/// Returns the positions `0..len` in the order of their items. It is not generic, so the sort is
+/// compiled only once.
 fn sorted_positions(len: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
     let mut positions: Vec<usize> = (0..len).collect();
     positions.sort_by(|left, right| compare(*left, *right));

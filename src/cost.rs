@@ -27,7 +27,8 @@ impl Unit {
         Duration::from_nanos(amount.saturating_mul(self.picoseconds()) / 1_000)
     }
 
-    /// `cargo bench --bench costs` has measured these on one EPYC core of a virtual machine.
+    /// Returns the time for one unit, as `cargo bench --bench costs` has measured it on one EPYC
+    /// core of a virtual machine.
     const fn picoseconds(self) -> u64 {
         match self {
             Self::Visit => 120_000,
@@ -39,6 +40,7 @@ impl Unit {
 }
 
 thread_local! {
+    // The total may wrap around, because only differences are used.
     static PICOSECONDS: Cell<u64> = const { Cell::new(0) };
 }
 

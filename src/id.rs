@@ -263,6 +263,7 @@ impl Zxid {
         Self(self.0 + 1)
     }
 
+    /// Returns the previous zxid, or zero for zero.
     pub(crate) const fn before(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
@@ -292,7 +293,8 @@ impl Lineage {
     /// The lineage of a member that has not yet applied any entry from a leader.
     pub const NONE: Self = Self([0; 16]);
 
-    /// The number of predecessors that a cluster remembers.
+    /// The number of predecessors that a cluster remembers. A predecessor is the lineage of a
+    /// cluster that this one has replaced, as in a restore.
     pub(crate) const PREDECESSORS_MAX: usize = 64;
 
     /// Creates a lineage from its bytes.

@@ -36,6 +36,7 @@ pub(crate) fn check_consecutive(
 ) -> Result<(), String> {
     let Some(first) = numbers.next() else { return Ok(()) };
     let expected_last = first + numbers.len() as u64;
+    // The last number reveals a gap in the part that is not examined.
     let last = numbers.next_back().map(|last| (last, expected_last));
     for (number, expected) in numbers.zip(first + 1..).take(SCAN_MAX).chain(last) {
         ensure!(number == expected, "{what} are not consecutive: {number} instead of {expected}");
@@ -43,7 +44,8 @@ pub(crate) fn check_consecutive(
     Ok(())
 }
 
-/// A part of the expected message, and a change that breaks an invariant.
+/// A test case: a part of the error message that the check must return, and a change that breaks an
+/// invariant.
 #[cfg(test)]
 pub(crate) type Corruption<T> = (&'static str, fn(&mut T));
 

@@ -1,4 +1,7 @@
 //! Release numbers of this crate, as exchanged between members and recorded in the log.
+//!
+//! The *rules* of a release are the way in which it applies the log. A cluster keeps the rules of
+//! an earlier release until its upgrade is finished, so that all members compute the same state.
 
 use std::fmt;
 
@@ -48,8 +51,8 @@ impl Release {
 
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {
-        major: number(env!("CARGO_PKG_VERSION_MAJOR")),
-        minor: number(env!("CARGO_PKG_VERSION_MINOR")),
+        major: parse_decimal(env!("CARGO_PKG_VERSION_MAJOR")),
+        minor: parse_decimal(env!("CARGO_PKG_VERSION_MINOR")),
     };
 
     /// The maximum path length that release 0.1 accepts.
@@ -66,6 +69,7 @@ impl Release {
         self.min(Self::NEWEST_RULES)
     }
 
+    /// Encodes the release, with the major version in the upper half.
     pub(crate) fn to_u32(self) -> u32 {
         (u32::from(self.major) << 16) | u32::from(self.minor)
     }
@@ -78,6 +82,7 @@ impl Release {
         }
     }
 
+    /// Decodes a field that release 0.1 does not set, so that 0 stands for 0.1.
     pub(crate) fn of_told(number: u32) -> Self {
         Self::from_u32(number).unwrap_or(Self::FIRST)
     }
@@ -97,7 +102,8 @@ impl fmt::Display for Release {
     }
 }
 
-const fn number(digits: &str) -> u16 {
+/// Parses a decimal number, which `str::parse` cannot do in a constant.
+const fn parse_decimal(digits: &str) -> u16 {
     let digits = digits.as_bytes();
     let mut at = 0;
     let mut number = 0;

@@ -11,6 +11,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     #[expect(clippy::disallowed_methods, reason = "credentials are not read on the event loop")]
     let file = File::open(path)?;
     let mut bytes = Vec::new();
+    // One byte more than the limit tells a file that is too large from one that just fits.
     if file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > BYTES_MAX {
         let message = format!("it exceeds the limit of {BYTES_MAX} bytes; check the path");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));

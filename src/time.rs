@@ -23,7 +23,8 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// The period between two clusters with an anchor. Its ends are durations since the Unix epoch.
+/// The period in which no job could run, between the end of a cluster with an anchor and the
+/// founding of its successor. Its ends are durations since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Downtime {
     /// The time at which the previous cluster could last run jobs.
@@ -33,12 +34,14 @@ pub(crate) struct Downtime {
 }
 
 impl Downtime {
-    /// A schedule that starts later than this after the founding counts as a new one. An empty tree
-    /// does not say which schedules the previous one had.
+    /// The time after the founding within which a schedule must start to count as one that the
+    /// previous cluster had, and so to report the runs that it has missed. An empty tree does not
+    /// say which schedules those were.
     #[cfg(feature = "driver")]
     pub(crate) const RESTART_MAX: Duration = Duration::from_secs(300);
 
-    /// Reads the data of its znode. A later release may append further words.
+    /// Parses the data of the znode `/quorate/founded/downtime`: both ends in milliseconds. A later
+    /// release may append further words.
     #[cfg(feature = "driver")]
     pub(crate) fn parse(data: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(data).ok()?.split(' ');
@@ -47,7 +50,7 @@ impl Downtime {
         Some(Self { since, until })
     }
 
-    /// Returns the data of its znode.
+    /// Returns the data that [`parse`](Self::parse) reads.
     pub(crate) fn encode(self) -> String {
         format!("{} {}", self.since.as_millis(), self.until.as_millis())
     }
@@ -72,18 +75,23 @@ impl UtcTime {
     /// Converts milliseconds since the Unix epoch.
     pub(crate) fn new(unix_ms: u64) -> Self {
         let seconds = unix_ms / 1000;
-        // Years begin in March here, so that a leap day is the last one (Hinnant,
-        // `civil_from_days`).
+        // This is Howard Hinnant's `civil_from_days`, which has the derivation of the constants.
+        // Years begin in March here, so that a leap day is the last one. Days are counted from 1
+        // March of the year 0, which is 719,468 days before the Unix epoch.
         let days = unix_ms / 86_400_000 + 719_468;
+        // The calendar repeats after an era of 400 years.
         let era = days / 146_097;
-        let of_era = days % 146_097;
-        let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let of_year = of_era - (365 * year + year / 4 - year / 100);
-        let month = (5 * of_year + 2) / 153;
+        let day_of_era = days % 146_097;
+        // Remove the leap days: one in 4 years, except one in 100, but one in 400.
+        let year =
+            (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+        let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
+        // From March on, every five months have 153 days. March is 0, and January 10.
+        let month = (5 * day_of_year + 2) / 153;
         Self {
             year: era * 400 + year + u64::from(month >= 10),
             month: (month + 2) % 12 + 1,
-            day: of_year - (153 * month + 2) / 5 + 1,
+            day: day_of_year - (153 * month + 2) / 5 + 1,
             hour: seconds / 3600 % 24,
             minute: seconds / 60 % 60,
             second: seconds % 60,
@@ -110,19 +118,19 @@ pub(crate) fn as_micros(duration: Duration) -> u64 {
 }
 
 /// Returns the earliest local time at which a session or lease can expire, given that the request
-/// that opened, granted or renewed it was made at `asked`.
+/// that opened, granted or renewed it was made at `requested_at`.
 ///
 /// This is a safety rule: the leader's clock may run faster than the local one by `drift_ppm`.
-pub(crate) fn lease_deadline(asked: Duration, ttl: Duration, drift_ppm: u32) -> Duration {
+pub(crate) fn lease_deadline(requested_at: Duration, ttl: Duration, drift_ppm: u32) -> Duration {
     const MILLION: u128 = 1_000_000;
     let safe_ppm = MILLION.saturating_sub(drift_ppm.into());
     let safe_us = u128::from(as_micros(ttl)) * safe_ppm / MILLION;
     let safe_us = u64::try_from(safe_us).expect("it is at most the TTL");
-    asked.saturating_add(Duration::from_micros(safe_us))
+    requested_at.saturating_add(Duration::from_micros(safe_us))
 }
 
-/// Returns the timeout of a layer that waits for requests with `timeout`. It is slightly longer, so
-/// that the more precise error of a request arrives first.
+/// Returns the timeout of a layer that waits for requests with `timeout`. It is 5% longer, so that
+/// the more precise error of a request arrives first.
 #[cfg(feature = "driver")]
 pub(crate) fn with_margin(timeout: Duration) -> Duration {
     timeout.saturating_add(timeout / 20)

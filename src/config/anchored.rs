@@ -1,4 +1,7 @@
 //! The configuration of the first member of a cluster with an anchor (docs/design/anchor.md).
+//!
+//! An *anchor* is a store outside the cluster, whose *record* names the one cluster that may serve.
+//! When that cluster is lost, an instance founds a successor, which continues above its zxids.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,17 +15,17 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct AnchoredStart {
     pub(crate) lineage: Lineage,
-    /// Newest first.
+    /// The lineages of the clusters that this one succeeds, newest first.
     pub(crate) predecessors: Arc<[Lineage]>,
-    /// The least zxid of the new cluster.
+    /// The least zxid of the new cluster, which exceeds the fencing tokens of its predecessors.
     pub(crate) zxid: Zxid,
-    /// The first setting for automatic recovery.
+    /// The first cluster wait, or `None` if the cluster starts without automatic recovery.
     pub(crate) recovery: Option<RecoveryWait>,
     /// The number of leading `predecessors` whose tree the cluster continues.
     pub(crate) inherited: u32,
     /// The period before the founding in which no job could run, if the anchor knows it.
     pub(crate) downtime: Option<Downtime>,
-    /// The positions of the schedules, as the anchor has kept them.
+    /// The progress of each schedule in the previous cluster, as the anchor has kept it.
     pub(crate) positions: Vec<StoredPosition>,
 }
 

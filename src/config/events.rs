@@ -24,8 +24,11 @@ pub fn tracing_logger() -> Logger {
     Logger::root(Events, slog::o!())
 }
 
+/// The `slog` drain that forwards to `tracing`.
 struct Events;
 
+/// Emits a record as an event. This is a macro because `tracing` needs the level as a constant. The
+/// bindings must be in the order of [`NAMED`].
 macro_rules! event {
     ($level:ident, $record:ident, $values:ident) => {
         if tracing::enabled!(target: "quorate", tracing::Level::$level) {

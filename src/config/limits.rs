@@ -8,6 +8,13 @@ use super::{
 };
 use crate::{proto, time::as_micros};
 
+/// Generates two types from the table below, so that each setting is defined in one place:
+///
+/// - [`Limits`] has every limit, with its default and a check of its range.
+/// - [`Parameters`] has the intervals and the replicated limits, as numbers for the snapshot.
+///
+/// The identifiers after `intervals` and `limits` name the variables that the table's expressions
+/// may use. Macro hygiene requires that the table itself supplies them.
 macro_rules! settings {
     (
         intervals($config:ident) {
@@ -128,6 +135,7 @@ macro_rules! settings {
             }
         }
 
+        /// The number of settings in [`Parameters`]. Their field numbers are from 1 to this.
         const PARAMETERS: usize = [$($interval_number,)* $($($number,)?)*].len();
     };
 }
@@ -171,6 +179,8 @@ macro_rules! name {
 settings! {
     intervals(config) {
         config.tick_interval, "tick interval" => 1 tick_us;
+        // The election timeout is stored as the most by which one log entry may advance the
+        // replicated clock.
         config.election_timeout(), "election timeout" => 2 advance_us_max;
         config.renewal_interval, "renewal interval" => 3 renewal_us;
     }
@@ -306,6 +316,7 @@ fn pending_bytes_min(limits: &Limits) -> u64 {
     limits.payload_bytes_max as u64 + 8 * OP_OVERHEAD_BYTES
 }
 
+/// [`SIZE_BYTES_MAX`] in the type of the ranges.
 const SIZE_MAX: u64 = SIZE_BYTES_MAX as u64;
 
 #[cfg(test)]

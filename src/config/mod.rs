@@ -1,4 +1,7 @@
 //! The configuration of a member: identity, timing and resource limits.
+//!
+//! Fields without a comment are described at their setters in [`ConfigBuilder`]. The *owner* of a
+//! node is the code that runs it, such as a `Member` or a `Host`.
 
 mod anchored;
 #[cfg(feature = "tracing")]
@@ -76,8 +79,10 @@ pub struct Config {
     pub(crate) seed: u64,
     pub(crate) max_drift_ppm: u32,
     pub(crate) limits: Limits,
+    /// The amount of log that is kept while the member is far from its limits.
     pub(crate) retention: Retention,
-    /// Whether a new cluster keeps the `history_bytes_max` of `limits`.
+    /// Whether the application has set the limits. If not, a new cluster lowers `history_bytes_max`
+    /// to [`NEW_HISTORY_BYTES`].
     pub(crate) is_history_configured: bool,
     pub(crate) session_rate: Option<SessionRate>,
     /// The size limit of the transport.
@@ -85,11 +90,13 @@ pub struct Config {
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
     pub(crate) never_found: bool,
-    /// Whether the node may bootstrap, if its owner runs the bootstrap check in place of the node.
+    /// Whether the node may bootstrap, if its owner has checked for an existing cluster in place of
+    /// the node. With `None`, the node checks by itself.
     pub(crate) owner_permits: Option<bool>,
     /// Whether the node's owner would undo the promotions and demotions that others request.
     pub(crate) owner_chooses_voters: bool,
-    /// Whether the policy for numbered servers changes the membership.
+    /// Whether this is a self-healing server: one with a fixed number, whose supervisor changes the
+    /// membership to replace a lost store.
     pub(crate) heals: bool,
     /// Whether the transport names each member by its id modulo `id_modulus`.
     pub(crate) addresses_by_number: bool,
@@ -126,6 +133,7 @@ impl Config {
         members: impl IntoIterator<Item = NodeId>,
     ) -> ConfigBuilder {
         let mut founders = BTreeSet::new();
+        // `insert` fails for a duplicate, and `last` makes the iterator visit all members.
         let twice = members.into_iter().filter(|member| !founders.insert(*member)).last();
         ConfigBuilder { twice, ..ConfigBuilder::new(cluster, id, Some(founders)) }
     }
@@ -227,8 +235,9 @@ impl Config {
         Ok(())
     }
 
-    /// Converts ticks to whole link ticks, the unit of times that depend on the network. A shorter
-    /// tick interval does not make a link faster.
+    /// Converts ticks to whole *link ticks*, which last one tick or [`LINK_TICK_MIN`], whichever is
+    /// longer. They are the unit of times that depend on the network, which a shorter tick interval
+    /// does not make faster.
     pub(crate) fn link_ticks(&self, ticks: u64) -> u64 {
         ticks * as_micros(self.tick_interval.min(LINK_TICK_MIN)) / as_micros(LINK_TICK_MIN)
     }
@@ -497,7 +506,8 @@ impl ConfigBuilder {
         self
     }
 
-    /// Replaces the node's listening period with the decision of its owner's bootstrap check.
+    /// Tells the node whether it may bootstrap, because its owner has looked for an existing
+    /// cluster. The node then does not listen for one itself.
     #[cfg(feature = "tcp")]
     pub(crate) fn checked_by_owner(mut self, permits: bool) -> Self {
         self.config.owner_permits = Some(permits);
@@ -512,7 +522,7 @@ impl ConfigBuilder {
         self
     }
 
-    /// Declares that the policy for numbered servers changes the membership.
+    /// Declares that this is a self-healing server, whose supervisor changes the membership.
     #[cfg(feature = "driver")]
     pub(crate) fn healed_by_policy(mut self) -> Self {
         self.config.heals = true;
@@ -629,7 +639,9 @@ impl ConfigBuilder {
             in_range("session rate in operations per second", per_second.into(), 1..=10_000_000)?;
             in_range("session rate burst", burst.into(), 1..=10_000_000)?;
         }
-        config.frame_bytes_max.map_or(Ok(()), check_frame_limit)?;
+        if let Some(bytes) = config.frame_bytes_max {
+            check_frame_limit(bytes)?;
+        }
         config.limits.check(renewal_ms)?;
         Ok(config)
     }
@@ -671,7 +683,7 @@ pub enum ConfigError {
 pub(crate) const SIZE_BYTES_MAX: usize = 64 << 20;
 /// The upper bound for the configured size of a session's retained replies.
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
-/// An upper bound for every configurable interval.
+/// An upper bound for every configurable interval, which keeps sums of them from overflowing.
 const INTERVAL_US_MAX: u64 = 1 << 52;
 /// The shortest link tick. It is the default tick interval, for which the timeouts that repair lost
 /// pieces of frames were chosen.
@@ -691,8 +703,9 @@ pub(crate) fn default_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }
 
-/// The minimum TTL of a short session in ticks, which is also the number of renewal intervals per
-/// TTL. With only five, the election that follows a killed leader would interrupt healthy jobs.
+/// The minimum TTL of a short session, one for a [fast takeover](ConfigBuilder::fast_takeover), in
+/// ticks. It is also the number of renewal intervals per TTL. With only five, the election that
+/// follows a killed leader would interrupt healthy jobs.
 const SHORT_TTL_TICKS: u64 = 10;
 
 /// Converts a duration to milliseconds, saturating on overflow.

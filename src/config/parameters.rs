@@ -11,11 +11,12 @@ impl Parameters {
     /// This ensures that derived values cannot overflow, and that a snapshot cannot allow longer
     /// records than a valid configuration does.
     pub(crate) fn are_possible(&self) -> bool {
-        let finite = [self.tick_us, self.advance_us_max, self.renewal_us, self.container_grace_us];
+        let intervals =
+            [self.tick_us, self.advance_us_max, self.renewal_us, self.container_grace_us];
         self.ttl_us_min <= self.ttl_us_max
             && self.payload_bytes_max <= SIZE_BYTES_MAX as u64
             && self.window_bytes_max <= WINDOW_BYTES_MAX
-            && finite.into_iter().chain([self.ttl_us_max]).all(|us| us <= INTERVAL_US_MAX)
+            && intervals.into_iter().chain([self.ttl_us_max]).all(|us| us <= INTERVAL_US_MAX)
     }
 
     /// Adds the safety margin of one tick to a time on the replicated clock.
@@ -24,11 +25,12 @@ impl Parameters {
     /// session, lease, TTL znode and container therefore comes from this function, or it could
     /// expire before its TTL has passed (docs/design/sessions.md, "Deadlines").
     pub(crate) fn with_margin(&self, clock_us: u64) -> u64 {
-        let spare_us = if Mutant::NoSpareTick.active() { 0 } else { self.tick_us };
-        clock_us.saturating_add(spare_us)
+        let margin_us = if Mutant::NoSpareTick.active() { 0 } else { self.tick_us };
+        clock_us.saturating_add(margin_us)
     }
 
-    /// Returns the least TTL of a short session.
+    /// Returns the least TTL of a *short session*, one that is below the cluster's minimum for the
+    /// sake of a fast takeover.
     pub(crate) fn short_ttl_us_min(&self) -> u64 {
         self.tick_us.saturating_mul(SHORT_TTL_TICKS)
     }
@@ -36,10 +38,15 @@ impl Parameters {
     /// Returns the time for which the leader collects keep-alives, given the least TTL of any
     /// session (docs/design/sessions.md, "Short sessions").
     pub(crate) fn renewal_us_for(&self, shortest_us: Option<u64>) -> u64 {
-        // The minimum may have been raised since a session of the usual length was opened.
-        let is_short = |ttl_us: &u64| *ttl_us < self.ttl_us_min.min(4 * self.renewal_us);
-        let fine_us = |ttl_us: u64| (ttl_us / SHORT_TTL_TICKS).max(self.tick_us);
-        shortest_us.filter(is_short).map_or(u64::MAX, fine_us).min(self.renewal_us)
+        let Some(shortest_us) = shortest_us else { return self.renewal_us };
+        // A session of the usual length is below the minimum too, if that has been raised since it
+        // was opened. Four renewal intervals, the default minimum, need no faster renewals.
+        let is_short = shortest_us < self.ttl_us_min.min(4 * self.renewal_us);
+        if !is_short {
+            return self.renewal_us;
+        }
+        // The leader cannot renew more often than it is ticked.
+        (shortest_us / SHORT_TTL_TICKS).max(self.tick_us).min(self.renewal_us)
     }
 
     /// Returns the more permissive value of each parameter. The result bounds a state that was
@@ -58,7 +65,8 @@ impl Parameters {
         values.into_iter().take(length)
     }
 
-    /// Returns the first interval in which the member's configuration differs from the cluster's.
+    /// Returns the first interval in which the member's `own` parameters differ from `self`, those
+    /// of the cluster.
     ///
     /// Limits are not compared, because configured limits are only the initial values for a new
     /// cluster.

@@ -1,5 +1,10 @@
-//! The position of a schedule, as the anchor's record and the next tree store it
-//! (docs/design/schedules.md, "A lost tree"). Only the schedule knows the meaning of its data.
+//! The position of a schedule, in the form that outlives a cluster (docs/design/schedules.md, "A
+//! lost tree").
+//!
+//! A *position* is a short form of the znodes in which a schedule tracks its runs. The record in
+//! the *anchor*, a store outside the cluster, carries the positions. A successor that starts with
+//! an empty tree stores each in a znode, from which the schedule continues. Only the schedule knows
+//! the meaning of the data.
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -9,22 +14,24 @@ use crate::path::Path;
 /// The position of one schedule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct StoredPosition {
-    /// Stands for the path of the schedule, which an ACL may hide from those who can read this.
+    /// A hash of the schedule's path. Every client can read the positions, while an ACL may hide
+    /// the path.
     pub(crate) key: u64,
-    /// Whether the schedule is known not to have moved since.
+    /// Whether the schedule is known not to have run or changed since the position was taken.
     pub(crate) is_exact: bool,
     pub(crate) data: Bytes,
 }
 
 impl StoredPosition {
-    /// The number of positions in a record. Each takes about 65 characters, or up to 100 if its
-    /// schedule is in every kind of trouble at once.
+    /// The most positions in the anchor's record, whose size is limited. Each takes about 65
+    /// characters, and up to 100 if it also has losses, failures, pauses and requested runs.
     #[cfg(feature = "tcp")]
     pub(crate) const PLACES: usize = 128;
     /// The parent of the znodes with the positions that a cluster has inherited.
     pub(crate) const PARENT: &str = "/quorate/founded/schedules";
 
-    /// The znodes below a schedule for which its position stands, children first.
+    /// The znodes that a position summarizes, relative to the schedule's path. Children come first,
+    /// so that they can be deleted in this order.
     pub(crate) const ZNODES: [&str; 9] = [
         "last",
         "quorate-times",
@@ -53,7 +60,7 @@ impl StoredPosition {
         [&[u8::from(self.is_exact)], &self.data[..]].concat().into()
     }
 
-    /// Returns `None` if the znode is empty.
+    /// Parses the result of [`to_znode`](Self::to_znode). Returns `None` if the znode is empty.
     #[cfg(feature = "driver")]
     pub(crate) fn from_znode(key: u64, data: &[u8]) -> Option<Self> {
         let (flag, data) = data.split_first()?;

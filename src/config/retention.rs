@@ -19,6 +19,8 @@ pub(crate) struct Retention {
 impl Retention {
     pub(super) fn new(limits: &Limits) -> Self {
         let tail_bytes = TAIL_BYTES.min(limits.log_tail_bytes_max);
+        // Only the default is replaced by earlier snapshots. An application that sets the size
+        // expects it to apply.
         if limits.snapshot_log_bytes == Limits::default().snapshot_log_bytes {
             return Self { tail_bytes, snapshot_bytes: SNAPSHOT_BYTES, snapshot_gap: SNAPSHOT_GAP };
         }
@@ -29,11 +31,15 @@ impl Retention {
     }
 }
 
+/// The in-memory log that is kept while no member lags, unless the limit is lower.
 const TAIL_BYTES: usize = 2 << 20;
+/// The least growth of the log on disk that is worth a snapshot.
 const SNAPSHOT_BYTES: usize = 8 << 20;
 /// The least time between snapshots under the default limits. Without such a gap, snapshots would
 /// take a fifth of a saturated member's time.
 const SNAPSHOT_GAP: Duration = Duration::from_secs(10);
+/// The least time between snapshots if the application has chosen `snapshot_log_bytes`. It is long,
+/// so that the configured size usually decides.
 const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
 /// The `history_bytes_max` of a new cluster whose limits are not configured.
 pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;

@@ -26,6 +26,7 @@ pub(crate) enum Stage {
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     used: [Duration; 3],
+    /// Whether [`close`](Self::close) has ended the stage for this turn.
     is_closed: [bool; 3],
 }
 

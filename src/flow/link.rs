@@ -1,4 +1,4 @@
-//! The speeds that are assumed for a link whose speed has not been measured.
+//! The speeds that are assumed for a network link whose speed has not been measured.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ pub(crate) struct LinkSpeed(u64);
 impl LinkSpeed {
     /// The slowest supported link, 1 Mbit/s. Timeouts allow for it.
     pub(crate) const SLOWEST: Self = Self(128_000);
-    /// The slowest link on which clients are isolated from each other, 10 Mbit/s.
+    /// The slowest link on which one client's load is guaranteed not to cost another its session,
+    /// 10 Mbit/s (docs/design/flow-control.md, "Guarantees").
     pub(crate) const ISOLATING: Self = Self(1_250_000);
     /// The speed of retransmissions. They use at most about 5 Mbit/s, so a 10 Mbit/s link still
     /// carries new data.

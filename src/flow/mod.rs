@@ -39,7 +39,8 @@ pub(crate) enum Source {
     /// This process.
     #[default]
     Local,
-    /// A remote client, or all clients of a gateway.
+    /// A remote client, or all clients of a gateway such as the ZooKeeper listener. `queue`
+    /// identifies the transport or gateway, and `number` the client within it.
     #[cfg(feature = "driver")]
     Connection { queue: u64, number: u64 },
 }

@@ -1,4 +1,7 @@
 //! A queue that gives each flow an equal share (docs/design/flow-control.md, "Flows").
+//!
+//! A *flow* is a group of requests that keep their order, such as those of one session. *Virtual
+//! time* is measured in units of cost, and advances as items are served.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,6 +30,7 @@ pub(crate) struct FairQueue<T> {
     parked: Vec<Flow>,
     /// The highest [`Tag::finish`] of the items that were taken.
     virtual_time: u64,
+    /// The [`Tag::number`] of the newest tag.
     last_tag_number: u64,
     len: usize,
 }
@@ -108,6 +112,8 @@ impl<T> FairQueue<T> {
             let (&tag, &flow) = self.schedule.first_key_value()?;
             match decide(flow, &self.backlogs[&flow].items[0].value) {
                 Admission::Take => {
+                    // A flow that was parked has kept its old tag, which must not set the time
+                    // back.
                     self.virtual_time = self.virtual_time.max(tag.finish);
                     return self.pop_of(flow);
                 }
@@ -126,6 +132,7 @@ impl<T> FairQueue<T> {
         self.separate_flows();
         let mut items = self.take_backlog(flow);
         let Some(first) = items.pop_front() else {
+            // Arrivals are left at this point only if the mutant has disabled `separate_flows`.
             let at = self.arrivals.iter().position(|(own, _)| *own == flow)?;
             self.len -= 1;
             return self.arrivals.remove(at).map(|(_, item)| item.value);
@@ -138,6 +145,7 @@ impl<T> FairQueue<T> {
     /// Schedules the parked flows again, each with the tag that it had.
     pub(crate) fn unpark(&mut self) {
         for flow in self.parked.drain(..) {
+            // The flow's items may have been removed while it was parked.
             if let Some(backlog) = self.backlogs.get(&flow) {
                 self.schedule.insert(backlog.tag, flow);
             }

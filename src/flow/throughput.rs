@@ -1,7 +1,8 @@
 //! Sizes a window from the measured throughput of its hop (docs/design/flow-control.md, "Windows").
 //!
 //! A window limits the bytes that a sender has in flight. The size keeps the queue on the hop
-//! short, whatever the speed of that hop.
+//! short, whatever the speed of that hop. A *hop* is one leg of a request's way, such as from a
+//! client to its member, or from the leader to a follower.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -58,6 +59,8 @@ impl Throughput {
         let queueing_max = 2 * LinkSpeed::ISOLATING.time(in_flight.max(self.bytes));
         let latency_min = time.saturating_sub(queueing_max);
         self.latency = Some(match self.latency {
+            // The true latency lies between these bounds, so move the estimate only as far as
+            // necessary.
             Some(latency) => latency.clamp(latency_min, time),
             None => time,
         });

@@ -73,6 +73,7 @@ impl fmt::Debug for Rights {
 
 impl fmt::Display for Rights {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The letters are in the order of the bits.
         let letters = "rwcda".chars().enumerate();
         let mut held = letters.filter(|(bit, _)| self.0 & 1 << bit != 0);
         held.try_for_each(|(_, letter)| write!(f, "{letter}"))
@@ -202,12 +203,13 @@ pub enum Identity {
 }
 
 impl Identity {
-    fn is(&self, principal: &Principal) -> bool {
+    /// Returns whether an ACL entry for `principal` applies to this identity.
+    fn matches(&self, principal: &Principal) -> bool {
         match (self, principal) {
             (_, Principal::World) => true,
             (Self::Digest(own), Principal::Digest(id)) => own == id,
             (Self::X509(own), Principal::X509(subject)) => own == subject,
-            (Self::Ip(own), Principal::Ip { addr, bits }) => within(*own, *addr, *bits),
+            (Self::Ip(own), Principal::Ip { addr, bits }) => is_in_network(*own, *addr, *bits),
             _ => false,
         }
     }
@@ -249,6 +251,7 @@ impl Identities {
     pub fn new(identities: impl IntoIterator<Item = Identity>) -> Result<Self, AccessError> {
         let identities: Arc<[Identity]> = identities.into_iter().collect();
         check_count("identities", identities.len(), Self::MAX)?;
+        // The empty set has only one representation, so that it equals `none()`.
         Ok(Self(Some(identities).filter(|identities| !identities.is_empty())))
     }
 
@@ -348,12 +351,13 @@ impl Acl {
 
     /// Returns whether `who` has all of `rights`. Each may come from a different entry.
     pub(crate) fn allows(&self, who: &Identities, rights: Rights) -> bool {
-        let is_theirs = |grant: &&Grant| {
+        // `World` is tested separately, because it also applies to a client without any identity.
+        let applies = |grant: &&Grant| {
             grant.principal == Principal::World
-                || who.as_slice().iter().any(|identity| identity.is(&grant.principal))
+                || who.as_slice().iter().any(|identity| identity.matches(&grant.principal))
         };
-        let theirs = self.0.iter().filter(is_theirs);
-        let granted = theirs.fold(Rights::NONE, |all, grant| all | grant.rights);
+        let applicable = self.0.iter().filter(applies);
+        let granted = applicable.fold(Rights::NONE, |all, grant| all | grant.rights);
         who.is_super() || granted.contains(rights)
     }
 
@@ -483,15 +487,19 @@ fn check_text(text: &str) -> Result<(), AccessError> {
 }
 
 /// Returns whether two addresses are of the same family and share their first `bits` bits.
-fn within(own: IpAddr, addr: IpAddr, bits: u8) -> bool {
+fn is_in_network(own: IpAddr, addr: IpAddr, bits: u8) -> bool {
     let bits = u32::from(bits);
-    let same = |differing: u128, width: u32| match width.checked_sub(bits) {
-        Some(rest) => differing.checked_shr(rest).unwrap_or(0) == 0,
+    let has_same_prefix = |differing: u128, width: u32| match width.checked_sub(bits) {
+        // With a prefix of length 0, an IPv6 address is shifted out completely, which `checked_shr`
+        // reports as `None`.
+        Some(host_bits) => differing.checked_shr(host_bits).unwrap_or(0) == 0,
         None => false,
     };
     match (own, addr) {
-        (IpAddr::V4(own), IpAddr::V4(addr)) => same((own.to_bits() ^ addr.to_bits()).into(), 32),
-        (IpAddr::V6(own), IpAddr::V6(addr)) => same(own.to_bits() ^ addr.to_bits(), 128),
+        (IpAddr::V4(own), IpAddr::V4(addr)) => {
+            has_same_prefix((own.to_bits() ^ addr.to_bits()).into(), 32)
+        }
+        (IpAddr::V6(own), IpAddr::V6(addr)) => has_same_prefix(own.to_bits() ^ addr.to_bits(), 128),
         _ => false,
     }
 }
@@ -520,7 +528,7 @@ mod tests {
             ("10.1.2.3", "::", 0, false),
             ("::1", "0.0.0.0", 0, false),
         ] {
-            assert_eq!(within(ip(own), ip(addr), bits), expected, "{own} {addr}/{bits}");
+            assert_eq!(is_in_network(ip(own), ip(addr), bits), expected, "{own} {addr}/{bits}");
         }
     }
 

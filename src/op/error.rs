@@ -31,7 +31,7 @@ pub enum OpError {
         path: Path,
     },
     /// The znode does not have the expected version. Read it again, and retry with the new version.
-    #[error("znode {path} is at {}, expected version {expected}", version(*actual))]
+    #[error("znode {path} is at {}, expected version {expected}", describe_version(*actual))]
     BadVersion {
         /// The path of the znode.
         path: Path,
@@ -42,7 +42,7 @@ pub enum OpError {
     },
     /// The znode cannot be deleted because it has children. Delete those first, or delete the whole
     /// subtree.
-    #[error("node {path} has {}children", counted(*children))]
+    #[error("node {path} has {}children", count_and_space(*children))]
     NotEmpty {
         /// The path of the znode.
         path: Path,
@@ -194,11 +194,13 @@ pub enum OpError {
     },
 }
 
-fn version(actual: Option<u64>) -> String {
+/// Formats the current version for an error message, unless it is hidden from the caller.
+fn describe_version(actual: Option<u64>) -> String {
     actual.map_or("another version".into(), |actual| format!("version {actual}"))
 }
 
-fn counted(children: Option<u64>) -> String {
+/// Formats the number of children for an error message, unless it is hidden from the caller.
+fn count_and_space(children: Option<u64>) -> String {
     children.map_or(String::new(), |children| format!("{children} "))
 }
 

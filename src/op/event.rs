@@ -27,15 +27,17 @@ pub struct Event {
     pub before: Option<Box<Content>>,
     /// The znode after the change, if the watch requested it. `None` for a deletion.
     pub after: Option<Box<Content>>,
-    /// The znode's ACL after the change, or before a deletion. Only set for superusers, and `None`
-    /// if the ACL is open.
+    /// The znode's ACL after the change, or before a deletion, or `None` if the ACL is open.
+    ///
+    /// It is only set for superusers. The ZooKeeper listener has one watch as a superuser for all
+    /// its clients, and checks with this which of them may see the event.
     pub(crate) acl: Option<Acl>,
     /// Like `acl`, but of the parent. Only set for a creation or a deletion.
     pub(crate) acl_above: Option<Acl>,
 }
 
 impl Event {
-    /// Returns whether an adapter may forward this event to `who`.
+    /// Returns whether a client with the identities `who` may be notified of this event.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn shows_to(&self, who: &Identities) -> bool {
         allows(self.acl.as_ref(), who)
@@ -126,13 +128,15 @@ impl Filter {
         self.sees(event.kind, &event.path)
     }
 
+    /// Like [`matches`](Self::matches), for a change whose event has not been built yet.
     pub(crate) fn sees(&self, kind: EventKind, path: &Path) -> bool {
         match self {
-            Self::Node(own) => own == path,
-            Self::Subtree(own) => own.contains(path),
-            Self::Children(own) => {
-                let child = kind.is_of_parent() && path.parent_str() == Some(own.as_str());
-                child || (kind == EventKind::Deleted && own == path)
+            Self::Node(watched) => watched == path,
+            Self::Subtree(watched) => watched.contains(path),
+            Self::Children(watched) => {
+                let is_of_child =
+                    kind.is_of_parent() && path.parent_str() == Some(watched.as_str());
+                is_of_child || (kind == EventKind::Deleted && watched == path)
             }
         }
     }

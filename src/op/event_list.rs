@@ -4,14 +4,17 @@ use std::{ops::Deref, sync::Arc};
 
 use crate::op::Event;
 
-/// A list of events. A long one is shared by all watches that select the same events, and each
-/// owner copies it only when it reads it.
+/// A list of events. A long one is shared by all watches that select the same events, so that the
+/// turn takes no time for each pair of event and watch. Each recipient copies the list only when it
+/// reads it.
 #[derive(Clone, Debug)]
 pub(crate) enum EventList {
     Own(Vec<Event>),
     Shared(Arc<SharedEvents>),
 }
 
+/// A shared list with its sizes, which are computed once so that each recipient can account for its
+/// memory in constant time.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedEvents {
     events: Vec<Event>,
@@ -22,6 +25,7 @@ pub(crate) struct SharedEvents {
 }
 
 impl EventList {
+    /// Returns the events, which copies them if another watch still shares them.
     pub(crate) fn into_vec(self) -> Vec<Event> {
         match self {
             Self::Own(events) => events,
@@ -38,7 +42,7 @@ impl EventList {
         }
     }
 
-    /// Returns about the memory that the events take beyond their data.
+    /// Estimates the memory that the events take beyond their data.
     #[cfg(feature = "driver")]
     pub(crate) fn other_bytes(&self) -> usize {
         match self {
@@ -62,6 +66,7 @@ impl SharedEvents {
 
 #[cfg(feature = "driver")]
 impl Event {
+    /// Estimates the memory that the event takes beyond its data.
     fn other_bytes(&self) -> usize {
         let contents = [&self.before, &self.after].into_iter().flatten().count();
         size_of::<Self>() + contents * size_of::<super::Content>() + self.path.as_str().len()

@@ -203,8 +203,9 @@ impl List {
         self
     }
 
-    /// Allows the member to omit the names that the contender `name` does not need to find its
-    /// position. Only a read carries this, and a member before release 0.6 ignores it.
+    /// Allows the member to omit the names that a *contender*, the znode `name` in the queue of a
+    /// lock or an election, does not need to find its position. Only a read carries this, and a
+    /// member before release 0.6 ignores it.
     #[cfg(feature = "driver")]
     pub(crate) fn for_contender(mut self, name: &str) -> Self {
         self.range.0.get_or_insert_default().contender = Some(name.into());
@@ -225,8 +226,9 @@ impl List {
         }
     }
 
-    /// Returns the lengths of the path and of each bound.
+    /// Returns the lengths of the path, the prefix, `start`, `after` and `end`.
     pub(crate) fn name_bytes(&self) -> [usize; 5] {
+        // `bounds` shortens `after` in a recursive list, but all of it is encoded.
         let [prefix, start, _, end] = self.bounds().lengths();
         [self.path.as_str().len(), prefix, start, self.after.as_ref().map_or(0, String::len), end]
     }

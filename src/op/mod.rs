@@ -275,7 +275,8 @@ impl Op {
         }
     }
 
-    /// Returns the length of each path and name in the operation, including a sequence number.
+    /// Returns the length of the path, including a sequence number, and then the lengths of the
+    /// four bounds on names that a list or a range can have.
     pub(crate) fn name_bytes(&self) -> [usize; 5] {
         let path = match self {
             Self::Create { path, mode, .. } => {

@@ -85,6 +85,7 @@ pub(crate) struct NameBounds<'a> {
 impl<'a> NameBounds<'a> {
     /// Returns the position of the first name.
     pub(crate) fn lower(self) -> Bound<&'a str> {
+        // No name with the prefix sorts before the prefix itself.
         let first = self.start.unwrap_or_default().max(self.prefix);
         match self.after {
             Some(after) if after >= first => Bound::Excluded(after),
@@ -93,7 +94,8 @@ impl<'a> NameBounds<'a> {
     }
 
     pub(crate) fn contains(self, name: &str) -> bool {
-        // An empty string has a dangling pointer, which makes some `memcmp`s very slow.
+        // The test for an empty prefix is for speed: an empty string has a dangling pointer, which
+        // makes some implementations of `memcmp` very slow.
         (self.prefix.is_empty() || name.starts_with(self.prefix))
             && self.start.is_none_or(|start| name >= start)
             && self.after.is_none_or(|after| name > after)

@@ -1,11 +1,16 @@
 //! The znodes that members maintain themselves, and the operations that would interfere with them.
+//!
+//! A transaction of a client is checked against these rules when it is submitted. Besides the
+//! members' znodes, they protect the *records* below [`SESSIONS`], each of which only its own
+//! session may write.
 
 use super::{Check, ChildRange, CreateMode, Guard, Op};
 use crate::{id::SessionId, path::Path};
 
 /// The parent of all reserved znodes.
 pub(crate) const ROOT: &str = "/quorate";
-/// Holds the id of the voter that has permission to stop.
+/// Holds the id of the voter that has permission to stop. Voters take turns, so that a quorum stays
+/// up.
 pub(crate) const STOPPING: &str = "/quorate/stopping";
 /// Has one child for each cluster that this one replaced in a rescue, named by its lineage.
 pub(crate) const SUCCEEDED: &str = "/quorate/succeeded";
@@ -16,7 +21,8 @@ pub(crate) const DOWNTIME: &str = "/quorate/founded/downtime";
 /// Has the records in which services describe their sessions, each named by its session.
 pub(crate) const SESSIONS: &str = "/quorate/sessions";
 
-/// The data of the znode of a schedule. Any client may write it, and the tree lists such znodes.
+/// The data that marks a znode as a schedule. It is not reserved, so any client may write it. The
+/// tree keeps an index of such znodes, so that members find the schedules without a walk.
 pub(crate) const SCHEDULE_MARKER: &str = "quorate:schedule";
 
 /// The znodes that ZooKeeper clients rely on. They can be changed, but not deleted.
@@ -24,8 +30,11 @@ pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zo
 
 /// Returns whether `path` is at or below a reserved znode.
 pub(crate) fn contains(path: &str) -> bool {
-    let is_below = |top| path.strip_prefix(top).is_some_and(|rest: &str| rest.starts_with('/'));
-    [STOPPING, SUCCEEDED, FOUNDED].into_iter().any(|top| path == top || is_below(top))
+    let is_below =
+        |reserved| path.strip_prefix(reserved).is_some_and(|rest: &str| rest.starts_with('/'));
+    [STOPPING, SUCCEEDED, FOUNDED]
+        .into_iter()
+        .any(|reserved| path == reserved || is_below(reserved))
 }
 
 /// Returns the path of `op` if it changes a reserved znode or could keep members from changing one.
@@ -33,6 +42,8 @@ pub(crate) fn contains(path: &str) -> bool {
 /// Clients may create [`ROOT`] as a persistent znode, and change its data and ACL. Members write as
 /// superusers, so ACLs do not affect them.
 pub(super) fn touched_by(op: &Op) -> Option<&str> {
+    // `affects_children` tells whether the operation, if it is on `ROOT`, could delete the members'
+    // znodes or prevent their creation, by giving `ROOT` an owner, a limited lifetime or a quota.
     let (path, affects_children) = match op {
         // A sequential znode gets a numeric suffix, so only its parent matters.
         Op::Create { path, mode, .. } if mode.is_sequential() => {
@@ -43,7 +54,8 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
         {
             return Some(path.as_str());
         }
-        Op::DeleteRange(range) => return within(range),
+        Op::DeleteRange(range) => return touched_by_range(range),
+        // With an owner or a TTL, the znode would be deleted later.
         Op::PutLeased { path, lease: Some(_), .. } | Op::PutWithTtl { path, .. }
             if ZOOKEEPER.contains(&path.as_str()) =>
         {
@@ -120,14 +132,15 @@ pub(super) fn absence_guards() -> [Guard; 3] {
 }
 
 /// Returns a reserved path that `range` includes or lies below.
-fn within(range: &ChildRange) -> Option<&str> {
+fn touched_by_range(range: &ChildRange) -> Option<&str> {
     let parent = range.path.as_str();
     if contains(parent) {
         return Some(parent);
     }
     [ROOT, STOPPING, SUCCEEDED, FOUNDED].into_iter().chain(ZOOKEEPER).find(|path| {
-        path.rsplit_once('/').is_some_and(|(above, name)| {
-            above == parent.trim_end_matches('/') && range.bounds().contains(name)
+        path.rsplit_once('/').is_some_and(|(its_parent, name)| {
+            // For a child of the root, `its_parent` is empty.
+            its_parent == parent.trim_end_matches('/') && range.bounds().contains(name)
         })
     })
 }

@@ -215,7 +215,7 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Returns `data`, or `None` if the data is null.
+    /// Returns `data`, which is the data of this step's operation, or `None` if that is null.
     pub(crate) fn given<'a>(&self, data: &'a Bytes) -> Option<&'a Bytes> {
         (!self.null).then_some(data)
     }
@@ -285,8 +285,9 @@ impl Txn {
         self
     }
 
-    /// Makes the transaction fail unless `fence` is satisfied, whichever branch is taken. The flag
-    /// is `true` if this adds an extra result at the start of the outcome.
+    /// Makes the transaction fail unless `fence`, the guard on a lock's fencing token, is
+    /// satisfied, whichever branch is taken. The flag is `true` if this adds an extra result at the
+    /// start of the outcome.
     #[cfg(feature = "driver")]
     pub(crate) fn fenced(mut self, fence: Guard) -> (Self, bool) {
         match &mut self.body {
@@ -358,9 +359,11 @@ impl Txn {
         Ok(())
     }
 
-    /// Returns the first path for which this transaction must be refused as reserved, if `writer`
-    /// is the session that submits it. Any other must be submitted
-    /// [with guards](Self::sparing_reserved).
+    /// Returns the first path that this transaction must not change, because it belongs to the
+    /// members or is the record of a session other than `writer`, the one that submits it.
+    ///
+    /// A deletion of the whole subtree `/quorate` is let through if guards can make it safe. The
+    /// caller must add those with [`sparing_reserved`](Self::sparing_reserved).
     pub(crate) fn reserved_path(&self, writer: Option<SessionId>) -> Option<&str> {
         if self.internal {
             return None;
@@ -375,8 +378,9 @@ impl Txn {
         })
     }
 
-    /// Returns the first path at which this transaction could take the place of the record of a
-    /// session other than `writer`.
+    /// Returns the first path below `/quorate/sessions` that this transaction could create, and
+    /// that is not the record of the session `writer`. Such a znode could take the place of a later
+    /// session's record.
     pub(crate) fn foreign_creation(&self, writer: Option<SessionId>) -> Option<&str> {
         self.ops().find_map(|op| reserved::foreign_creation(op, writer))
     }
@@ -430,6 +434,7 @@ impl Txn {
     /// Returns the oldest release that can apply this transaction, given its guards, the operations
     /// of both branches, their number and the length of their paths.
     pub(crate) fn min_release(&self) -> Release {
+        // Release 0.2 has raised these two limits, and release 0.4 the one on guards.
         let is_long = self.path_bytes() > Release::FIRST_PATH_BYTES_MAX
             || self.ops().count() > Release::FIRST_TXN_OPS_MAX;
         let by_size = if self.guards.len() > Release::FIRST_GUARDS_MAX {
@@ -458,6 +463,8 @@ impl Txn {
         let above = |limit, value: usize, max: u64| {
             (value as u64 > max).then_some((limit, value as u64, max))
         };
+        // A single operation without guards has only its own limits. In particular, the ACL of a
+        // create does not reduce the room for its data.
         if let Body::One(step) = &self.body {
             if self.guards.is_empty() {
                 return op_excess(&step.op, payload_max);
@@ -493,6 +500,7 @@ fn initial_acl_bytes(op: &Op) -> usize {
     }
 }
 
+/// Returns the limit that a single operation exceeds, with the actual and maximum values.
 fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
     let bytes = op.data_bytes() as u64;
     if bytes > payload_max {
@@ -505,6 +513,7 @@ fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
             let value = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             if (1..=max).contains(&value) { None } else { Some((LimitName::NodeTtl, value, max)) }
         }
+        // Unlike paths, the bounds on names are not checked when they are built.
         Op::List(_) | Op::DeleteRange(_) => {
             let longest = op.name_bytes().into_iter().max().unwrap_or(0);
             let value = longest as u64;

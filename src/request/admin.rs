@@ -1,4 +1,5 @@
-//! Administrative requests, whose responses are sent in chunks or are not part of the tree.
+//! Administrative requests of remote clients. They do not concern the tree, and a response may be
+//! large, so each is sent in chunks.
 
 use std::{fmt, iter::Peekable};
 
@@ -28,7 +29,8 @@ impl Chunks {
         Self(chunks.peekable())
     }
 
-    /// Returns the next chunk, and whether it is the last.
+    /// Returns the next chunk, and whether it is the last. A response without chunks has one empty
+    /// one.
     pub(crate) fn take(&mut self) -> (Bytes, bool) {
         let next = self.0.next().unwrap_or_default();
         (next, self.0.peek().is_none())

@@ -23,8 +23,9 @@ pub(crate) trait Endpoint {
         self.submit(request)
     }
 
-    /// Fails if the session's backlog has no room for a request of the application. Recipes skip
-    /// this check, so that an application's load cannot keep them from releasing a lock.
+    /// Fails if the session has so many requests waiting that there is no room for another one of
+    /// the application. Recipes skip this check, so that an application's load cannot keep them
+    /// from releasing a lock.
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError>;
 
     /// Exempts the session write that was just submitted from the request timeout.
@@ -36,8 +37,9 @@ pub(crate) trait Endpoint {
     /// Registers a watch.
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError>;
 
-    /// Tracks a claim until its id is passed to [`unwatch`](Self::unwatch). Returns the claim's
-    /// status if that is known at once. Otherwise it is the claim's first update.
+    /// Tracks a claim, the znode of a lock or a leadership, until its id is passed to
+    /// [`unwatch`](Self::unwatch). Returns the claim's status if that is known at once. Otherwise
+    /// the status is the claim's first update.
     ///
     /// A member before release 0.6 cannot track claims. A link then falls back on a watch with the
     /// same id, so the caller must also handle the outputs of a watch.
@@ -53,13 +55,15 @@ pub(crate) trait Endpoint {
     /// because several watches share the events. Call this once for each such output, in order.
     fn take_shared_events(&mut self) -> EventList;
 
-    /// Registers a watch, and returns the tree at that moment if it is available locally.
-    /// Otherwise, a later event confirms the registration and, if `content` is set, has the initial
-    /// znodes.
+    /// Registers a watch together with its starting state, so that no change between the two is
+    /// missed.
+    ///
+    /// A node returns a view of the tree. A link has none: a later event confirms the registration
+    /// and, if `content` is set, has the watched znodes.
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
 
-    /// Requests the content of a watch again. Returns `false` if the caller must arm a new watch
-    /// instead.
+    /// Requests the watched znodes of an [armed](Self::arm) watch again. Returns `false` if the
+    /// caller must arm a new watch instead.
     fn reload(&mut self, watch: WatchId) -> bool;
 
     /// Allows a watch to deliver `events` more events.
@@ -84,12 +88,16 @@ pub(crate) trait Endpoint {
     /// Stops serving a session without closing it.
     fn leave_session(&mut self, session: SessionId);
 
-    /// Gives `opener` the attachment that its request to open a session has returned, unless an
-    /// earlier client may still use that attachment. In that case, returns the epoch with which
-    /// `opener` must attach the session first.
+    /// Decides whether `opener` may use the attachment that its request to open a session has
+    /// returned.
+    ///
+    /// A repeated request with the same secret returns the same attachment, which an earlier client
+    /// may still use. In that case, this returns the higher epoch with which `opener` must attach
+    /// the session first.
     fn assign_opened(&mut self, attachment: &Attachment, opener: OpenerKind) -> Option<u64>;
 
-    /// Marks the secret of an open request as generated, so that a retry may use a new one.
+    /// Marks the secret of a request to open a session as generated, and not chosen by the
+    /// application, so that a retry may use a new one.
     fn may_draw_again(&mut self, ticket: Ticket);
 
     /// Returns the secret that a session was opened with, if it differs from the requested one.
@@ -108,5 +116,6 @@ pub(crate) trait Endpoint {
 pub(crate) enum OpenerKind {
     /// A handle in the process of the endpoint.
     Handle,
+    /// A client in another process.
     Remote,
 }

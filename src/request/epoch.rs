@@ -1,5 +1,7 @@
 //! The two parts of an attachment's epoch (docs/design/remote.md, rule 6).
 //!
+//! Each attachment of a session needs a higher epoch than the previous one, which it then ends.
+//!
 //! The upper part identifies the *holder*, which is the client that uses the session. The lower
 //! part counts the failovers of a remote holder, so a failover never supersedes a later holder.
 

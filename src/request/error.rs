@@ -18,7 +18,7 @@ use crate::{
 #[non_exhaustive]
 pub enum SubmitError {
     /// The session is not attached to this node with the given epoch. Attach it, or open a new one.
-    #[error("session {session} is not attached to this member{}", under(*epoch))]
+    #[error("session {session} is not attached to this member{}", epoch_suffix(*epoch))]
     NotAttached {
         /// The session.
         session: SessionId,
@@ -151,7 +151,7 @@ pub enum SubmitError {
     /// [Finish the upgrade](crate::manual::upgrading#finishing-an-upgrade).
     #[error(
         "the request needs the rules of release {needed}, which are not active yet{}",
-        waits_for(held_back_by)
+        upgrade_remedy(held_back_by)
     )]
     NeedsRelease {
         /// The required release.
@@ -262,7 +262,8 @@ impl SubmitError {
     }
 }
 
-fn waits_for(members: &BTreeSet<NodeId>) -> String {
+/// Returns the end of the message of [`SubmitError::NeedsRelease`].
+fn upgrade_remedy(members: &BTreeSet<NodeId>) -> String {
     if members.is_empty() {
         return ": finish the upgrade first, after upgrading all members".to_owned();
     }
@@ -279,7 +280,8 @@ pub(crate) fn listed<'a>(members: impl IntoIterator<Item = &'a NodeId>) -> Strin
     }
 }
 
-fn under(epoch: u64) -> String {
+/// Returns the end of the message of [`SubmitError::NotAttached`].
+fn epoch_suffix(epoch: u64) -> String {
     match epoch {
         0 => String::new(),
         epoch => format!(" with epoch {epoch}"),
@@ -354,6 +356,8 @@ impl MembershipError {
         }
     }
 
+    /// Decodes the result of [`to_numbers`](Self::to_numbers). Returns `None` if the code is
+    /// unknown, or lacks the member id that it needs.
     pub(crate) fn from_numbers((reason, node, number): (u32, u64, u64)) -> Option<Self> {
         let node = NodeId::new(node);
         Some(match reason {

@@ -38,7 +38,8 @@ pub struct ClientLoads {
 pub struct ClientLoad {
     /// The way in which it is connected.
     pub kind: ClientKind,
-    /// Identifies the connection among those of its kind, until the member restarts.
+    /// Identifies the connection among those of its kind, until the member restarts. The first
+    /// number stands for the transport or gateway, and the second for the client within that.
     pub connection: (u64, u64),
     /// Its address, if that is known.
     pub address: String,
@@ -64,7 +65,7 @@ pub enum ClientKind {
 }
 
 impl ClientLoad {
-    /// The longest name of an instance.
+    /// The longest [`name`](Self::name), in bytes.
     pub(crate) const NAME_BYTES_MAX: usize = 128;
 }
 
@@ -87,6 +88,7 @@ impl Load {
     pub(crate) fn count_response(&mut self, output: &Output) {
         self.read_bytes += match output {
             Output::Reply { result: Ok(Some(outcome)), .. } => match outcome {
+                // Only these outcomes can carry data that a transaction has read.
                 Outcome::Node { .. } | Outcome::Listed(_) | Outcome::Txn { .. } => {
                     outcome_bytes(outcome)
                 }

@@ -160,7 +160,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns `true` if the request writes to the tree, or starts or extends a session or lease.
+    /// Returns `true` if the request writes to the tree, or starts or extends a session or lease,
+    /// as opposed to closing a session or administering the cluster.
     pub(crate) fn is_client_work(&self) -> bool {
         matches!(
             self,
@@ -434,6 +435,7 @@ impl Watch {
     /// Returns `true` if `change` matches the watch's filter and event kinds.
     pub(crate) fn sees(&self, change: &Change) -> bool {
         let wanted = |kind| self.kinds.is_empty() || self.kinds.contains(&kind);
+        // A change of a quota has no kind, because watches do not report it.
         change.kind.is_some_and(|kind| wanted(kind) && self.filter.sees(kind, &change.path))
     }
 }

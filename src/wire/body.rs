@@ -1,4 +1,8 @@
 //! Frame bodies: one variant for each kind of message between members.
+//!
+//! A *boot* is one opening of a member's store, and has a random *nonce*. A `context` is an id that
+//! the sender of a request chooses, and that the response repeats. Each variant has a number, its
+//! *kind*, which released members rely on.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +23,10 @@ pub(crate) enum Body {
     /// The rejection of the receiver's store, boot or id.
     Refused {
         reason: Refusal,
+        /// The store and the boot that the sender has recorded for the receiver, if any.
         known: Option<Pin>,
-        /// The state that the rejected boot has lost.
+        /// The term, vote and entry that the receiver had reported as durable, and its boot has
+        /// lost.
         promise: Promise,
         /// The boot nonce in the rejected frame. Releases before 0.6 do not send it.
         answers: Option<u64>,
@@ -34,6 +40,7 @@ pub(crate) enum Body {
         context: [u8; 16],
         /// Whether the request may wait for a round that the leader starts for another reason.
         is_deferrable: bool,
+        /// The sender's answer, if the leader has asked it to put off an automatic recovery.
         promise: Option<PermitPromise>,
     },
     /// The leader's response to the [`ReadIndex`](Self::ReadIndex) with the same `context`.
@@ -41,8 +48,9 @@ pub(crate) enum Body {
         context: [u8; 16],
         index: u64,
         term: u64,
-        /// The size of the largest entry after `index`, if those do not commit.
+        /// Set while the entries after `index` do not commit: the size of the largest of them.
         stalled_bytes: Option<u64>,
+        /// With automatic recovery, the time for which the leader may still serve.
         permit: Option<PermitNotice>,
     },
     /// The leader's offer of a snapshot, because it no longer has the entries that are needed.
@@ -92,6 +100,7 @@ pub(crate) enum Body {
 /// (docs/design/identity.md, "Configured peers").
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PeerProbe {
+    /// The id of the sender's history, by which two clusters of the same name are told apart.
     pub(crate) lineage: Lineage,
     pub(crate) is_response: bool,
     /// Whether the sender's cluster began with a backup.
@@ -122,7 +131,8 @@ pub(crate) struct Forward {
     pub(crate) commands: Bytes,
     /// The leader's term. The commands are accepted only in this term.
     pub(crate) term: u64,
-    /// A sequence number that increases with each such frame within one boot of the sender.
+    /// A sequence number that increases with each such frame within one boot of the sender, by
+    /// which the leader recognizes a duplicate.
     pub(crate) number: u64,
 }
 
@@ -139,7 +149,8 @@ pub(crate) struct ChangeAsk {
     pub(crate) force: bool,
 }
 
-/// The leader's reason for rejecting a membership change. The node interprets the numeric fields.
+/// The leader's reason for rejecting a membership change. The numeric fields are those of
+/// `MembershipError::to_numbers`, which this module may not import.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangeRefusal {
     pub(crate) reason: u32,
@@ -194,7 +205,8 @@ impl Body {
         }
     }
 
-    /// Estimates the encoded size generously, to avoid reallocating the buffer.
+    /// Estimates the encoded size generously, to avoid reallocating the buffer. The numbers are
+    /// rough allowances for the fixed fields, and a wrong one only costs time.
     pub(super) fn estimated_len(&self) -> usize {
         match self {
             Self::Raft(message) => 128 + message.entries_len() + message.context.len(),
@@ -315,10 +327,12 @@ impl Body {
                 };
                 put(out, &record);
             }
+            // `encode` handles all other variants itself.
             _ => {}
         }
     }
 
+    /// Decodes a body of the given [`kind`](Self::kind).
     pub(super) fn decode(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             1 => Self::Hello(Hello::from_record(parse(bytes, "hello")?)?),
@@ -447,6 +461,7 @@ fn put(out: &mut Vec<u8>, record: &impl prost::Message) {
     record.encode_raw(out);
 }
 
+/// Decodes a protobuf message. `field` names it in the error.
 fn parse<T: prost::Message + Default>(bytes: Bytes, field: &'static str) -> Result<T, FrameError> {
     T::decode(bytes).map_err(|_| FrameError::Field { field })
 }

@@ -79,6 +79,7 @@ impl LogEntry {
         proto::LogRecord { kind, term: self.term, index: self.index, data: self.data.clone() }
     }
 
+    /// Decodes a sequence of length-delimited entries.
     pub(super) fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, FrameError> {
         let mut entries = Vec::new();
         while bytes.has_remaining() {

@@ -7,7 +7,8 @@
 //! request   0 4 magic "QRR1"   4 8 frame id   12 .. 4-byte indexes      all numbers little-endian
 //! ```
 //!
-//! An odd frame id marks a frame whose pieces the receiver must request.
+//! A sender normally sends all pieces at once. After heavy losses, it sends only the last one, and
+//! lets the receiver *pull* the others by requesting them. An odd frame id marks such a frame.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -45,8 +46,9 @@ impl Split {
 
     /// Returns whether the id says that the pieces must be requested.
     ///
-    /// Release 0.3 numbers its frames consecutively, so half of them appear to be marked. If one
-    /// of its unmarked frames must be requested, the receiver does so only once it has stalled.
+    /// This is only a hint with a sender of release 0.3, which numbers its frames consecutively. If
+    /// it sends a pulled frame with an even id, the receiver requests the pieces only once the
+    /// frame has stalled.
     pub(crate) fn is_marked_pulled(&self) -> bool {
         self.id % 2 == 1
     }

@@ -9,7 +9,8 @@ use prost::{
 use super::{FrameError, LogEntry};
 use crate::{config::MEMBERS_MAX, proto, record::put_delimited};
 
-/// A Raft message between members.
+/// A Raft message between members. The fields without a comment are those of raft-rs's
+/// `eraftpb::Message`, and have the same meaning.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct RaftMessage {
     /// The numeric `eraftpb::MessageType`. `consensus` checks that the type is allowed.
@@ -29,6 +30,7 @@ pub(crate) struct RaftMessage {
     /// In a leader's message, the index up to which its log is durable.
     pub(crate) durable: u64,
     /// In a leader's message, the index after which some member lacks entries, or 0 if unknown.
+    /// Followers retain the later entries for that member too.
     pub(crate) needed_after: u64,
 }
 
@@ -129,6 +131,7 @@ fn ids_to_bytes(ids: &[u64]) -> Bytes {
     ids.iter().flat_map(|id| id.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
+/// Decodes 8-byte member ids, limited to the maximum cluster size.
 fn ids_from_bytes(bytes: &[u8]) -> Result<Vec<u64>, FrameError> {
     if bytes.len() % 8 != 0 || bytes.len() / 8 > MEMBERS_MAX {
         return Err(FrameError::Field { field: "node ids" });

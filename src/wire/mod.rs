@@ -50,6 +50,8 @@ pub(crate) struct Frame {
     pub(crate) cluster: ClusterId,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
+    /// The sender's store and its boot, by which the receiver detects a wiped or rolled-back
+    /// member.
     pub(crate) incarnation: Incarnation,
     pub(crate) body: Body,
 }
@@ -113,9 +115,9 @@ impl Frame {
         self.body.encode(&mut out);
 
         let body_bytes = u32::try_from(out.len() - HEADER_BYTES).unwrap_or(u32::MAX);
-        out[72..76].copy_from_slice(&body_bytes.to_le_bytes());
+        out[BODY_LENGTH_OFFSET..CHECKSUM_OFFSET].copy_from_slice(&body_bytes.to_le_bytes());
         let crc = checksum(&out);
-        out[76..80].copy_from_slice(&crc.to_le_bytes());
+        out[CHECKSUM_OFFSET..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
         out.into()
     }
 
@@ -169,23 +171,27 @@ impl Frame {
 
 /// Returns the checksum of a whole frame, which covers all bytes except the checksum's own field.
 fn checksum(frame: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&frame[..HEADER_BYTES - 4]), &frame[HEADER_BYTES..])
+    crc32c::crc32c_append(crc32c::crc32c(&frame[..CHECKSUM_OFFSET]), &frame[HEADER_BYTES..])
 }
 
 /// Returns an upper bound for the size of a log entry with its headers, if all members have these
 /// limits. An entry has one command, one forwarded message, or commands up to its own limit.
 pub(crate) fn record_bytes_max(limits: &crate::config::Limits) -> usize {
     let command_bytes = limits.pending_bytes_max.min(COMMAND_BYTES_MAX);
+    // The last term is a generous allowance for the headers and fields around the commands.
     command_bytes.max(limits.message_bytes_max).max(limits.entry_bytes_max) + 8 * RECORD_BYTES
 }
 
 /// The size of the frame header.
 pub(crate) const HEADER_BYTES: usize = 80;
+/// The positions of the header's last two fields.
+const BODY_LENGTH_OFFSET: usize = 72;
+const CHECKSUM_OFFSET: usize = 76;
 /// The maximum frame size under any configuration, since sender and receiver may have different
 /// limits. It fits the largest command plus the overhead of a leader's frame.
 pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * RECORD_BYTES;
-/// The maximum command size: the largest command of the first release, with the maximum number of
-/// guards and operations.
+/// The maximum command size: its payloads and paths, and the encoding overhead of the most guards
+/// and operations.
 pub(crate) const COMMAND_BYTES_MAX: usize =
     COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * RECORD_BYTES;
 /// The maximum size of the payloads and paths in a command. It allows three paths (as in a list

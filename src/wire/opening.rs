@@ -1,5 +1,11 @@
 //! The handshake between members, which detects wiped and rolled-back stores
 //! (docs/design/identity.md, "Greetings").
+//!
+//! - A *boot* is one opening of a member's store, and an [`Opening`] is the state with which it
+//!   starts.
+//! - A member *pins* the store and the latest boot of each peer, and rejects another store under
+//!   that id, or a boot that does not descend from the pinned one.
+//! - A [`Promise`] is state that a peer has reported as durable, which no later boot may lack.
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;
@@ -34,12 +40,14 @@ pub(crate) struct Hello {
     /// Whether the sender's disk is full.
     pub(crate) disk_full: bool,
     /// If the sender is not hearing from [`receiver`](Self::receiver), the time at which the sender
-    /// became a member, in milliseconds since the Unix epoch. Otherwise 0.
+    /// became a member, in milliseconds since the Unix epoch. Otherwise 0. It tells a receiver that
+    /// has founded a second cluster which of the two is older.
     pub(crate) member_since_ms: u64,
     /// Between founders, whether the receiver has reported exactly the stores in `pins` to the
     /// sender.
     pub(crate) agrees: bool,
-    /// The boot nonce in the frame to which this responds. Releases before 0.6 do not send it.
+    /// The boot nonce in the frame to which this responds, which proves that it is not an old
+    /// frame. Releases before 0.6 do not send it.
     pub(crate) answers: Option<u64>,
 }
 
@@ -99,6 +107,7 @@ pub(crate) enum Refusal {
 
 impl Hello {
     pub(super) fn to_record(&self) -> proto::Hello {
+        // An encoded pin takes less than 64 bytes.
         let mut pins = Vec::with_capacity(self.pins.len() * 64);
         for pin in &self.pins {
             put_delimited(&mut pins, &pin.to_record());
@@ -169,7 +178,7 @@ impl Opening {
 }
 
 impl Openings {
-    /// Encodes the earlier boots, each as its counter and its nonce.
+    /// Encodes the earlier boots, each in 16 bytes: its counter and its nonce.
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(self.earlier.len() * 16);
         for boot in &self.earlier {
@@ -196,7 +205,8 @@ impl Openings {
         self.earlier.push(boot);
         if self.earlier.len() > EARLIER_MAX {
             let evicted = self.earlier.remove(0);
-            // After a cut tail, `since` is beyond the oldest boots, because a later one is missing.
+            // `since` must not go back. It can be beyond the oldest boots already, if recovery has
+            // cut a damaged tail off the log, and with it the record of a later boot.
             self.since = self.since.max(evicted.counter.saturating_add(1));
         }
     }

@@ -1,4 +1,10 @@
 //! The parts of a read round that concern the leader's permit (docs/design/outage.md).
+//!
+//! With automatic recovery, an instance may replace a cluster whose record in the anchor has not
+//! been renewed for the *cluster wait*. The leader therefore serves only while it has a *permit*,
+//! which a renewal gives it. While the anchor is away, it can extend the permit with the voters'
+//! *promises* to wait longer. Both travel with a *read round*, a member's request for the leader's
+//! commit index.
 
 use std::time::Duration;
 
@@ -7,14 +13,16 @@ use crate::{id::Zxid, proto, time::as_micros};
 /// The state of the leader's permit when it responds to a read round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PermitNotice {
-    /// Identifies the setting for automatic recovery under which the permit was granted.
+    /// The transaction that has set the cluster wait under which the permit was granted.
     pub(crate) cluster_wait_zxid: Zxid,
+    /// The time for which the permit still lasts.
     pub(crate) remaining: Duration,
     /// The time on the leader's clock, if it asks the receiver for a [`PermitPromise`].
     pub(crate) asked_at: Option<Duration>,
 }
 
-/// A member's statement that it has restarted its wait before a recovery after `asked_at`.
+/// A voter's statement that it has restarted its wait for a recovery, at some time after the
+/// leader's `asked_at`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PermitPromise {
     /// The term of the leader that has asked, on whose clock `asked_at` is.

@@ -9,6 +9,9 @@
 //!
 //! If a synced voter has permission to stop, the leader repeats that voter's id at the end.
 //! Releases before 0.5 read the ids as a set, so they ignore the repetition.
+//!
+//! A voter is *synced* if it has caught up with the leader. Voters take turns to stop, and the one
+//! whose turn it is has *permission* to do so.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -37,6 +40,8 @@ pub(crate) struct ReportMessage {
 impl ReportMessage {
     /// The most synced voters in a response, which must fit the smallest size limit of a transport.
     /// Omitted voters do not count as up.
+    ///
+    /// The ids take 8 bytes each, start at offset 48, and must leave room for the repeated one.
     pub(crate) const SYNCED_MAX: usize = (FRAME_LIMIT_MIN - 48) / 8 - 1;
 
     pub(crate) fn is_response(&self) -> bool {
@@ -62,6 +67,7 @@ impl ReportMessage {
             }
         }
 
+        // The checksum follows the magic number, and covers the bytes after itself.
         let checksum = crc32c::crc32c(&out[8..]);
         out[4..8].copy_from_slice(&checksum.to_le_bytes());
         out.into()
@@ -69,6 +75,7 @@ impl ReportMessage {
 
     /// Returns `None` if `message` is damaged or of another kind, such as a frame for the node.
     pub(crate) fn decode(message: &[u8]) -> Option<Self> {
+        // No report is longer, which bounds the work for any other message.
         if message.len() > FRAME_LIMIT_MIN {
             return None;
         }
