@@ -75,7 +75,7 @@ impl Release {
     }
 
     /// Encodes the release for a field that release 0.1 does not set, so that 0.1 is encoded as 0.
-    pub(crate) fn to_told(self) -> u32 {
+    pub(crate) fn to_field(self) -> u32 {
         match self {
             Self::FIRST => 0,
             later => later.to_u32(),
@@ -83,7 +83,7 @@ impl Release {
     }
 
     /// Decodes a field that release 0.1 does not set, so that 0 stands for 0.1.
-    pub(crate) fn of_told(number: u32) -> Self {
+    pub(crate) fn from_field(number: u32) -> Self {
         Self::from_u32(number).unwrap_or(Self::FIRST)
     }
 

@@ -183,7 +183,7 @@ impl Log {
     pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
             Self::Wal(wal) if reads => wal.scrub(),
-            Self::Wal(wal) => wal.try_again(),
+            Self::Wal(wal) => wal.resume_chores(),
             Self::Store(log) => {
                 // A panic leaves the log poisoned, so the next write stops the member.
                 let _ = catch_unwind(AssertUnwindSafe(|| log.remove_obsolete()));

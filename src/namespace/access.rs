@@ -153,23 +153,23 @@ impl Change {
 impl Attributes {
     /// Returns the znode's ACL. `None` means an open ACL.
     pub(super) fn acl(&self) -> Option<&Acl> {
-        self.kept_acl().map(|kept| &kept.acl)
+        self.stored_acl().map(|stored| &stored.acl)
     }
 
-    pub(super) fn kept_acl(&self) -> Option<&KeptAcl> {
+    pub(super) fn stored_acl(&self) -> Option<&StoredAcl> {
         self.special.as_ref()?.acl.as_ref()
     }
 }
 
 /// A stored ACL with its precomputed hash and size. Most znodes share that of their parent.
 #[derive(Clone, Eq, Debug)]
-pub(super) struct KeptAcl {
+pub(super) struct StoredAcl {
     acl: Acl,
     hash: u64,
     bytes: usize,
 }
 
-impl KeptAcl {
+impl StoredAcl {
     /// Returns `None` for an open ACL, which is not stored.
     pub(super) fn new(acl: Acl) -> Option<Self> {
         if acl.is_open() {
@@ -180,7 +180,7 @@ impl KeptAcl {
 
     /// Like `new`, but shares the parent's ACL if it is equal.
     fn shared_with_parent(acl: Acl, parent: &Znode) -> Option<Self> {
-        let shared = parent.kept_acl().filter(|parents| parents.acl == acl).cloned();
+        let shared = parent.stored_acl().filter(|parents| parents.acl == acl).cloned();
         shared.or_else(|| Self::new(acl))
     }
 
@@ -195,7 +195,7 @@ impl KeptAcl {
     }
 }
 
-impl PartialEq for KeptAcl {
+impl PartialEq for StoredAcl {
     fn eq(&self, other: &Self) -> bool {
         // Comparing the hashes and the addresses usually saves comparing the grants.
         let shared = || std::ptr::eq(self.acl.grants(), other.acl.grants());
@@ -210,7 +210,7 @@ impl Znode {
 
     /// Returns `number`, such as the znode's version, for use in an error. Returns `None` if `who`
     /// may not read the znode, so that the error does not reveal its stat.
-    pub(super) fn shown(&self, number: u64, who: &Identities) -> Option<u64> {
+    pub(super) fn if_readable(&self, number: u64, who: &Identities) -> Option<u64> {
         self.allows(who, Rights::READ).then_some(number)
     }
 
@@ -318,14 +318,14 @@ impl Tree {
         let path = path.clone();
         let actual = special.aversion;
         if let Some(expected) = version.filter(|&version| version != actual) {
-            let actual = znode.shown(actual, who);
+            let actual = znode.if_readable(actual, who);
             return Err(OpError::BadVersion { path, expected, actual });
         }
         // `Principal::Auth` stands for the caller's authenticated identities, and needs one.
         let Some(acl) = acl.resolve(who) else {
             return Err(OpError::InvalidAcl { path });
         };
-        let special = Special { acl: KeptAcl::new(acl), aversion: actual + 1, ..special };
+        let special = Special { acl: StoredAcl::new(acl), aversion: actual + 1, ..special };
         let hash = digest::of_path(path.as_str());
         let changed = self.change_hashed(path.as_str(), hash, |znode| {
             let after = znode.value.with(|attributes| attributes.special = Some(Arc::new(special)));
@@ -348,7 +348,7 @@ impl Tree {
             hash: 0,
         };
         // The data has not changed, so its hash is left out as 0.
-        Ok((Outcome::AclSet { stat }, change.hashed(hash, [znode_hash, 0])))
+        Ok((Outcome::AclSet { stat }, change.with_hash(hash, [znode_hash, 0])))
     }
 
     /// Returns a znode's ACL, with password hashes masked unless `who` has the admin permission.
@@ -372,13 +372,13 @@ pub(super) fn special_of(
     at: Stamp,
 ) -> Result<Option<Arc<Special>>, OpError> {
     let acl = match new.acl {
-        None => parent.kept_acl().cloned(),
+        None => parent.stored_acl().cloned(),
         // The common case for ZooKeeper clients.
         Some(acl) if acl.is_open() => None,
         Some(acl) => {
             let resolved = acl.resolve(who);
             let acl = resolved.ok_or_else(|| OpError::InvalidAcl { path: path.clone() })?;
-            KeptAcl::shared_with_parent(acl, parent)
+            StoredAcl::shared_with_parent(acl, parent)
         }
     };
     // A transient container is removed together with its last child, so its lifetime does not start

@@ -11,7 +11,7 @@
 
 use super::{
     Ancestry, Frozen, Namespace, access::Actor, history::History, sessions::Sessions,
-    tree::checked, walk::Walk,
+    tree::valid_path, walk::Walk,
 };
 use crate::{
     config::{
@@ -89,7 +89,7 @@ impl Namespace {
     fn delete_superseded_records(&mut self, positions: &[StoredPosition]) -> bool {
         let mut has_deleted = false;
         for schedule in self.state.tree.schedules.clone() {
-            let key = StoredPosition::key_of(&checked(&schedule));
+            let key = StoredPosition::key_of(&valid_path(&schedule));
             if !positions.iter().any(|position| position.key == key && position.is_exact) {
                 continue;
             }
@@ -110,10 +110,10 @@ impl Namespace {
     fn delete_positions(&mut self) -> Result<(), OpError> {
         let view = self.view();
         let Some(parent) = view.tree().get(StoredPosition::PARENT) else { return Ok(()) };
-        let mut paths = vec![checked(StoredPosition::PARENT)];
+        let mut paths = vec![valid_path(StoredPosition::PARENT)];
         let mut walk = Walk::below(parent);
         while let Some(znode) = walk.next(view.tree()) {
-            paths.push(checked(znode.path()));
+            paths.push(valid_path(znode.path()));
         }
         for path in paths.into_iter().rev() {
             self.change_initial_state(Op::DeleteIfPresent { path })?;
@@ -186,7 +186,7 @@ impl Namespace {
 impl super::View {
     /// Returns the paths of all schedules, whatever the ACLs say.
     pub(crate) fn schedules(&self) -> impl Iterator<Item = Path> {
-        self.tree().schedules.iter().map(|path| checked(path))
+        self.tree().schedules.iter().map(|path| valid_path(path))
     }
 
     /// Returns the positions that this cluster has inherited and not used yet, by their keys.
@@ -196,7 +196,9 @@ impl super::View {
         let mut walk = Walk::below(parent);
         while let Some(znode) = walk.next(self.tree()) {
             // The name of each znode is its key in hexadecimal, a hash of the schedule's path.
-            let Ok(key) = u64::from_str_radix(checked(znode.path()).name(), 16) else { continue };
+            let Ok(key) = u64::from_str_radix(valid_path(znode.path()).name(), 16) else {
+                continue;
+            };
             if let Some(position) = StoredPosition::from_znode(key, znode.data()) {
                 positions.insert(key, position);
             }

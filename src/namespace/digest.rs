@@ -20,7 +20,7 @@ use crate::{
     config::Parameters,
     id::{LeaseId, Lineage, SessionId, Zxid},
     namespace::{
-        access::KeptAcl,
+        access::StoredAcl,
         history::{Change, Parent},
         lease::Lease,
         quota::Metered,
@@ -194,7 +194,7 @@ pub(super) fn of_znode(path: u64, znode: &Znode) -> u64 {
         hash.word(special.aversion);
         hash.lifetime(special.lifetime);
         hash.word(special.since_us);
-        hash.word(special.acl.as_ref().map_or(0, KeptAcl::hash));
+        hash.word(special.acl.as_ref().map_or(0, StoredAcl::hash));
         hash.transience(special.is_transient);
     }
     hash.end()
@@ -235,7 +235,7 @@ pub(super) fn of_session(id: SessionId, session: &Session) -> u64 {
         session.opened.as_u64(),
         session.opener.map_or(0, |opener| opener.node.as_u64()),
         session.opener.map_or(0, |opener| opener.boot_nonce),
-        session.kept().value(),
+        session.replies_sum().value(),
     ] {
         hash.word(word);
     }

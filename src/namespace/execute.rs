@@ -485,7 +485,7 @@ impl<'a> Run<'a> {
         let who = &self.actor.who;
         znode.require(path.as_str(), who, Rights::WRITE)?;
         let growth = data.len().saturating_sub(znode.data().len());
-        tree.check_quotas(path.as_str(), quota::data(growth), who)?;
+        tree.check_quotas(path.as_str(), quota::data_usage(growth), who)?;
         // The ACL and the quota are carried over, so that a move cannot lift a restriction.
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);

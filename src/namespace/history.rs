@@ -20,7 +20,7 @@ use crate::{
     id::Zxid,
     mutant::Mutant,
     namespace::{
-        access::KeptAcl,
+        access::StoredAcl,
         digest::{self, Sum},
         quota::Metered,
         znode::{Listing, Value},
@@ -97,7 +97,7 @@ impl Change {
 
     /// Sets the hash. `path` is the hash of the path. `before` has the previous hashes of the znode
     /// and of its data, or 0 for a part that the change has not replaced.
-    pub(super) fn hashed(self, path: u64, before: [u64; 2]) -> Self {
+    pub(super) fn with_hash(self, path: u64, before: [u64; 2]) -> Self {
         Self { hash: digest::of_change(path, before, &self), ..self }
     }
 
@@ -109,7 +109,7 @@ impl Change {
     /// Returns the approximate memory use of the old value.
     pub(super) fn replaced_bytes(&self) -> u64 {
         self.before.as_ref().map_or(0, |value| {
-            let acl = value.kept_acl().map_or(0, KeptAcl::bytes);
+            let acl = value.stored_acl().map_or(0, StoredAcl::bytes);
             VALUE_BYTES + (value.path_bytes().len() + value.data().len() + acl) as u64
         })
     }

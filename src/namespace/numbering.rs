@@ -22,7 +22,7 @@ pub(super) enum Numbering {
 
 impl Tree {
     /// Returns the path of a new znode, and the parent's next counter value.
-    pub(super) fn named(
+    pub(super) fn path_of_new_child(
         &self,
         prefix: &PathPrefix,
         numbering: Option<Numbering>,

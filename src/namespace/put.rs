@@ -6,7 +6,7 @@
 
 use crate::{
     config::Parameters,
-    namespace::tree::{Tree, checked, is_below},
+    namespace::tree::{Tree, is_below, valid_path},
     op::{Identities, LimitName, OpError, Rights, Txn, Usage, reserved},
     path::{Path, PathPrefix},
 };
@@ -76,7 +76,7 @@ impl Tree {
             check_limit(LimitName::SubtreeNodes, missing.len() as u64 + 1, budget.nodes_left)?;
             path_bytes += parent.len() as u64;
             check_limit(LimitName::ParentPathBytes, path_bytes, Txn::PARENT_PATH_BYTES_MAX as u64)?;
-            missing.push(checked(parent));
+            missing.push(valid_path(parent));
         }
         missing.reverse();
         Ok(missing)

@@ -58,7 +58,7 @@ impl Tree {
                 Some(Metered { quota, usage })
             }
         };
-        let before = self.meter(path.shared(), metered);
+        let before = self.replace_quota(path.shared(), metered);
         let change = Change {
             zxid: at.zxid,
             // No watch reports a quota, but the history needs the change in order to undo it.
@@ -74,11 +74,15 @@ impl Tree {
         };
         // Neither the znode nor its data has changed, so their hashes are left out as 0.
         let hash = digest::of_path(path.as_str());
-        Ok(Some(change.hashed(hash, [0, 0])))
+        Ok(Some(change.with_hash(hash, [0, 0])))
     }
 
     /// Replaces the quota at `path`, and returns the previous one.
-    pub(super) fn meter(&mut self, path: &Arc<str>, metered: Option<Metered>) -> Option<Metered> {
+    pub(super) fn replace_quota(
+        &mut self,
+        path: &Arc<str>,
+        metered: Option<Metered>,
+    ) -> Option<Metered> {
         let before = match metered {
             Some(metered) => {
                 self.sum.add(digest::of_quota(path, &metered));
@@ -120,7 +124,7 @@ impl Tree {
                 // A subtree may already exceed a quota that was set later. A write that adds
                 // nothing must still succeed there.
                 if let Some(max) = max.filter(|&max| more > 0 && value > max) {
-                    let shown = self.get(top).and_then(|znode| znode.shown(value, who));
+                    let shown = self.get(top).and_then(|znode| znode.if_readable(value, who));
                     let value = shown.unwrap_or(max.saturating_add(1));
                     let path = Path::from_shared_checked(Arc::from(top));
                     return Err(OpError::Quota { path, limit, value, max });
@@ -131,7 +135,7 @@ impl Tree {
     }
 
     /// Updates the usage of all quotas at or above `path`.
-    pub(super) fn count(&mut self, path: &str, added: Usage, removed: Usage) {
+    pub(super) fn update_usage(&mut self, path: &str, added: Usage, removed: Usage) {
         if self.quotas.is_empty() {
             return;
         }
@@ -226,12 +230,12 @@ fn common_ancestor<'a>(path: &'a str, other: &str) -> &'a str {
 pub(super) const QUOTAS_NESTED_MAX: u64 = 8;
 
 /// Returns the usage of one znode with `bytes` of data.
-pub(super) fn node(bytes: usize) -> Usage {
+pub(super) fn znode_usage(bytes: usize) -> Usage {
     Usage { nodes: 1, bytes: bytes as u64 }
 }
 
 /// Returns the usage of `bytes` of additional data.
-pub(super) fn data(bytes: usize) -> Usage {
+pub(super) fn data_usage(bytes: usize) -> Usage {
     Usage { nodes: 0, bytes: bytes as u64 }
 }
 
@@ -273,7 +277,7 @@ pub(super) mod tests {
             for path in &paths {
                 if random.below(2 + round % 40) == 0 {
                     let metered = Metered { quota: Quota::default(), usage: Usage::default() };
-                    tree.meter(&Arc::from(path.as_str()), Some(metered));
+                    tree.replace_quota(&Arc::from(path.as_str()), Some(metered));
                 }
             }
             for path in &paths {

@@ -189,7 +189,7 @@ impl Session {
     }
 
     /// Returns the digest of the cached replies.
-    pub(super) fn kept(&self) -> Sum {
+    pub(super) fn replies_sum(&self) -> Sum {
         self.replies_sum
     }
 
@@ -293,7 +293,7 @@ pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
     // a path that is longer than this constant.
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
     // The results of reads, or of several operations, may take up to half of the window.
-    let results = if txn.is_verbose() { parameters.window_bytes_max / 2 } else { 0 };
+    let results = if txn.may_have_large_result() { parameters.window_bytes_max / 2 } else { 0 };
     REPLY_BYTES + path.max(results)
 }
 

@@ -50,7 +50,7 @@ impl Namespace {
             let count = together.iter().flatten().count() as u64;
             if count == 0 || count > removals_left {
                 // The container has to stay for now, so its grace period starts.
-                tree.change(container, |znode| znode.count_from(at.clock_us));
+                tree.change(container, |znode| znode.restart_lifetime(at.clock_us));
                 continue;
             }
             removals_left -= count;

@@ -143,18 +143,19 @@ impl Tree {
         if new.numbering.is_none() && prefix.as_str() == "/" {
             return Err(OpError::Root);
         }
-        let parent =
-            self.get(parent_path).ok_or_else(|| OpError::NoNode { path: checked(parent_path) })?;
+        let parent = self
+            .get(parent_path)
+            .ok_or_else(|| OpError::NoNode { path: valid_path(parent_path) })?;
         parent.require(parent_path, who, Rights::CREATE)?;
         if parent.owner.is_some() {
-            return Err(OpError::NoChildrenForEphemerals { path: checked(parent_path) });
+            return Err(OpError::NoChildrenForEphemerals { path: valid_path(parent_path) });
         }
-        let (path, next_sequence) = self.named(prefix, new.numbering, parent)?;
+        let (path, next_sequence) = self.path_of_new_child(prefix, new.numbering, parent)?;
         if self.get(path.as_str()).is_some() {
             return Err(OpError::NodeExists { path });
         }
         let special = special_of(parent, new, (&path, who), at)?;
-        let usage = quota::node(new.data.map_or(0, <[u8]>::len));
+        let usage = quota::znode_usage(new.data.map_or(0, <[u8]>::len));
         if !new.ignores_quotas {
             self.check_quotas(parent_path, usage, who)?;
         }
@@ -184,16 +185,16 @@ impl Tree {
         let znode = Znode::new(value, change.listing);
         let stat = znode.stat();
         let hash = self.place(znode);
-        self.count(parent_path, usage, Usage::default());
+        self.update_usage(parent_path, usage, Usage::default());
         self.change(parent_path, |parent| {
             if new.takes_number {
                 parent.listing_mut().next_sequence = next_sequence;
             }
-            parent.list(path.name());
+            parent.add_child(path.name());
             parent.children_changed(at);
         });
         // There was no previous znode or data, so their hashes are left out as 0.
-        Ok((Outcome::Created { path, stat }, change.hashed(hash, [0, 0])))
+        Ok((Outcome::Created { path, stat }, change.with_hash(hash, [0, 0])))
     }
 
     /// Sets a znode's data.
@@ -214,7 +215,7 @@ impl Tree {
         }
         let bytes = data.map_or(0, <[u8]>::len);
         let growth = bytes.saturating_sub(znode.data().len());
-        self.check_quotas(path.as_str(), quota::data(growth), who)?;
+        self.check_quotas(path.as_str(), quota::data_usage(growth), who)?;
         let hash = digest::of_path(path.as_str());
         let data_hash = digest::of_data(hash, znode.payload());
         let listing = znode.listing();
@@ -225,7 +226,11 @@ impl Tree {
         let Some((before, znode_hash)) = self.change_hashed(path.as_str(), hash, replace) else {
             return Err(OpError::NoNode { path });
         };
-        self.count(path.as_str(), quota::data(bytes), quota::data(before.data().len()));
+        self.update_usage(
+            path.as_str(),
+            quota::data_usage(bytes),
+            quota::data_usage(before.data().len()),
+        );
         self.weight.change(Some(&after), Some(&before));
         if is_schedule(after.data()) {
             self.schedules.insert(Arc::clone(path.shared()));
@@ -246,7 +251,7 @@ impl Tree {
             metered: None,
             hash: 0,
         };
-        Ok((Outcome::Set { stat }, change.hashed(hash, [znode_hash, data_hash])))
+        Ok((Outcome::Set { stat }, change.with_hash(hash, [znode_hash, data_hash])))
     }
 
     /// Deletes a childless znode and removes it from its parent's children.
@@ -265,7 +270,7 @@ impl Tree {
         let znode = self.existing(path)?;
         znode.check_version(path, version, who)?;
         if znode.children() > 0 {
-            let children = znode.shown(znode.children(), who);
+            let children = znode.if_readable(znode.children(), who);
             return Err(OpError::NotEmpty { path: path.clone(), children });
         }
         Ok((Outcome::Deleted, self.remove_leaf(Arc::clone(path.shared()), at)))
@@ -313,17 +318,17 @@ impl Tree {
             freed.bytes += change.before.as_ref().map_or(0, |value| value.data().len() as u64);
             changes.push(change);
         }
-        self.count(path.as_str(), Usage::default(), freed);
-        self.unlist(path.as_str(), at);
+        self.update_usage(path.as_str(), Usage::default(), freed);
+        self.remove_from_parent(path.as_str(), at);
         Ok(changes)
     }
 
     /// Removes a childless znode without checking its owner or permissions.
     pub(super) fn remove_leaf(&mut self, path: Arc<str>, at: Stamp) -> Change {
-        let above = self.unlist(&path, at);
+        let above = self.remove_from_parent(&path, at);
         let change = self.take_out(path, above, at);
         let bytes = change.before.as_ref().map_or(0, |value| value.data().len());
-        self.count(change.path.as_str(), Usage::default(), quota::node(bytes));
+        self.update_usage(change.path.as_str(), Usage::default(), quota::znode_usage(bytes));
         change
     }
 
@@ -431,16 +436,16 @@ impl Tree {
         match (change.kind, &change.before) {
             (Some(EventKind::Created), _) => {
                 self.nodes.remove(path);
-                self.count(path, Usage::default(), quota::node(after));
+                self.update_usage(path, Usage::default(), quota::znode_usage(after));
                 if let Some(above) = self.restore_parent(change) {
-                    above.unlist(change.path.name());
+                    above.remove_child(change.path.name());
                 }
             }
             (Some(EventKind::Deleted), Some(value)) => {
                 self.nodes.insert(Znode::new(value.clone(), change.listing));
-                self.count(path, quota::node(before), Usage::default());
+                self.update_usage(path, quota::znode_usage(before), Usage::default());
                 if let Some(above) = self.restore_parent(change) {
-                    above.list(change.path.name());
+                    above.add_child(change.path.name());
                 }
                 self.restore_quota(change);
             }
@@ -448,7 +453,7 @@ impl Tree {
                 if let Some(znode) = self.nodes.get_mut(path) {
                     znode.value = value.clone();
                 }
-                self.count(path, quota::data(before), quota::data(after));
+                self.update_usage(path, quota::data_usage(before), quota::data_usage(after));
             }
             // Only the change of a quota has no kind.
             _ => self.restore_quota(change),
@@ -461,13 +466,13 @@ impl Tree {
         *above.listing_mut() = change.parent.listing;
         // Setting it copies the whole value, so that is avoided if nothing changes.
         if above.since_us() != change.parent.since_us {
-            above.count_from(change.parent.since_us);
+            above.restart_lifetime(change.parent.since_us);
         }
         Some(above)
     }
 
     fn restore_quota(&mut self, change: &Change) {
-        self.meter(change.path.shared(), change.metered.as_deref().copied());
+        self.replace_quota(change.path.shared(), change.metered.as_deref().copied());
     }
 
     /// Simulates memory corruption of the root's modification time.
@@ -502,10 +507,10 @@ impl Tree {
             self.sum.remove(hash);
         }
         self.weight.change(None, Some(&znode.value));
-        let metered = self.meter(&path, None);
+        let metered = self.replace_quota(&path, None);
         // Its descendants were removed first, so the usage is that of the znode alone.
         let metered = metered.map(|metered| Metered {
-            usage: quota::node(znode.data().len()),
+            usage: quota::znode_usage(znode.data().len()),
             quota: metered.quota,
         });
         let change = Change {
@@ -520,17 +525,17 @@ impl Tree {
             metered: metered.map(Box::new),
             hash: 0,
         };
-        change.hashed(hash, hashes)
+        change.with_hash(hash, hashes)
     }
 
     /// Removes a znode from its parent's children. Returns the parent's previous state.
-    fn unlist(&mut self, path: &str, at: Stamp) -> Parent {
+    fn remove_from_parent(&mut self, path: &str, at: Stamp) -> Parent {
         let Some(parent) = parent(path) else {
             return Parent::default();
         };
         let unlisted = self.change(parent, |parent| {
             let before = parent.as_parent();
-            parent.unlist(name(path));
+            parent.remove_child(name(path));
             parent.children_changed(at);
             // The grace period of a container starts when its last child is deleted.
             if parent.children() == 0 && parent.lifetime() == Lifetime::Container {
@@ -538,7 +543,7 @@ impl Tree {
                 let since_us = if parent.is_transient() { 0 } else { at.clock_us };
                 // Setting it copies the whole value, so that is avoided if nothing changes.
                 if parent.since_us() != since_us {
-                    parent.count_from(since_us);
+                    parent.restart_lifetime(since_us);
                 }
             }
             before
@@ -600,7 +605,7 @@ fn is_schedule(data: &[u8]) -> bool {
 
 /// Returns the parent path, or `None` for the root.
 pub(super) fn parent(path: &str) -> Option<&str> {
-    path::above(path)
+    path::parent_of(path)
 }
 
 /// Returns the last component of a path.
@@ -613,7 +618,7 @@ pub(super) fn is_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Wraps the parent of a validated path, which is itself valid.
-pub(super) fn checked(parent: &str) -> Path {
-    Path::from_shared_checked(Arc::from(parent))
+/// Wraps a text that is known to be a valid path, such as that of a znode or of its parent.
+pub(super) fn valid_path(text: &str) -> Path {
+    Path::from_shared_checked(Arc::from(text))
 }

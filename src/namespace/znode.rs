@@ -15,7 +15,7 @@ use triomphe::ThinArc;
 use crate::{
     id::{LeaseId, Zxid},
     mutant::Mutant,
-    namespace::{access::KeptAcl, history::Parent, names::Names},
+    namespace::{access::StoredAcl, history::Parent, names::Names},
     op::{Identities, Lifetime, NameBounds, OpError, Stat},
     path::Path,
     time::as_micros,
@@ -78,7 +78,7 @@ pub(super) struct Listing {
 /// Attributes that few znodes have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Special {
-    pub(super) acl: Option<KeptAcl>,
+    pub(super) acl: Option<StoredAcl>,
     /// The number of changes to the ACL.
     pub(super) aversion: u64,
     pub(super) lifetime: Lifetime,
@@ -93,7 +93,7 @@ pub(super) struct Special {
 impl Special {
     /// Returns `None` if all attributes have their default values.
     pub(super) fn new(
-        acl: Option<KeptAcl>,
+        acl: Option<StoredAcl>,
         aversion: u64,
         lifetime: Lifetime,
         since_us: u64,
@@ -104,7 +104,7 @@ impl Special {
     }
 
     /// Like [`new`](Self::new), with the attributes that `stat` has.
-    pub(super) fn of_stat(acl: Option<KeptAcl>, stat: &Stat, since_us: u64) -> Option<Self> {
+    pub(super) fn of_stat(acl: Option<StoredAcl>, stat: &Stat, since_us: u64) -> Option<Self> {
         let special = Self::new(acl, stat.aversion, stat.lifetime, since_us)?;
         Some(Self { is_transient: stat.is_transient, ..special })
     }
@@ -133,7 +133,7 @@ impl Znode {
                 Err(OpError::BadVersion {
                     path: path.clone(),
                     expected,
-                    actual: self.shown(self.version, who),
+                    actual: self.if_readable(self.version, who),
                 })
             }
             _ => Ok(()),
@@ -141,12 +141,12 @@ impl Znode {
     }
 
     /// Adds the name of a child.
-    pub(super) fn list(&mut self, name: &str) {
+    pub(super) fn add_child(&mut self, name: &str) {
         self.family_mut().names.insert(name);
     }
 
     /// Removes the name of a child.
-    pub(super) fn unlist(&mut self, name: &str) {
+    pub(super) fn remove_child(&mut self, name: &str) {
         self.family_mut().names.remove(name);
     }
 
@@ -185,7 +185,7 @@ impl Znode {
         };
         let has_ttl = matches!(attributes.lifetime(), Lifetime::Ttl(_));
         if has_ttl && !Mutant::RewriteForgotten.active() {
-            attributes.count_from(at.clock_us);
+            attributes.restart_lifetime(at.clock_us);
         }
         // A put asks for a znode that stays, but an empty container would be deleted.
         let makes_persistent = write == Write::Put && attributes.lifetime() == Lifetime::Container;
@@ -199,8 +199,8 @@ impl Znode {
     }
 
     /// Restarts the lifetime at `clock_us`.
-    pub(super) fn count_from(&mut self, clock_us: u64) {
-        self.value = self.value.with(|attributes| attributes.count_from(clock_us));
+    pub(super) fn restart_lifetime(&mut self, clock_us: u64) {
+        self.value = self.value.with(|attributes| attributes.restart_lifetime(clock_us));
     }
 
     /// Returns the fields that creating or deleting a child changes.
@@ -413,7 +413,7 @@ impl Attributes {
     }
 
     /// Restarts the lifetime at `clock_us`.
-    pub(super) fn count_from(&mut self, clock_us: u64) {
+    pub(super) fn restart_lifetime(&mut self, clock_us: u64) {
         if let Some(special) = self.special.as_mut() {
             Arc::make_mut(special).since_us = clock_us;
         }
@@ -421,7 +421,7 @@ impl Attributes {
 
     /// Replaces the lifetime, keeping the ACL and its version. The znode is then not transient.
     fn set_lifetime(&mut self, lifetime: Lifetime, since_us: u64) {
-        let special = Special::new(self.kept_acl().cloned(), self.aversion(), lifetime, since_us);
+        let special = Special::new(self.stored_acl().cloned(), self.aversion(), lifetime, since_us);
         self.special = special.map(Arc::new);
     }
 }

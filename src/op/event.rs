@@ -98,7 +98,7 @@ pub enum EventKind {
 
 impl EventKind {
     /// Returns whether this kind of event changes the parent's list of children.
-    pub(crate) fn is_of_parent(self) -> bool {
+    pub(crate) fn changes_children(self) -> bool {
         matches!(self, Self::Created | Self::Deleted)
     }
 }
@@ -135,7 +135,7 @@ impl Filter {
             Self::Subtree(watched) => watched.contains(path),
             Self::Children(watched) => {
                 let is_of_child =
-                    kind.is_of_parent() && path.parent_str() == Some(watched.as_str());
+                    kind.changes_children() && path.parent_str() == Some(watched.as_str());
                 is_of_child || (kind == EventKind::Deleted && watched == path)
             }
         }

@@ -409,7 +409,7 @@ impl Txn {
     }
 
     /// Returns whether the results can be larger than that of a single write.
-    pub(crate) fn is_verbose(&self) -> bool {
+    pub(crate) fn may_have_large_result(&self) -> bool {
         match &self.body {
             Body::One(step) => !step.op.is_write(),
             Body::Many { .. } => true,

@@ -96,12 +96,12 @@ impl Path {
 
     /// Returns the parent path as a string slice, or `None` for the root.
     pub fn parent_str(&self) -> Option<&str> {
-        above(&self.0)
+        parent_of(&self.0)
     }
 
     /// Iterates over this path and its ancestors, ending with the root.
     pub(crate) fn upward(&self) -> impl Iterator<Item = &str> {
-        std::iter::successors(Some(self.as_str()), |text| above(text))
+        std::iter::successors(Some(self.as_str()), |text| parent_of(text))
     }
 
     /// Returns the last component, or an empty string for the root.
@@ -304,7 +304,7 @@ fn is_plain(path: &[u8]) -> bool {
 }
 
 /// Returns the parent of the path `text`, or `None` for the root.
-pub(crate) fn above(text: &str) -> Option<&str> {
+pub(crate) fn parent_of(text: &str) -> Option<&str> {
     match last_slash(text) {
         // Only the root has one byte.
         _ if text.len() == 1 => None,

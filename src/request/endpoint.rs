@@ -98,7 +98,7 @@ pub(crate) trait Endpoint {
 
     /// Marks the secret of a request to open a session as generated, and not chosen by the
     /// application, so that a retry may use a new one.
-    fn may_draw_again(&mut self, ticket: Ticket);
+    fn allow_new_secret(&mut self, ticket: Ticket);
 
     /// Returns the secret that a session was opened with, if it differs from the requested one.
     fn session_secret(&self, session: SessionId) -> Option<Secret>;

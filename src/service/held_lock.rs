@@ -116,8 +116,8 @@ impl HeldLock {
         // `None` tells `conclude` that the holder was interrupted. A lease can be renewed after it
         // has run out, so an earlier loss counts even if the term is held now.
         let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };
-        // `JobCall::end` would also fail if the holder has seen its notice. A guard has no output that
-        // this could make doubtful.
+        // `JobCall::end` would also fail if the holder has seen its notice. A guard has no output
+        // that this could make doubtful.
         match call.conclude(job, output) {
             Ok(Some(((), releasing))) => {
                 let (released, promise) = term.client().decoding(check_released);

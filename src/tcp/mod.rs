@@ -387,8 +387,8 @@ impl TcpHandle {
     }
 
     /// Sets the handler for incoming discovery requests and for the results of outgoing ones.
-    pub(crate) fn receive(&self, discovery_handler: DiscoveryHandler) {
-        self.network.lock().receive(Arc::new(discovery_handler));
+    pub(crate) fn set_discovery_handler(&self, discovery_handler: DiscoveryHandler) {
+        self.network.lock().set_discovery_handler(Arc::new(discovery_handler));
     }
 
     /// Sends a discovery request to every address of `address`.

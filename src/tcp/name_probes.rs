@@ -54,7 +54,7 @@ struct ProbedMember {
 pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> NameProbes {
     let network = Arc::clone(network);
     let shared = Arc::<Mutex<State>>::default();
-    network.lock().receive(Arc::new(handler(&shared, receiver)));
+    network.lock().set_discovery_handler(Arc::new(handler(&shared, receiver)));
     // The host calls this periodically, with its presence and the members to ask now.
     NameProbes::new(move |presence, members| {
         // The handler takes its lock while the network is locked, so the order must be the same.

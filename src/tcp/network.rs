@@ -91,7 +91,7 @@ pub(super) struct Network {
     moves: u64,
     /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
-    renewal: Option<crate::tls::Renewal>,
+    reloader: Option<crate::tls::CertificateReloader>,
 }
 
 impl Network {
@@ -124,13 +124,16 @@ impl Network {
             discovery_handler: None,
         };
         #[cfg(feature = "tls-no-provider")]
-        let renewal = local.options.certificates.as_ref().map(|member| {
-            crate::tls::Renewal::new(member.certificates().clone(), local.options.logger.clone())
-                .of_port("member", &local.inbox.mailbox)
+        let reloader = local.options.certificates.as_ref().map(|member| {
+            crate::tls::CertificateReloader::new(
+                member.certificates().clone(),
+                local.options.logger.clone(),
+            )
+            .of_port("member", &local.inbox.mailbox)
         });
         Ok(Self {
             #[cfg(feature = "tls-no-provider")]
-            renewal,
+            reloader,
             local,
             local_addr,
             peers: SmallMap::new(),
@@ -191,7 +194,7 @@ impl Network {
     }
 
     /// Sets the handler for incoming discovery requests and for the results of outgoing ones.
-    pub(super) fn receive(&mut self, discovery_handler: Arc<DiscoveryHandler>) {
+    pub(super) fn set_discovery_handler(&mut self, discovery_handler: Arc<DiscoveryHandler>) {
         self.local.discovery_handler = Some(discovery_handler);
     }
 
@@ -321,9 +324,9 @@ impl Network {
         }
         next = next.min(self.probes.turn(&self.local, now));
         #[cfg(feature = "tls-no-provider")]
-        if let Some(renewal) = &mut self.renewal {
+        if let Some(reloader) = &mut self.reloader {
             let service_waker = self.local.registration.service_waker();
-            next = next.min(renewal.tick(now, self.local.wall_clock.now(), service_waker));
+            next = next.min(reloader.tick(now, self.local.wall_clock.now(), service_waker));
         }
 
         if turn.more || more { NextTurn::Again } else { NextTurn::Within(next.saturating_sub(now)) }

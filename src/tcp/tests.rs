@@ -196,7 +196,7 @@ fn answer_requests(member: &Member) {
         answer: Box::new(|_, _| vec![1]),
         on_response: Box::new(|_, _| {}),
     };
-    member.transport.handle().receive(discovery_handler);
+    member.transport.handle().set_discovery_handler(discovery_handler);
 }
 
 #[test]

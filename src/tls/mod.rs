@@ -52,7 +52,7 @@ use rustls::{
 use thiserror::Error;
 
 pub use self::builder::{CertificatesBuilder, TlsVersion};
-pub(crate) use self::{causes::explain, renewal::Renewal, subject::subject};
+pub(crate) use self::{causes::explain, renewal::CertificateReloader, subject::subject};
 use self::{
     files::PemFiles,
     verify::{Chain, MemberNames, MemberVerifier},

@@ -17,7 +17,7 @@ use crate::{
 
 /// A periodic task that reloads changed certificate files on a background thread.
 #[derive(Debug)]
-pub(crate) struct Renewal {
+pub(crate) struct CertificateReloader {
     certificates: Certificates,
     logger: Logger,
     /// The monotonic time at which the files are next checked for changes.
@@ -31,7 +31,7 @@ pub(crate) struct Renewal {
     warning: Option<String>,
 }
 
-impl Renewal {
+impl CertificateReloader {
     pub(crate) fn new(certificates: Certificates, logger: Logger) -> Self {
         Self {
             certificates,

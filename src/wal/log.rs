@@ -321,7 +321,7 @@ impl Wal {
     /// Returns `None` if the previous scrub task is still running, or if there is nothing to check
     /// yet. After a lack of space, descriptors or memory, it first returns the task to be retried.
     pub fn scrub(&mut self) -> Option<Chore> {
-        if let Some(chore) = self.try_again() {
+        if let Some(chore) = self.resume_chores() {
             return Some(chore);
         }
         let busy = self.running_chores.iter().any(|work| matches!(work, Work::Scrub(_)));

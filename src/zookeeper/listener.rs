@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 
 use self::{overflow::Overflow, sockets::Port};
 #[cfg(feature = "tls-no-provider")]
-use crate::tls::Renewal;
+use crate::tls::CertificateReloader;
 use crate::{
     client::{Client, Gateway, GatewayEvent, GatewayRequest},
     driver::SystemClock,
@@ -249,7 +249,7 @@ struct Server {
     secure_port: Option<u16>,
     /// Reloads the certificates of the TLS port when their files change.
     #[cfg(feature = "tls-no-provider")]
-    certificate_renewal: Option<Renewal>,
+    certificate_renewal: Option<CertificateReloader>,
     log_limiter: LogRateLimiter,
     client: Client,
     gateway: Gateway,
@@ -323,7 +323,7 @@ impl Server {
         let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
         let certificate_renewal = options.secure.as_ref().map(|secure| {
-            Renewal::new(secure.certificates.clone(), secure.logger.clone())
+            CertificateReloader::new(secure.certificates.clone(), secure.logger.clone())
                 .of_port("zookeeper", &client.shared().mailbox)
         });
         Self {

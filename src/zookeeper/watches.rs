@@ -166,7 +166,7 @@ impl Watches {
         let path = event.path.as_str();
         let mut total = count(&self.data, path) + count(&self.persistent, path);
         total += event.path.upward().map(|at| count(&self.recursive, at)).sum::<usize>();
-        if event.kind.is_of_parent() {
+        if event.kind.changes_children() {
             if let Some(parent) = event.path.parent_str() {
                 total += count(&self.children, parent) + count(&self.persistent, parent);
             }

@@ -70,7 +70,7 @@ impl Dispatcher {
         // has chosen.
         if is_generated {
             if let Some(ticket) = ticket {
-                endpoint.may_draw_again(ticket);
+                endpoint.allow_new_secret(ticket);
             }
         }
     }

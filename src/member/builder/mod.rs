@@ -246,7 +246,7 @@ impl Builder {
         let controller = Arc::clone(&instance.controller);
         // One pending signal is enough to wake the controller's thread.
         let (signals, received) = crossbeam_channel::bounded(1);
-        transport.receive(discovery_handler(&controller, clock, signals.clone()));
+        transport.set_discovery_handler(discovery_handler(&controller, clock, signals.clone()));
         let first_host = instance.start(clock.now().mono)?;
 
         // While there is no node, a placeholder with this configuration serves the handles.

@@ -73,7 +73,7 @@ fn a_panic_of_the_network_stops_its_member() {
     let world = World::new(&at);
     let member = world.start("1", &at[0]);
     ready(&[&member]);
-    member.transport().receive(DiscoveryHandler {
+    member.transport().set_discovery_handler(DiscoveryHandler {
         receiver: ANY_NODE,
         answer: Box::new(|_, _| panic!("a bug")),
         on_response: Box::new(|_, _| panic!("a bug")),

@@ -16,7 +16,7 @@ use crate::{
     id::{ClusterId, Lineage, Zxid},
     namespace::{
         Frozen, Namespace,
-        access::KeptAcl,
+        access::StoredAcl,
         digest::{self, Sum},
         history::History,
         record::{end_to_record, stat_to_record},
@@ -49,7 +49,7 @@ pub(crate) struct Assembler {
     /// The number of znodes so far.
     znodes: u64,
     /// The most recent ACL in its stored and its encoded form. Neighbors usually share an ACL.
-    last_acl: (Acl, Option<KeptAcl>, Bytes),
+    last_acl: (Acl, Option<StoredAcl>, Bytes),
 }
 
 /// A persistent znode of another system.
@@ -189,11 +189,11 @@ impl Assembler {
         stat.cversion = next_sequence.wrapping_mul(2).wrapping_sub(stat.children as u32).into();
         if self.last_acl.0 != acl {
             let encoded = if acl.is_open() { Bytes::new() } else { acl_to_bytes(&acl) };
-            self.last_acl = (acl.clone(), KeptAcl::new(acl), encoded);
+            self.last_acl = (acl.clone(), StoredAcl::new(acl), encoded);
         }
-        let (_, kept_acl, encoded_acl) = self.last_acl.clone();
+        let (_, stored_acl, encoded_acl) = self.last_acl.clone();
         // A persistent znode has no lifetime, whose start is therefore 0.
-        let special = Special::new(kept_acl, stat.aversion, stat.lifetime, 0).map(Arc::new);
+        let special = Special::new(stored_acl, stat.aversion, stat.lifetime, 0).map(Arc::new);
         // The data is hashed separately, so this znode does without a copy of it.
         let value = value_of(&path, &stat, &[], special);
         let metadata = Znode::new(value, listing_of(&stat, next_sequence.into()));

@@ -19,7 +19,7 @@ use crate::{
     mutant::Mutant,
     namespace::{
         Ancestry, Frozen,
-        access::{KeptAcl, shared},
+        access::{StoredAcl, shared},
         digest::Fingerprint,
         history::History,
         lease::Lease,
@@ -89,7 +89,7 @@ impl Body {
         )?;
         check(head.history_floor <= head.zxid, "the history starts after the last zxid")?;
         // Release 0.1 does not write this field, so 0 stands for that release.
-        let release = Release::of_told(head.release);
+        let release = Release::from_field(head.release);
         check(
             head.version == version_under(release),
             "the format version does not match the release",
@@ -378,14 +378,14 @@ impl Body {
             check(parent.znode.owner.is_none(), "an ephemeral znode has a child")?;
             let last = parent.znode.names().and_then(Names::last);
             check(last.is_none_or(|last| last < path.name()), "the znode is out of order")?;
-            parent.znode.list(path.name());
+            parent.znode.add_child(path.name());
         }
         if let Some(owner) = stat.owner {
             self.state.sessions.own(owner, path.shared());
         }
         let acl = stored_acl_from_bytes(&record.acl).ok_or("the znode's ACL is not valid")?;
         let canonical_acl = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
-        let acl = acl.and_then(KeptAcl::new);
+        let acl = acl.and_then(StoredAcl::new);
         let special = Special::of_stat(acl, &stat, record.since_us);
         let parent = self.open.last().map(|open| &open.znode);
         let special = special.map(|special| match parent {
@@ -405,7 +405,7 @@ impl Body {
         check(quota.is_some() || (nodes, bytes) == (0, 0), "the znode's usage is not valid")?;
         self.open.push(Open {
             children: stat.children,
-            usage: quota::node(znode.data().len()),
+            usage: quota::znode_usage(znode.data().len()),
             metered: quota.map(|quota| Metered { quota, usage: Usage { nodes, bytes } }),
             znode,
         });
@@ -472,7 +472,7 @@ impl Body {
             )?;
             if let Some(metered) = open.metered {
                 check(metered.usage == open.usage, "a previous znode has the wrong quota usage")?;
-                self.state.tree.meter(&Arc::from(open.znode.path()), Some(metered));
+                self.state.tree.replace_quota(&Arc::from(open.znode.path()), Some(metered));
             }
             if let Some(parent) = self.open.last_mut() {
                 parent.usage.nodes += open.usage.nodes;

@@ -12,7 +12,7 @@ use crate::{
     config::Parameters,
     id::Zxid,
     namespace::{
-        access::{KeptAcl, shared},
+        access::{StoredAcl, shared},
         digest,
         history::{Change, Parent},
         quota::Metered,
@@ -138,7 +138,7 @@ fn decode_deletion(
         "the deleted znode is not valid",
     )?;
     let acl = stored_acl_from_bytes(&before.acl).ok_or("the deleted znode's ACL is not valid")?;
-    let acl = acl.and_then(KeptAcl::new);
+    let acl = acl.and_then(StoredAcl::new);
     let special = Special::of_stat(acl, &stat, before.since_us);
     let special = special.map(|special| shared(special, above));
     change.before = Some(value_of(&change.path, &stat, &before.data, special));
@@ -162,7 +162,7 @@ fn decode_replacement(
     if kind == EventKind::AclChanged {
         let acl =
             stored_acl_from_bytes(&record.acl).ok_or("the changed znode's ACL is not valid")?;
-        let acl = acl.and_then(KeptAcl::new);
+        let acl = acl.and_then(StoredAcl::new);
         let unchanged = Stat { aversion: stat.aversion, ..znode.stat() };
         let special = Special::of_stat(acl, &unchanged, now.since_us());
         before.special = special.map(Arc::new);
@@ -183,10 +183,10 @@ fn decode_replacement(
         ) {
             check(now.owner.is_none(), "an ephemeral znode had a lifetime")?;
             let earlier = Stat { aversion: now.aversion(), ..stat };
-            let special = Special::of_stat(now.kept_acl().cloned(), &earlier, record.since_us);
+            let special = Special::of_stat(now.stored_acl().cloned(), &earlier, record.since_us);
             before.special = special.map(Arc::new);
         } else if before.since_us() != record.since_us {
-            before.count_from(record.since_us);
+            before.restart_lifetime(record.since_us);
         }
         let data = (!stat.null).then_some(&record.data[..]);
         change.before = Some(Value::new(change.path.as_str(), before, data));
@@ -244,5 +244,5 @@ fn with_undone_hash(change: Change, past: &Tree) -> Change {
         // A creation, or the change of a quota, has replaced no znode.
         _ => [0, 0],
     };
-    change.hashed(hash, before)
+    change.with_hash(hash, before)
 }

@@ -177,7 +177,7 @@ impl Decoder {
                     return Err(SnapshotError::Version { version: head.version });
                 }
                 // This is the release whose rules the state needs. 0 stands for release 0.1.
-                let release = Release::of_told(head.release);
+                let release = Release::from_field(head.release);
                 if release > Release::OWN {
                     return Err(SnapshotError::Release { release });
                 }

@@ -195,7 +195,7 @@ pub(super) fn encode_head(
             lineage => Bytes::copy_from_slice(lineage.as_bytes()),
         },
         // Release 0.1 does not know this field, so it is written as 0 and thus omitted.
-        release: state.release.to_told(),
+        release: state.release.to_field(),
         widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,

@@ -123,7 +123,7 @@ impl Endpoint for Node {
         self.pending.assign_opened(attachment, opener)
     }
 
-    fn may_draw_again(&mut self, _: Ticket) {
+    fn allow_new_secret(&mut self, _: Ticket) {
         // A node resends a request to open a session unchanged, and never needs a new secret.
     }
 

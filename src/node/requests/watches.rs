@@ -462,7 +462,7 @@ impl Watches {
         if let Some(ids) = self.by_node.get(path) {
             visit(ids);
         }
-        if kind.is_of_parent() && !self.by_parent.is_empty() {
+        if kind.changes_children() && !self.by_parent.is_empty() {
             if let Some(ids) = path.parent_str().and_then(|parent| self.by_parent.get(parent)) {
                 visit(ids);
             }

@@ -113,7 +113,7 @@ impl Endpoint for Link {
         None
     }
 
-    fn may_draw_again(&mut self, ticket: Ticket) {
+    fn allow_new_secret(&mut self, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket.0) {
             pending.has_generated_secret = true;
         }

@@ -229,7 +229,7 @@ fn serve(host: &mut LinkLoop, context: &HostContext, mut event_loop: EventLoop, 
         let mut sockets = shared.sockets.lock();
         let next = sockets.turn(&mut host.link, now);
         #[cfg(feature = "tls-no-provider")]
-        let next = next.min(sockets.renew(clock.now()));
+        let next = next.min(sockets.reload_certificates(clock.now()));
         let turn = host.turn(now);
         sockets.send(&mut host.link, now);
         let next = next.min(sockets.next_dial(&host.link)).min(turn.next);

@@ -34,7 +34,7 @@ pub(super) struct Sockets {
     failed: FailedAddresses,
     /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
-    renewal: Option<crate::tls::Renewal>,
+    reloader: Option<crate::tls::CertificateReloader>,
 }
 
 /// A socket on its way to becoming the connection. The dialer decides whether the link uses an
@@ -61,8 +61,11 @@ impl Sockets {
         options.handshake_timeout = HANDSHAKE_TIMEOUT;
         Self {
             #[cfg(feature = "tls-no-provider")]
-            renewal: options.certificates.as_ref().map(|files| {
-                crate::tls::Renewal::new(files.certificates().clone(), options.logger.clone())
+            reloader: options.certificates.as_ref().map(|files| {
+                crate::tls::CertificateReloader::new(
+                    files.certificates().clone(),
+                    options.logger.clone(),
+                )
             }),
             options,
             registration,
@@ -107,10 +110,10 @@ impl Sockets {
 
     /// Reloads the certificate files if that is due, and returns the time of the next check.
     #[cfg(feature = "tls-no-provider")]
-    pub(super) fn renew(&mut self, now: crate::time::Now) -> Duration {
+    pub(super) fn reload_certificates(&mut self, now: crate::time::Now) -> Duration {
         let service_waker = self.registration.service_waker();
-        let renewal = self.renewal.as_mut();
-        renewal.map_or(Duration::MAX, |renewal| renewal.tick(now.mono, now, service_waker))
+        let reloader = self.reloader.as_mut();
+        reloader.map_or(Duration::MAX, |reloader| reloader.tick(now.mono, now, service_waker))
     }
 
     /// Sends the queued requests.

@@ -200,7 +200,7 @@ mod certificates {
         let old = member(2, patient());
         answer_requests(&old);
         let (results, received) = std::sync::mpsc::channel();
-        new.transport.handle().receive(DiscoveryHandler {
+        new.transport.handle().set_discovery_handler(DiscoveryHandler {
             receiver: ANY_NODE,
             answer: Box::new(|_, _| Vec::new()),
             on_response: Box::new(move |_, outcome| drop(results.send(outcome.result))),

@@ -84,7 +84,7 @@ fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
     let far = member(2, options("far"));
     answer_requests(&far);
     let (sender, responses) = mpsc::channel();
-    near.transport.handle().receive(DiscoveryHandler {
+    near.transport.handle().set_discovery_handler(DiscoveryHandler {
         receiver: ANY_NODE,
         answer: Box::new(|_, _| Vec::new()),
         on_response: Box::new(move |_, outcome| drop(sender.send(outcome.result))),

@@ -98,7 +98,7 @@ impl Wal {
     }
 
     /// Refreshes the free space, and returns the task to retry after a transient error, if any.
-    pub(crate) fn try_again(&mut self) -> Option<Chore> {
+    pub(crate) fn resume_chores(&mut self) -> Option<Chore> {
         self.refresh_free_bytes();
         if std::mem::take(&mut self.chores_paused) { self.chore() } else { None }
     }

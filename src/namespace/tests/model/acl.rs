@@ -34,7 +34,7 @@ impl Model {
     }
 
     /// Returns `number` if an error may reveal it to the caller.
-    pub(super) fn shown(&self, path: &str, who: &Identities, number: u64) -> Option<u64> {
+    pub(super) fn if_readable(&self, path: &str, who: &Identities, number: u64) -> Option<u64> {
         self.right(path, who, Rights::READ).is_ok().then_some(number)
     }
 
@@ -60,7 +60,7 @@ impl Model {
         self.right(path.as_str(), who, Rights::ADMIN)?;
         let actual = self.nodes[path.as_str()].stat.aversion;
         if let Some(expected) = version.filter(|&version| !self.same(version, actual)) {
-            let actual = self.shown(path.as_str(), who, actual);
+            let actual = self.if_readable(path.as_str(), who, actual);
             return Err(OpError::BadVersion { path: path.clone(), expected, actual });
         }
         let acl = resolved(path, acl, who)?;
@@ -119,7 +119,8 @@ impl Model {
                     (LimitName::QuotaBytes, quota.bytes_hard, usage.bytes + bytes, bytes),
                 ] {
                     if let Some(max) = max.filter(|max| value > *max && more > 0) {
-                        let (path, shown) = (top.parse().unwrap(), self.shown(top, who, value));
+                        let (path, shown) =
+                            (top.parse().unwrap(), self.if_readable(top, who, value));
                         let value = shown.unwrap_or(max + 1);
                         return Err(OpError::Quota { path, limit, value, max });
                     }

@@ -56,7 +56,7 @@ impl Model {
         let Some((_, txn)) = keeps else {
             return Ok(());
         };
-        let results = match txn.is_verbose() {
+        let results = match txn.may_have_large_result() {
             true => self.parameters.window_bytes_max / 2,
             false => 0,
         };

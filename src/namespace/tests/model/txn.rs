@@ -91,7 +91,7 @@ impl Model {
 
     fn check_results(&self, txn: &Txn, outcome: Outcome) -> Result<Outcome, OpError> {
         let (value, max) = (outcome_bytes(&outcome), self.parameters.window_bytes_max / 2);
-        if txn.is_verbose() && value > max {
+        if txn.may_have_large_result() && value > max {
             return Err(OpError::Limit { limit: LimitName::ResultBytes, value, max });
         }
         Ok(outcome)
@@ -197,7 +197,7 @@ impl Model {
                 self.check_version(path, *version, who)?;
                 let children = self.children(path.as_str()).len() as u64;
                 if children > 0 {
-                    let children = self.shown(path.as_str(), who, children);
+                    let children = self.if_readable(path.as_str(), who, children);
                     return Err(OpError::NotEmpty { path: path.clone(), children });
                 }
                 done.push(self.unlink(path.as_str()));
@@ -273,7 +273,12 @@ impl Model {
     }
 
     /// Returns the path of a new znode, and its parent's next sequence number.
-    fn named(&self, prefix: &str, mode: CreateMode, mut sequence: u64) -> (String, u64) {
+    fn path_of_new_child(
+        &self,
+        prefix: &str,
+        mode: CreateMode,
+        mut sequence: u64,
+    ) -> (String, u64) {
         if !mode.is_sequential() {
             return (prefix.to_string(), sequence + 1);
         }
@@ -309,7 +314,7 @@ impl Model {
         if above.stat.owner.is_some() {
             return Err(OpError::NoChildrenForEphemerals { path: parent_path() });
         }
-        let (text, sequence) = self.named(prefix, mode, above.sequence);
+        let (text, sequence) = self.path_of_new_child(prefix, mode, above.sequence);
         if text.len() > Path::BYTES_MAX {
             let (value, max) = (text.len() as u64, Path::BYTES_MAX as u64);
             return Err(OpError::Limit { limit: LimitName::PathBytes, value, max });
@@ -460,7 +465,7 @@ impl Model {
         };
         match expected {
             Some(expected) if !self.same(expected, stat.version) => {
-                let actual = self.shown(path.as_str(), who, stat.version);
+                let actual = self.if_readable(path.as_str(), who, stat.version);
                 Err(OpError::BadVersion { path: path.clone(), expected, actual })
             }
             _ => Ok(()),

@@ -179,7 +179,7 @@ impl Transaction<'_> {
         if identities.is_super() {
             event.acl = change.acl().cloned();
             let above = self.namespace.acl_above(&self.acls, change);
-            event.acl_above = if event.kind.is_of_parent() { above.cloned() } else { None };
+            event.acl_above = if event.kind.changes_children() { above.cloned() } else { None };
         }
         Some(event)
     }

@@ -36,7 +36,7 @@ fn a_session_is_opened_again_only_with_a_new_secret() {
         let mut link = Link::new(LinkOptions::DEFAULT, Duration::ZERO, || Some([2; 16]));
         let ticket = Ticket(request_session(&mut link, TTL));
         if is_generated {
-            link.may_draw_again(ticket);
+            link.allow_new_secret(ticket);
         }
         let mut secrets = Vec::new();
         for _ in 0..2 {
