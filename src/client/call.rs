@@ -206,6 +206,12 @@ impl Call {
     /// znode, a session or a watch, stall a watch, or leave a session with too long a TTL. A
     /// rejected `Remote` call would end all connections of its transport.
     pub(crate) fn is_bounded(&self) -> bool {
+        // Without `Flush`, a process would exit before it has sent its releases. Without a command,
+        // a node would miss a tie-break or a conflict. A member sends a few for each of its turns.
+        #[cfg(feature = "tcp")]
+        if matches!(self, Self::Flush(_) | Self::Local(LocalCall::Command(_))) {
+            return false;
+        }
         !matches!(
             self,
             Self::Credit(..)

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// A call that the member answers at once, without the log. A remote client forwards every kind but
-/// `OnNode` to its member.
+/// `OnNode` and `Command` to its member.
 pub(crate) enum LocalCall {
     Status(Promise<Status>),
     /// Asks for a snapshot of the whole applied state.
@@ -31,6 +31,10 @@ pub(crate) enum LocalCall {
         elsewhere: SubmitError,
         run: NodeFn,
     },
+    /// A command of the `Member` that owns the node. It has no result, and is dropped if there is
+    /// no node.
+    #[cfg(feature = "tcp")]
+    Command(Box<dyn FnOnce(&mut Node) + Send>),
 }
 
 /// A function that is called with the node, or with the reason why the call is refused.
@@ -75,6 +79,8 @@ impl LocalCall {
             }
             Self::Loads(promise) => promise.fill(Err(NO_LOADS.into())),
             Self::OnNode { run, .. } => run(Ok(node)),
+            #[cfg(feature = "tcp")]
+            Self::Command(command) => command(node),
         }
     }
 
@@ -86,6 +92,8 @@ impl LocalCall {
             Self::TransferLeader(_, promise) => promise.fill(Err(error)),
             Self::Loads(promise) => promise.fill(Err(error)),
             Self::OnNode { run, .. } => run(Err(error)),
+            #[cfg(feature = "tcp")]
+            Self::Command(_) => {}
         }
     }
 }

@@ -254,6 +254,8 @@ impl LocalCall {
             Self::Loads(_) => Ok(AdminRequest::Loads),
             Self::TransferLeader(to, _) => Ok(AdminRequest::TransferLeader(*to)),
             Self::OnNode { elsewhere, .. } => Err(elsewhere.clone()),
+            #[cfg(feature = "tcp")]
+            Self::Command(_) => Err(crate::client::local::NO_MEMBER),
         }
     }
 

@@ -224,6 +224,16 @@ fn the_handles_read_no_older_tree_from_the_next_host() {
 
 #[cfg(feature = "tcp")]
 #[test]
+fn the_exit_of_a_process_waits_for_a_worker_whose_mailbox_is_full() {
+    let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
+    while !worker.client().get(&Path::root(), Consistency::Local).is_done() {}
+    let (flushed, promise) = crate::client::Completion::pair();
+    worker.inbox().mailbox.call(crate::client::call::Call::Flush(promise));
+    assert!(!flushed.is_done());
+}
+
+#[cfg(feature = "tcp")]
+#[test]
 fn a_worker_without_requests_does_not_delay_the_exit_of_its_process() {
     let mut worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     let (flushed, promise) = crate::client::Completion::pair();

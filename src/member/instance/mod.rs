@@ -37,10 +37,10 @@ use super::{
     succession::Succession,
 };
 use crate::{
-    client::{Client, Completion},
+    client::{self, Client, Completion, local::LocalCall},
     config::{Config, ConfigBuilder},
     driver::{Host, HostError, Log, PlaceholderEndpoint},
-    node::{Consistency, Ended, FinalState, Node, PermitRequest, Restored, Status},
+    node::{Consistency, Ended, FinalState, Node, OwnerReport, PermitRequest, Restored, Status},
     op::{Identities, Stat},
     path::Path,
     wal::WalError,
@@ -82,8 +82,10 @@ pub(crate) struct Instance {
     succession: Succession,
     /// Takes the requests of `quorate rescue` from the data directory.
     rescue_file: RescueFile,
-    /// The report of the previous turn, whose contents have been logged and passed on.
+    /// The report of the previous turn, whose contents have been logged.
     last_report: Report,
+    /// The report that the current node has, or that is on its way there.
+    sent_report: OwnerReport,
     /// The time at which the transient warning of the report is logged, if it has lasted.
     log_transient_at: Option<Duration>,
     /// The version of the members' addresses that the file `MEMBERS` has.
@@ -150,6 +152,7 @@ impl Instance {
             calls: Calls::default(),
             rescue_file: RescueFile::default(),
             last_report: Report::default(),
+            sent_report: OwnerReport::default(),
             log_transient_at: None,
             saved_addresses_version: 0,
             retry_files_at: Duration::ZERO,
@@ -345,9 +348,10 @@ impl Instance {
         Ok(())
     }
 
-    /// Runs `command` on the current node in the host's next turn, without waiting for it.
+    /// Runs `command` on the current node in the host's next turn, without waiting for it. A
+    /// full mailbox does not refuse it.
     fn tell_node(&self, command: impl FnOnce(&mut Node) + Send + 'static) {
-        drop(self.client.on_node(command));
+        self.client.call(client::call::Call::Local(LocalCall::Command(Box::new(command))));
     }
 
     /// Passes finished calls to the controller. Returns a new status, if one has arrived.
@@ -412,10 +416,10 @@ impl Instance {
         }
         self.log_warnings(&report, now);
 
-        if report.for_node != self.last_report.for_node {
-            let current = report.for_node.clone();
-            let previous = self.last_report.for_node.clone();
-            self.tell_node(move |node| node.apply_owner_report(current, &previous));
+        if report.for_node != self.sent_report {
+            self.sent_report = report.for_node.clone();
+            let sent = report.for_node.clone();
+            self.tell_node(move |node| node.apply_owner_report(sent));
         }
         if self.last_report.waits_for_anchor && !report.waits_for_anchor {
             info!(self.logger, "no longer waiting for the anchor");
@@ -474,7 +478,7 @@ impl Instance {
 }
 
 /// Takes the result of a call that has finished.
-fn finished<T>(call: &mut Option<Completion<T>>) -> Option<Result<T, crate::client::Error>> {
+fn finished<T>(call: &mut Option<Completion<T>>) -> Option<Result<T, client::Error>> {
     let result = call.as_mut()?.try_take()?;
     *call = None;
     Some(result)

@@ -90,6 +90,8 @@ impl Instance {
     /// Returns the node of a store that has turned out not to be a copy.
     pub(super) fn resume_verified(&mut self, now: Duration) -> Option<Host> {
         let (mut host, boot) = self.stores.unverified.take()?;
+        // The reports since this node was opened have reached no running node.
+        self.sent_report = OwnerReport::default();
         // The node must know the latest commit in the anchor's record before its first tick. A
         // store that was rolled back to a time with one voter would otherwise elect itself.
         host.node_mut().set_recorded(self.controller.lock().report().for_node.recorded);
@@ -393,7 +395,7 @@ impl Instance {
         let host = (self.make_host)(config.build()?, log, restored)?;
 
         // The new node has received no report, so the next one must be compared with the default.
-        self.last_report.for_node = OwnerReport::default();
+        self.sent_report = OwnerReport::default();
         Ok((host, boot))
     }
 }

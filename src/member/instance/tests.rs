@@ -555,3 +555,17 @@ fn a_rescue_file_that_cannot_be_read_is_refused_and_cannot_take_effect_later() {
     assert!(!process.has("RESCUE"));
     assert!(process.file("RESCUE.result").unwrap().starts_with(b"refused"));
 }
+
+#[test]
+fn a_full_mailbox_does_not_keep_a_report_from_the_node() {
+    let mut process = Process::founder(true);
+    let mut report = process.instance.last_report.clone();
+    report.for_node.warnings.push("a warning".to_owned());
+    while process.instance.client.on_node(|_| ()).try_take().is_none() {}
+    for _ in 0..2 {
+        process.instance.publish(report.clone(), process.now);
+        let now = Now { mono: process.now, wall_ms: 0 };
+        while process.host.as_mut().unwrap().turn(now).more {}
+    }
+    assert_eq!(process.status().warnings, ["a warning"]);
+}

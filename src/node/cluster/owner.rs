@@ -26,6 +26,9 @@ pub(in crate::node) struct OwnerInput {
     pub(in crate::node) suspension: Suspension,
     /// The member whose promotion or demotion the owner is about to request.
     announced_role_change: Option<NodeId>,
+    /// The last report that was applied.
+    #[cfg(feature = "tcp")]
+    report: OwnerReport,
 }
 
 /// The conclusions of a `Member` that its node needs.
@@ -51,12 +54,13 @@ pub(crate) struct OwnerReport {
 }
 
 impl Node {
-    /// Applies the fields in which `report` differs from the `previous` one.
+    /// Applies the fields in which `report` differs from the previous one.
     ///
     /// Setting a field again is not free of effects: it can withdraw the permit to bootstrap until
     /// the next tick, or cause a drain.
     #[cfg(feature = "tcp")]
-    pub(crate) fn apply_owner_report(&mut self, report: OwnerReport, previous: &OwnerReport) {
+    pub(crate) fn apply_owner_report(&mut self, report: OwnerReport) {
+        let previous = std::mem::replace(&mut self.owner.report, report.clone());
         let OwnerReport {
             warnings,
             explanation,
