@@ -378,7 +378,7 @@ impl Client {
     /// Promotes a learner that has caught up to voter. To wait for that, use
     /// [`promote_when_ready`](Self::promote_when_ready).
     ///
-    /// The voters of a cluster of `Member`s are its founders, so a `Member` refuses promotions and
+    /// A cluster of `Member`s chooses its own voters, so a `Member` refuses promotions and
     /// demotions with [`SubmitError::FoundersVote`](crate::node::SubmitError::FoundersVote).
     #[doc(alias = "member_promote")]
     pub fn promote(&self, id: NodeId) -> Completion<()> {

@@ -93,6 +93,9 @@ impl Watcher {
 
     /// Requests a progress notification: a [`Changes`] without events, delivered after all pending
     /// events.
+    ///
+    /// The request is dropped while the host's inbox is full. Wait for the notification with a
+    /// timeout, and ask again.
     #[doc(alias = "request_progress")]
     pub fn ask_progress(&self) {
         self.mailbox.call(Call::Progress(self.id));

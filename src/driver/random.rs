@@ -44,7 +44,20 @@ impl RandomSource {
     /// Returns this source in the form that the dispatcher uses.
     pub(super) fn entropy(&self) -> Entropy {
         let source = self.clone();
-        Entropy::new(move || source.bytes())
+        if source.0.is_some() {
+            return Entropy::new(move || source.bytes());
+        }
+        // Each lock needs a draw, so one system call supplies several.
+        let mut unused = Vec::new();
+        Entropy::new(move || {
+            loop {
+                if let Some(draw) = unused.pop() {
+                    return Ok(draw);
+                }
+                let batch: [u8; 256] = crate::random::bytes()?;
+                unused.extend(batch.chunks(16).filter_map(|draw| <[u8; 16]>::try_from(draw).ok()));
+            }
+        })
     }
 }
 

@@ -252,6 +252,10 @@ impl Txn {
     /// Adds a guard, which is checked before any operation runs.
     #[must_use]
     pub fn guard(mut self, guard: Guard) -> Self {
+        // Most transactions have one guard, for which `push` would allocate room for four.
+        if self.guards.is_empty() {
+            self.guards.reserve_exact(1);
+        }
         self.guards.push(guard);
         self
     }

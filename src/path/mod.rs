@@ -199,6 +199,11 @@ impl PathPrefix {
         Some(Path(Arc::clone(&self.0)))
     }
 
+    /// Returns the name of the znode to be created, without its sequence number.
+    pub(crate) fn name(&self) -> &str {
+        &self.0[last_slash(&self.0).map_or(0, |slash| slash + 1)..]
+    }
+
     /// Returns the parent path of the znode to be created.
     pub fn parent_str(&self) -> &str {
         match last_slash(&self.0) {

@@ -21,7 +21,7 @@ use crate::{
     op::{
         Check, Event, EventKind, Filter, Guard, LimitName, Op, OpError, Outcome, Rights, Stat, Txn,
     },
-    path::Path,
+    path::{Path, PathPrefix},
     recipes::{
         Action, Failure, Input, State, creation,
         layout::{Layout, sequence},
@@ -35,8 +35,9 @@ pub(crate) struct Contender {
     /// The path of the lock or election, which is the parent of the queue's znodes.
     path: Path,
     layout: Layout,
-    /// The name of the contender's znode without its sequence number. It contains a random id.
-    prefix: String,
+    /// The path of the contender's znode without its sequence number. Its name contains a random
+    /// id. It is `None` unless an attempt has started.
+    prefix: Option<PathPrefix>,
     data: Bytes,
     phase: Phase,
     /// The contender's znode, as long as it may exist.
@@ -122,7 +123,7 @@ impl Contender {
         Self {
             path,
             layout,
-            prefix: String::new(),
+            prefix: None,
             data: Bytes::new(),
             phase: Phase::Idle,
             own: None,
@@ -339,7 +340,8 @@ impl Contender {
     fn next_request(&self) -> Option<Action> {
         Some(match &self.phase {
             Phase::Creating => {
-                Action::Submit(creation::join(self.layout, &self.path, &self.prefix, &self.data)?)
+                let prefix = self.prefix.clone()?;
+                Action::Submit(creation::join(self.layout, &self.path, prefix, &self.data)?)
             }
             Phase::Parents(levels) => {
                 Action::Submit(creation::parent(self.layout, &self.path, *levels)?.into())
@@ -407,12 +409,9 @@ impl Contender {
 
     fn start_attempt(&mut self, prefix: String, data: Bytes) {
         let text = creation::prefixed(&self.path, &prefix);
-        self.phase = match Path::sequential_prefix(&text) {
-            Ok(_) => Phase::Creating,
-            Err(_) => Phase::Failed(too_long(&text)),
-        };
-        self.is_wanted = self.phase == Phase::Creating;
-        self.prefix = prefix;
+        self.prefix = Path::sequential_prefix(&text).ok();
+        self.is_wanted = self.prefix.is_some();
+        self.phase = if self.is_wanted { Phase::Creating } else { Phase::Failed(too_long(&text)) };
         self.data = data;
     }
 
@@ -557,9 +556,10 @@ impl Contender {
     fn handle_search_page(&mut self, zxid: Zxid, names: &[String], more: bool) {
         let Phase::Finding { after, found, .. } = &mut self.phase else { return };
         if found.is_none() {
+            let prefix = self.prefix.as_ref().expect("a search follows a create").name();
             *found = names
                 .iter()
-                .find(|name| name.starts_with(&self.prefix) && sequence(name).is_some())
+                .find(|name| name.starts_with(prefix) && sequence(name).is_some())
                 .cloned();
         }
         if more && found.is_none() {

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use super::{Failure, Layout};
 use crate::{
     op::{Check, CreateMode, Guard, Op, OpError, Outcome, Txn},
-    path::Path,
+    path::{Path, PathPrefix},
 };
 
-/// Returns the transaction that adds a contender to `queue`, or `None` if its path is too long.
+/// Returns the transaction that adds a contender to `queue`.
 /// A cluster under the rules of 0.6 or later also creates the missing parents.
-pub(super) fn join(layout: Layout, queue: &Path, prefix: &str, data: &Bytes) -> Option<Txn> {
+pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Bytes) -> Option<Txn> {
     let create = Op::Create {
-        path: Path::sequential_prefix(&prefixed(queue, prefix)).ok()?,
+        path: prefix,
         data: data.clone(),
         mode: CreateMode::EphemeralSequential,
         acl: None,

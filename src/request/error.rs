@@ -171,7 +171,8 @@ pub enum SubmitError {
         instead: &'static str,
     },
     /// The cluster consists of [`Member`](crate::manual::deploying)s, whose leader would undo a
-    /// promotion or a demotion. List the instances that should vote in `founders` instead.
+    /// promotion or a demotion. List the instances that should vote in `founders` instead. With an
+    /// anchor, the leader chooses the voters.
     #[error(
         "the founders of this cluster are its voters, so a promotion or a demotion would be \
          undone: list the instances that should vote in `founders`, and restart each instance"

@@ -206,7 +206,8 @@ impl ClaimRequest {
                         // A shutdown causes errors of its own, and the caller should see the
                         // shutdown.
                         service.check_open()?;
-                        retrier.retry(error).await?;
+                        // The box keeps the size of this rare future out of every acquisition.
+                        Box::pin(retrier.retry(error)).await?;
                     }
                 }
             }
