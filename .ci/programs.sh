@@ -185,6 +185,9 @@ patch_programs() {
         edit "/^const NEWEST_RULES/s/major: 0, minor: [0-9]*/$rules/" \
             tests/integration/storage/releases.rs
     fi
+    if since 0.3; then
+        expect_no_path_after_release
+    fi
     if [ "$release" != 0.1 ]; then
         ignore_later_metrics
     fi
@@ -195,6 +198,17 @@ patch_programs() {
                 tests/processes/trust.rs
             ;;
     esac
+}
+
+# These tests read the path of a lock after its release, which now removes that path.
+expect_no_path_after_release() {
+    local tests=tests/integration/service
+    edit '/sim.read("\/control"), value("")/d' "$tests/writes.rs"
+    edit 's/\(Linearizable).wait()\).unwrap().children.len()$/\1.map_or(0, |page| page.children.len())/' \
+        "$tests/remote.rs"
+    local if_missing='if page.as_ref().is_err_and(|error| error.op().is_some())'
+    edit "s/^ *names = page.ok()/$if_missing { names = Some(Vec::new()); return true; } &/" \
+        "$tests/shutdown.rs"
 }
 
 # The tests of a release compare all metrics with its own manual, which lacks those that were added

@@ -42,7 +42,7 @@ impl AclCommand {
             self.entries.iter().map(|entry| parse(entry)).collect();
         let acl = Acl::new(grants?).map_err(Failure::usage)?;
         let client = cluster.client()?;
-        let has_children = self.set_own(&client, &acl)?;
+        let has_children = self.set_own_until_unchanged(&client, &acl)?;
         // The count includes the znode itself.
         let mut count = 1;
         if self.recursive && has_children {
@@ -75,9 +75,23 @@ impl AclCommand {
         Ok(())
     }
 
+    /// Repeats [`set_own`](Self::set_own) while other clients write the znode at the same time.
+    fn set_own_until_unchanged(&self, client: &Client, acl: &Acl) -> Result<bool, Failure> {
+        for _ in 0..TRIES_MAX {
+            if let Some(has_children) = self.set_own(client, acl)? {
+                return Ok(has_children);
+            }
+        }
+        Err(Failure::failed(format!(
+            "{} was changed during each of {TRIES_MAX} tries, so its ACL was not set; try again",
+            self.path
+        )))
+    }
+
     /// Sets the ACL of the znode itself. The same transaction creates the znode if it is missing,
-    /// and makes an empty container persistent. Returns whether the znode may have children.
-    fn set_own(&self, client: &Client, acl: &Acl) -> Result<bool, Failure> {
+    /// and makes an empty container persistent. Returns whether the znode may have children, or
+    /// `None` if it has changed since it was read.
+    fn set_own(&self, client: &Client, acl: &Acl) -> Result<Option<bool>, Failure> {
         let path = &self.path;
         // `get_acl` is the only read that the `ADMIN` permission allows. The caller may lack
         // `READ`.
@@ -90,8 +104,8 @@ impl AclCommand {
         // has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
-            // The first job creates its ancestors as containers. The cluster would delete one
-            // together with its ACL as soon as no job runs, and a put makes it persistent.
+            // A container may be deleted together with its ACL when no job runs, and a put makes it
+            // persistent.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }
@@ -114,7 +128,11 @@ impl AclCommand {
         if let Some(check) = put_guard {
             txn = txn.guard(Guard { path: path.clone(), check });
         }
-        let written = client.txn(txn).wait().map_err(|error| self.explain_refusal(error))?;
+        let written = match client.txn(txn).wait() {
+            // The path of a lock comes and goes with its holders.
+            Err(error) if has_changed(&error) => return Ok(None),
+            written => written.map_err(|error| self.explain_refusal(error))?,
+        };
 
         let may_expire =
             stat.is_some_and(|stat| stat.lifetime != Lifetime::Unlimited || stat.owner.is_some());
@@ -122,8 +140,8 @@ impl AclCommand {
             print::note("warning: the znode is not persistent, and its ACL ends with it");
         }
         // Without the results, assume that there are children. At worst, that costs one listing.
-        let Outcome::Txn { results, .. } = written.outcome else { return Ok(true) };
-        Ok(results.iter().any(has_children))
+        let Outcome::Txn { results, .. } = written.outcome else { return Ok(Some(true)) };
+        Ok(Some(results.iter().any(has_children)))
     }
 
     /// Converts the error of the transaction in [`set_own`](Self::set_own).
@@ -233,6 +251,20 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
 
 /// The number of writes that a recursive change sends before it waits for their results.
 const IN_FLIGHT_MAX: usize = 64;
+
+/// Returns whether a transaction has failed because its znode was created, written or deleted since
+/// it was read.
+fn has_changed(error: &Error) -> bool {
+    match error.op() {
+        Some(OpError::GuardFailed { .. }) => true,
+        Some(OpError::InTxn { cause, .. }) => matches!(**cause, OpError::NoNode { .. }),
+        _ => false,
+    }
+}
+
+/// The most tries to set the ACL of one znode. Beside a lock in constant use, about three in four
+/// fail, so all of these fail less than once in a billion times.
+const TRIES_MAX: u32 = 100;
 
 #[cfg(test)]
 mod tests {

@@ -215,9 +215,8 @@ impl<'a> Run<'a> {
                     self.create_containers_above(path)?;
                 }
                 let data = step.given(data).map(|data| &data[..]);
-                // A container that a ZooKeeper client asks for always has the grace period.
-                let is_for_recipe = self.creates_parents && !self.zookeeper;
-                let creation = if is_for_recipe { Creation::ForRecipe } else { Creation::Addition };
+                let creation =
+                    if self.creates_parents { Creation::ForRecipe } else { Creation::Addition };
                 self.create(path, data, *mode, acl.as_ref(), creation)
             }
             Op::Set { path, data, .. } => {
@@ -371,7 +370,9 @@ impl<'a> Run<'a> {
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
         let ignores_quotas = is_reserved || matches!(creation, Creation::Move { .. });
+        // The containers of a ZooKeeper client always have the grace period.
         let is_transient = creation == Creation::ForRecipe
+            && !self.zookeeper
             && lifetime == Lifetime::Container
             && self.state.release >= Release::V0_8;
         let version = match creation {
@@ -392,6 +393,7 @@ impl<'a> Run<'a> {
             owner,
             lifetime,
             is_transient,
+            is_for_zookeeper: self.zookeeper,
             acl,
             ignores_quotas,
         };

@@ -7,9 +7,8 @@
 //! A transient container with data is the znode of a semaphore, and its children are the *parts* of
 //! that semaphore. A new contender needs all parts, so they are removed only together.
 //!
-//! A transient container has a deadline only if it is unused and cannot be removed at once. Until
-//! then its `since_us`, the start of its grace period, is 0, which saves each release an update of
-//! the index of deadlines.
+//! `since_us`, the start of a grace period, is 0 while a container is transient. Setting it makes
+//! the container an ordinary one, and a change of a child restores it when that change is undone.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -37,24 +36,22 @@ impl Namespace {
         let mut next = 0;
         while let Some(change) = self.changes.get(next) {
             next += 1;
-            if change.kind != Some(EventKind::Deleted) {
-                continue;
-            }
-            let Some(container) = change.path.parent_str() else { continue };
+            let container = match change.kind {
+                Some(EventKind::Deleted) => change.path.parent_str(),
+                // A quota was set or removed. It may have been all that kept the container.
+                None => Some(change.path.as_str()),
+                Some(_) => None,
+            };
+            let Some(container) = container else { continue };
             let tree = &mut self.state.tree;
-            if !tree.is_unused(container) {
+            if removals_left == 0 {
+                if tree.is_unused(container) {
+                    tree.change(container, |znode| znode.restart_lifetime(at.clock_us));
+                }
                 continue;
             }
-
-            let together = tree.removed_together(container);
-            let count = together.iter().flatten().count() as u64;
-            if count == 0 || count > removals_left {
-                // The container has to stay for now, so its grace period starts.
-                tree.change(container, |znode| znode.restart_lifetime(at.clock_us));
-                continue;
-            }
-            removals_left -= count;
-            for path in together.into_iter().flatten() {
+            for path in tree.unused_at(container).into_iter().flatten() {
+                removals_left = removals_left.saturating_sub(1);
                 self.changes.push(tree.remove_leaf(path, at));
             }
         }
@@ -65,15 +62,30 @@ impl Namespace {
 type Unused = [Option<Arc<str>>; PARTS_MAX];
 
 impl Tree {
-    /// Returns the unused container `path`, together with the other parts of its semaphore. Returns
-    /// nothing if one of those parts is still in use.
-    fn removed_together(&self, path: &str) -> Unused {
+    /// Returns the containers to remove after a change at `path`: none, `path` itself, or all parts
+    /// of the semaphore to which `path` belongs.
+    fn unused_at(&self, path: &str) -> Unused {
         let mut unused = Unused::default();
-        let Some(semaphore) = self.semaphore_above(path) else {
-            unused[0] = Some(Arc::from(path));
+        let Some(znode) = self.get(path) else { return unused };
+        if is_semaphore(znode) {
+            // The part that has gone may have been the one that kept the other.
+            return self.unused_parts(znode);
+        }
+        if znode.children() > 0 || !self.is_removable(znode) {
             return unused;
-        };
+        }
+        match parent(path).and_then(|above| self.get(above)) {
+            Some(above) if is_semaphore(above) => self.unused_parts(above),
+            _ => {
+                unused[0] = Some(Arc::from(path));
+                unused
+            }
+        }
+    }
 
+    /// Returns all parts of `semaphore`, or nothing if one of them has to stay.
+    fn unused_parts(&self, semaphore: &Znode) -> Unused {
+        let mut unused = Unused::default();
         let names = semaphore.names().into_iter().flat_map(|names| names.from(Bound::Unbounded));
         for (slot, name) in unused.iter_mut().zip(names) {
             let part = [semaphore.path(), "/", name].concat();
@@ -90,26 +102,21 @@ impl Tree {
         self.get(path).is_some_and(|znode| znode.children() == 0 && self.is_removable(znode))
     }
 
-    /// Returns the znode of the semaphore of which `path` is a part, if that znode would be removed
-    /// together with its parts.
-    fn semaphore_above(&self, path: &str) -> Option<&Znode> {
-        let above = self.get(parent(path)?)?;
-        // With more children, the path has other uses too, and checking them all would not be O(1).
-        let has_only_parts = above.children() <= PARTS_MAX as u64;
-        if !above.data().is_empty() && has_only_parts && self.is_removable(above) {
-            return Some(above);
-        }
-        None
-    }
-
     /// Returns whether `znode` is transient, and has nothing that a client has given it.
     fn is_removable(&self, znode: &Znode) -> bool {
         // A release must not delete data, an ACL or a quota that was set after the creation.
-        znode.is_transient()
+        znode.skips_grace()
             && znode.version == 0
             && znode.aversion() == 0
             && self.metered(znode.path()).is_none()
     }
+}
+
+/// Returns whether the children of `znode` are the parts of a semaphore.
+fn is_semaphore(znode: &Znode) -> bool {
+    // With more children, the path has other uses too, and checking them all would not be O(1).
+    let has_only_parts = (1..=PARTS_MAX as u64).contains(&znode.children());
+    znode.is_transient() && !znode.data().is_empty() && has_only_parts
 }
 
 /// The parts of a semaphore: the parent of its permits, and that of its waiters.

@@ -192,6 +192,9 @@ impl Tree {
             }
             parent.add_child(path.name());
             parent.children_changed(at);
+            if new.is_for_zookeeper && parent.skips_grace() {
+                parent.restart_lifetime(at.clock_us);
+            }
         });
         // There was no previous znode or data, so their hashes are left out as 0.
         Ok((Outcome::Created { path, stat }, change.with_hash(hash, [0, 0])))
@@ -538,13 +541,9 @@ impl Tree {
             parent.remove_child(name(path));
             parent.children_changed(at);
             // The grace period of a container starts when its last child is deleted.
-            if parent.children() == 0 && parent.lifetime() == Lifetime::Container {
-                // `remove_unused_containers` decides whether a transient one gets a deadline.
-                let since_us = if parent.is_transient() { 0 } else { at.clock_us };
-                // Setting it copies the whole value, so that is avoided if nothing changes.
-                if parent.since_us() != since_us {
-                    parent.restart_lifetime(since_us);
-                }
+            let has_grace = parent.lifetime() == Lifetime::Container && !parent.skips_grace();
+            if has_grace && parent.children() == 0 {
+                parent.restart_lifetime(at.clock_us);
             }
             before
         });
@@ -592,6 +591,9 @@ pub(super) struct New<'a> {
     pub(super) lifetime: Lifetime,
     /// Whether the znode is a container that is removed together with its last child.
     pub(super) is_transient: bool,
+    /// Whether a ZooKeeper client creates the znode. A transient parent then becomes an ordinary
+    /// container, because such a client may use the parent again without checking that it exists.
+    pub(super) is_for_zookeeper: bool,
     /// `None` to inherit the parent's ACL.
     pub(super) acl: Option<&'a Acl>,
     /// Whether the znode is created even above a hard quota. It still counts towards the usage.

@@ -220,8 +220,8 @@ impl Znode {
             Lifetime::Unlimited => return None,
             // As in ZooKeeper, a container that never had a child is not reaped.
             Lifetime::Container if self.listing().cversion == 0 => return None,
-            // A transient container gets a deadline only if it could not be removed at once.
-            Lifetime::Container if special.is_transient && special.since_us == 0 => return None,
+            // `remove_unused_containers` removes it, or makes it an ordinary container.
+            Lifetime::Container if self.skips_grace() => return None,
             Lifetime::Container => grace_us,
             Lifetime::Ttl(ttl) => as_micros(ttl),
         };
@@ -400,6 +400,12 @@ impl Attributes {
 
     pub(super) fn is_transient(&self) -> bool {
         self.special.as_ref().is_some_and(|special| special.is_transient)
+    }
+
+    /// Returns whether this is a transient container that has not become an ordinary one since (see
+    /// the module `transient`).
+    pub(super) fn skips_grace(&self) -> bool {
+        self.is_transient() && self.since_us() == 0
     }
 
     /// Returns the number of changes to the ACL.

@@ -98,6 +98,22 @@ pub(super) fn read(
     Ok(())
 }
 
+/// Answers a `getChildren` or `getChildren2` of the missing znode `path` as if the znode were
+/// empty, and watches its children.
+pub(super) fn watch_no_children(
+    request: &Request<'_>,
+    path: &str,
+    mut watch: impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
+    out: &mut Vec<u8>,
+) -> Result<(), ErrorCode> {
+    let children: i32 = 0;
+    children.write(out);
+    if matches!(request, Request::GetChildren2(_)) {
+        stat_of(&Stat::default()).write(out);
+    }
+    watch(Kind::Children, parse_path(path)?)
+}
+
 /// Restores the watches of a reconnected client (`DataTree.setWatches`). Watches on znodes that
 /// have changed fire immediately, and the others are set.
 pub(super) fn set_watches(

@@ -186,7 +186,6 @@ impl Sender {
 
     /// Appends the next segment. Returns `false` if there is nothing to send.
     fn extend_window(&mut self, next_frame: impl FnOnce() -> Option<Bytes>) -> bool {
-        debug_assert!(self.window.len() < WINDOW, "the peer would drop a further segment");
         let Some(mut rest) = self.unsent.take().or_else(next_frame) else { return false };
         let bytes = rest.split_to(rest.len().min(self.segment_bytes));
         self.window.push_back(Sent {

@@ -158,7 +158,7 @@ impl Connection {
         match &result {
             Ok(Outcome::Created { path, .. }) => self.seen_paths.record_creation(path.as_str()),
             Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
-                self.seen_paths.record_conflict(path.as_str());
+                self.seen_paths.record_conflict(path.as_str(), self.now);
             }
             _ => {}
         }
@@ -327,7 +327,17 @@ impl Connection {
             return self.outbox.reply(reply_ids, ErrorCode::Ok, |_| {});
         }
         let mut body = Vec::new();
-        match view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body) {
+        let mut result =
+            view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body);
+        if let Request::GetChildren(asked) | Request::GetChildren2(asked) = &request {
+            // Curator's `PathChildrenCache` stops for good if a path that it has just checked is
+            // missing. A lock's path that a release has removed therefore counts as empty.
+            let is_missing = result == Err(ErrorCode::NoNode);
+            if is_missing && asked.watch && self.seen_paths.was_transient(asked.path) {
+                result = view::watch_no_children(&request, asked.path, &mut watch, &mut body);
+            }
+        }
+        match result {
             Ok(()) => self.outbox.reply(reply_ids, ErrorCode::Ok, |out| out.append(&mut body)),
             Err(code) => self.refuse(reply_ids, Some(code)),
         }

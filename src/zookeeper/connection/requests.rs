@@ -106,7 +106,7 @@ impl Connection {
         if let Body::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
             // If a `Service` has created the parent for a lock, the release of that lock may have
             // removed the parent since the client saw it (see `seen_paths`).
-            let restores_parent = self.seen_paths.restores(path.parent_str());
+            let restores_parent = self.seen_paths.restores(path.parent_str(), self.now);
             txn = txn.with_parents(restores_parent);
         }
         self.member_requests.push(GatewayRequest::Txn(txn));

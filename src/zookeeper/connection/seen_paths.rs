@@ -9,7 +9,7 @@
 //! would then use up one of its retries, and kazoo would fail. A create below such a path therefore
 //! also creates its missing parents.
 
-use std::{collections::VecDeque, hash::BuildHasher as _};
+use std::{collections::VecDeque, hash::BuildHasher as _, time::Duration};
 
 use foldhash::fast::FixedState;
 
@@ -30,7 +30,7 @@ enum Sighting {
     Absent,
     /// The path did not exist, but another client was faster to create it. The error `NodeExists`
     /// has no stat, so the znode may or may not be a transient container.
-    Appeared,
+    Appeared { at: Duration },
     /// The path was a transient container.
     Transient,
 }
@@ -49,11 +49,13 @@ impl SeenPaths {
     }
 
     /// Records that a create of `path` has failed with `NodeExists`.
-    pub(super) fn record_conflict(&mut self, path: &str) {
+    pub(super) fn record_conflict(&mut self, path: &str, now: Duration) {
         match self.take(path) {
             // A transient container stays known as one. A path that the client never asked about is
             // not remembered, because it is not being checked as the parent of a lock.
-            Some(Sighting::Absent | Sighting::Appeared) => self.insert(path, Sighting::Appeared),
+            Some(Sighting::Absent | Sighting::Appeared { .. }) => {
+                self.insert(path, Sighting::Appeared { at: now })
+            }
             Some(Sighting::Transient) => self.insert(path, Sighting::Transient),
             None => {}
         }
@@ -65,16 +67,16 @@ impl SeenPaths {
     }
 
     /// Returns whether a create below `parent` must also create its missing parents.
-    pub(super) fn restores(&mut self, parent: &str) -> bool {
+    pub(super) fn restores(&mut self, parent: &str, now: Duration) -> bool {
         match self.take(parent) {
-            // kazoo checks the path of a lock only once, so the entry stays.
+            // Several threads of the client may have seen the container, so the entry stays.
             Some(Sighting::Transient) => {
                 self.insert(parent, Sighting::Transient);
                 true
             }
-            // This holds for one create. If the znode is an ordinary one that is deleted later,
-            // further creates must fail as they do in ZooKeeper.
-            Some(Sighting::Appeared) => true,
+            // This holds only for the create that follows at once. If the znode is an ordinary one
+            // that is deleted later, a create must fail as it does in ZooKeeper.
+            Some(Sighting::Appeared { at }) => now.saturating_sub(at) < NEXT_STEP_MAX,
             // Another thread of the client may be about to create `parent`.
             Some(Sighting::Absent) => {
                 self.insert(parent, Sighting::Absent);
@@ -82,6 +84,11 @@ impl SeenPaths {
             }
             None => false,
         }
+    }
+
+    /// Returns whether the client has last seen `path` as a transient container.
+    pub(super) fn was_transient(&self, path: &str) -> bool {
+        self.entries.contains(&(hash_of(path), Sighting::Transient))
     }
 
     /// Removes the entry for `path`, and returns it. Inserting it again makes it the newest.
@@ -109,8 +116,11 @@ fn hash_of(path: &str) -> u64 {
     FixedState::default().hash_one(path)
 }
 
-/// The most paths for one connection, which take 1 KiB. Most are needed for one round trip only.
+/// The most paths for one connection, which take 1.5 KiB. Most are needed for one round trip only.
 const ENTRIES_MAX: usize = 64;
+/// The longest time from a response to the client's next step, which is one round trip. A slower
+/// client is left to its own retries.
+const NEXT_STEP_MAX: Duration = Duration::from_millis(750);
 
 #[cfg(test)]
 mod tests {
@@ -137,7 +147,7 @@ mod tests {
                         is_transient = true;
                     }
                     2 => {
-                        seen.record_conflict("/p");
+                        seen.record_conflict("/p", Duration::ZERO);
                         has_appeared |= was_absent;
                     }
                     choice => {
@@ -151,10 +161,18 @@ mod tests {
                 }
                 choices /= 5;
             }
-            assert!(!seen.restores("/other"));
-            assert_eq!(seen.restores("/p"), is_transient || has_appeared);
-            assert_eq!(seen.restores("/p"), is_transient);
+            assert!(!seen.restores("/other", Duration::ZERO));
+            assert_eq!(seen.restores("/p", Duration::ZERO), is_transient || has_appeared);
+            assert_eq!(seen.restores("/p", Duration::ZERO), is_transient);
         }
+    }
+
+    #[test]
+    fn a_path_that_has_appeared_is_not_restored_much_later() {
+        let mut seen = SeenPaths::default();
+        seen.record_stat("/p", None);
+        seen.record_conflict("/p", NEXT_STEP_MAX);
+        assert!(!seen.restores("/p", 2 * NEXT_STEP_MAX));
     }
 
     #[test]
@@ -164,12 +182,12 @@ mod tests {
         for number in 0..1_000 {
             seen.record_stat(&format!("/absent-{number}"), None);
         }
-        assert!(seen.restores("/lock"));
+        assert!(seen.restores("/lock", Duration::ZERO));
         for number in 0..ENTRIES_MAX {
             seen.record_stat(&format!("/lock-{number}"), Some(&TRANSIENT()));
         }
         assert_eq!(seen.entries.len(), ENTRIES_MAX);
-        assert!(!seen.restores("/lock"));
-        assert!(seen.restores("/lock-0"));
+        assert!(!seen.restores("/lock", Duration::ZERO));
+        assert!(seen.restores("/lock-0", Duration::ZERO));
     }
 }

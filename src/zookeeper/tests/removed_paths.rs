@@ -85,3 +85,31 @@ fn only_a_client_that_has_seen_the_path_gets_it_back_and_its_containers_stay() {
     assert_eq!(world.ask(informed, &super::world::delete("/locks/a/own/x")), 0);
     assert_eq!(world.ask(stranger, &exists("/locks/a/own")), 0);
 }
+
+#[test]
+fn a_path_below_which_a_client_has_created_a_znode_is_no_longer_removed_at_once() {
+    let mut world = World::new();
+    let (client, _) = world.connect();
+    world.acquire();
+    assert_eq!(world.ask(client, &create("/locks/a/x", flag::EPHEMERAL)), 0);
+    assert_eq!(world.ask(client, &super::world::delete("/locks/a/x")), 0);
+    world.release();
+    assert_eq!(world.ask(client, &exists("/locks/a")), 0);
+}
+
+#[test]
+fn a_client_that_has_seen_the_path_can_watch_its_children_after_the_release() {
+    let mut world = World::new();
+    let (client, _) = world.connect();
+    let list = |watch| Request::GetChildren2(WatchedRequest { path: "/locks/a", watch });
+    assert_eq!(world.ask(client, &list(true)), NO_NODE);
+    world.acquire();
+    assert_eq!(world.ask(client, &exists("/locks/a")), 0);
+    world.release();
+    assert_eq!(world.ask(client, &list(false)), NO_NODE);
+    // This decodes the response.
+    world.response(client, &list(true), |_| ());
+    world.acquire();
+    let children_changed = 4;
+    assert_eq!(world.events(client), [(children_changed, "/locks/a".to_owned())]);
+}

@@ -6,10 +6,11 @@ use quorate::{CreateMode, List, Op, Rights, Txn, client::Error, node::Consistenc
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 
-/// Takes and releases a lock, and runs until its parent has been reaped. By then, so have all other
-/// empty containers.
+/// Empties a container, and runs until it has been reaped. By then, so have all other empty
+/// containers.
 fn await_reaping(sim: &mut Sim) {
     let service = sim.service(sim.peer);
+    sim.wait(service.client().create(&path("/control"), "", CreateMode::Container)).unwrap();
     sim.wait(service.with_lock("/control/a/b/c", |_| ready(()))).unwrap();
     assert_eq!(sim.read("/control"), value(""));
     sim.run_for(10 * Sim::CONTAINER_GRACE);
@@ -39,6 +40,9 @@ fn values_put_on_the_parents_of_a_held_lock_stay() {
 fn a_value_put_on_a_container_that_is_about_to_be_reaped_stays() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
+        let container = path("/shards/3/leader");
+        sim.wait(service.put("/shards/3", "")).unwrap();
+        sim.wait(service.client().create(&container, "", CreateMode::Container)).unwrap();
         sim.wait(service.lead("/shards/3/leader", |_| ready(()))).unwrap();
         sim.run_for(Sim::CONTAINER_GRACE / 2);
         sim.wait(service.put("/shards/3/leader", "")).unwrap();

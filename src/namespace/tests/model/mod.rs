@@ -288,7 +288,7 @@ impl Model {
         }
         if self.children(before(path)).is_empty() {
             let parent = self.nodes.get_mut(before(path)).unwrap();
-            parent.emptied_us = if parent.stat.is_transient { 0 } else { self.clock_us };
+            parent.emptied_us = if parent.skips_grace() { 0 } else { self.clock_us };
         }
         self.change(EventKind::Deleted, path, image)
     }
@@ -300,7 +300,7 @@ impl Model {
             return None;
         }
         match node.stat.lifetime {
-            Lifetime::Container if node.stat.is_transient && node.emptied_us == 0 => None,
+            Lifetime::Container if node.skips_grace() => None,
             Lifetime::Container if node.stat.cversion > 0 => {
                 Some(node.emptied_us + self.parameters.container_grace_us)
             }

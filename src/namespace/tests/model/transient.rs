@@ -1,6 +1,6 @@
 //! The model's creation of missing parents, and its removal of transient containers.
 
-use super::{Change, Model, before};
+use super::{Change, Model, Node, before};
 use crate::{
     op::{CreateMode, EventKind, Identities, OpError, Stat},
     path::Path,
@@ -25,7 +25,8 @@ impl Model {
         }
         for parent in missing {
             self.nodes_left -= 1;
-            let stat = Stat { is_transient: self.release >= Release::V0_8, ..Stat::default() };
+            let is_transient = self.release >= Release::V0_8 && !self.zookeeper;
+            let stat = Stat { is_transient, ..Stat::default() };
             self.create((parent, CreateMode::Container, &[]), stat, None, who, done)?;
         }
         Ok(())
@@ -36,42 +37,48 @@ impl Model {
         let limit = changes.len() + self.parameters.subtree_nodes_max as usize;
         let mut next = 0;
         while next < changes.len() {
-            if changes[next].kind == Some(EventKind::Deleted) {
-                let container = before(changes[next].path.as_str()).to_owned();
-                let group = self.unused_at(&container);
-                if !group.is_empty() && changes.len() + group.len() <= limit {
-                    changes.extend(group.iter().map(|path| self.unlink(path)));
-                } else if self.nodes.contains_key(&container) && self.is_unused(&container) {
-                    self.nodes.get_mut(&container).unwrap().emptied_us = self.clock_us;
-                }
-            }
+            let path = changes[next].path.as_str();
+            let container = match changes[next].kind {
+                Some(EventKind::Deleted) => before(path).to_owned(),
+                None => path.to_owned(),
+                Some(_) => String::new(),
+            };
             next += 1;
+            if !self.nodes.contains_key(&container) {
+                continue;
+            }
+            if changes.len() < limit {
+                let group = self.unused_at(&container);
+                changes.extend(group.iter().map(|path| self.unlink(path)));
+            } else if self.is_unused(&container) {
+                self.nodes.get_mut(&container).unwrap().emptied_us = self.clock_us;
+            }
         }
     }
 
     fn unused_at(&self, path: &str) -> Vec<String> {
-        if !self.nodes.contains_key(path) {
-            return Vec::new();
-        }
-        let above = before(path);
-        let siblings = self.children(above);
-        let is_part =
-            self.is_removable(above) && !self.nodes[above].data.is_empty() && siblings.len() <= 2;
-        let group = if is_part {
-            siblings.iter().map(|name| format!("{above}/{name}")).collect()
-        } else {
-            vec![path.to_owned()]
+        let parts_of = |path: &str| {
+            let node = &self.nodes[path];
+            let names = self.children(path);
+            let is_semaphore =
+                node.stat.is_transient && !node.data.is_empty() && matches!(names.len(), 1 | 2);
+            is_semaphore.then(|| names.iter().map(|name| format!("{path}/{name}")).collect())
         };
+        let group: Vec<String> = parts_of(path)
+            .or_else(|| parts_of(before(path)))
+            .unwrap_or_else(|| vec![path.to_owned()]);
         if group.iter().all(|path| self.is_unused(path)) { group } else { Vec::new() }
     }
 
     fn is_unused(&self, path: &str) -> bool {
-        self.is_removable(path) && self.children(path).is_empty()
-    }
-
-    fn is_removable(&self, path: &str) -> bool {
         let node = &self.nodes[path];
-        let stat = node.stat;
-        stat.is_transient && (stat.version, stat.aversion, node.quota) == (0, 0, None)
+        let is_as_created = (node.stat.version, node.stat.aversion, node.quota) == (0, 0, None);
+        node.skips_grace() && is_as_created && self.children(path).is_empty()
+    }
+}
+
+impl Node {
+    pub(super) fn skips_grace(&self) -> bool {
+        self.stat.is_transient && self.emptied_us == 0
     }
 }

@@ -331,6 +331,9 @@ impl Model {
         let zxid = Zxid::new(self.zxid + 1);
         let above = self.nodes.get_mut(&parent).unwrap();
         above.sequence = sequence;
+        if self.zookeeper && above.skips_grace() {
+            above.emptied_us = self.clock_us;
+        }
         above.stat.cversion += 1;
         above.stat.pzxid = zxid;
         let stat = Stat {

@@ -203,9 +203,7 @@ impl Semaphore {
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
 
         let claim = self.create_or_arrive(attempt).await?;
-        let has_permits =
-            claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str());
-        if has_permits {
+        if self.has_permits(&claim) {
             return Ok(claim);
         }
 
@@ -258,7 +256,7 @@ impl Semaphore {
     /// Returns the claim on the permits if they are free, and otherwise on a place in the mutex.
     ///
     /// An unused semaphore is removed, so a caller can find it absent at any time. It guesses which
-    /// of two transactions to submit. Both have guards, so a wrong guess only costs a write.
+    /// of two transactions to submit. Both have guards, so a wrong guess only costs time.
     async fn create_or_arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
         let service = attempt.inner();
         let mut stored = self.last_stored.lock().clone();
@@ -268,16 +266,17 @@ impl Semaphore {
             if expects_absent {
                 service.recent_semaphores.remove(self.path());
                 match self.submit_claim(attempt, self.creation(attempt)?).await {
-                    Ok(permits) => {
-                        // In kazoo's layout, the semaphore stays after its release.
-                        if !self.layout.uses_containers() {
+                    Ok(claim) => {
+                        // A place shows that the semaphore is in use. In kazoo's layout, the
+                        // semaphore stays even if it is not.
+                        if !self.has_permits(&claim) || !self.layout.uses_containers() {
                             service.recent_semaphores.insert(self.path(), service.client.now());
                         }
-                        return Ok(permits);
+                        return Ok(claim);
                     }
                     // After a shortage, the steps below would leave half of a semaphore behind.
                     Err(error) if Cause::of(&error) != Cause::Permanent => return Err(error),
-                    // Another caller was faster.
+                    // The semaphore exists, but with another limit or without a part.
                     Err(error) if error.failed_guard().is_some() => {}
                     // The cluster may have older rules. The steps below handle that, and meet any
                     // other error again.
@@ -316,28 +315,44 @@ impl Semaphore {
         !matches!(service.client.exists(self.path(), Consistency::Local).await, Ok(None))
     }
 
-    /// Returns the transaction that creates the semaphore together with the permits.
+    /// Returns the transaction that creates the semaphore together with the permits. If the
+    /// semaphore exists after all, it creates a place, which saves the caller a write.
     fn creation(&self, attempt: &Attempt) -> Result<Txn, Error> {
         let mut txn = self.znodes.definition.creation()?;
         for permit in self.create_permits(attempt)? {
             txn = txn.then(permit);
         }
-        Ok(txn)
+        let checks = self.checks(&self.znodes.definition.data());
+        Ok(txn.or_else(checks.into_iter().chain([self.create_place(attempt)?])))
+    }
+
+    /// Returns the operations that fail unless the semaphore has all its znodes and the data
+    /// `stored`. The first one fails if the semaphore is absent.
+    fn checks(&self, stored: &Bytes) -> [Op; 4] {
+        let Znodes { mutex, permits, .. } = &self.znodes;
+        [exists(self.path()), self.is_unchanged(stored), exists(mutex), exists(permits)]
+            .map(Op::Check)
+    }
+
+    fn create_place(&self, attempt: &Attempt) -> Result<Op, Error> {
+        let name = place_prefix(self.layout, &attempt.unique_name(), self.count);
+        Ok(attempt.create(self.znodes.mutex.join(&name)?, CreateMode::EphemeralSequential))
+    }
+
+    /// Returns whether `claim` is on permits, and not on a place.
+    fn has_permits(&self, claim: &Claim) -> bool {
+        claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str())
     }
 
     /// Returns the transaction that creates the permits if they are free and the mutex is empty,
     /// and otherwise a place. Both branches fail unless the semaphore has the data `stored`.
     fn arrival(&self, attempt: &Attempt, stored: &Bytes) -> Result<Txn, Error> {
-        let Znodes { mutex, permits, .. } = &self.znodes;
-        let checks =
-            [exists(self.path()), self.is_unchanged(stored), exists(mutex), exists(permits)];
-        let checks = checks.map(Op::Check);
-        let place = mutex.join(&place_prefix(self.layout, &attempt.unique_name(), self.count))?;
-        let create_place = attempt.create(place, CreateMode::EphemeralSequential);
+        let checks = self.checks(stored);
+        let create_place = self.create_place(attempt)?;
         let permits_branch = checks.clone().into_iter().chain(self.create_permits(attempt)?);
         let place_branch = checks.into_iter().chain([create_place]);
         // A caller must not pass a waiter, so it takes permits at once only if there is none.
-        let has_no_waiters = has_fewer_children(mutex, 1);
+        let has_no_waiters = has_fewer_children(&self.znodes.mutex, 1);
         Ok(Txn::all(permits_branch)
             .guard(has_no_waiters)
             .guard(self.has_room(stored)?)

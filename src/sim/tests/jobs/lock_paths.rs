@@ -192,6 +192,29 @@ fn a_path_stays_if_a_client_has_created_it_or_given_it_a_value_an_acl_or_a_quota
 }
 
 #[test]
+fn a_path_goes_with_the_quota_that_has_kept_it() {
+    let mut fleet = sole_member();
+    let set_quota = |quota| Op::SetQuota { path: path(LOCK), quota }.into();
+    let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
+    fleet.wait(fleet.client(0).txn(set_quota(Some(Quota::default())))).unwrap();
+    fleet.wait(held.release()).unwrap();
+    assert_eq!(znodes_of_locks(&fleet).len(), 3);
+    fleet.wait(fleet.client(0).txn(set_quota(None))).unwrap();
+    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+}
+
+#[test]
+fn a_semaphore_that_was_held_beyond_the_grace_period_goes_with_its_last_permit() {
+    let mut fleet = sole_member();
+    let semaphore = fleet.service(0).semaphore(LOCK, 2);
+    let held = fleet.wait(semaphore.acquire()).unwrap();
+    fleet.run_for(65 * SECOND);
+    fleet.wait(semaphore.run(|_| async {})).unwrap();
+    fleet.wait(held.release()).unwrap();
+    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+}
+
+#[test]
 fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
     let mut fleet = sole_member();
     let remote = add_remote_client(&mut fleet);
