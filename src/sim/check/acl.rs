@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// ```
 #[derive(Debug, Default)]
 pub struct Leaks {
+    /// The allowed readers, by the path and the version of a znode.
     readers: BTreeMap<(String, u64), BTreeSet<String>>,
+    /// The number of recorded disclosures.
     told: u64,
 }
 

@@ -11,12 +11,15 @@ use crate::{
 /// checks the contents.
 #[derive(Debug, Default)]
 pub(super) struct Committed {
+    /// By the index of the entry.
     terms: BTreeMap<u64, u64>,
     /// The start count of each member, and the index up to which it was checked since that start.
     looked: BTreeMap<NodeId, (u64, u64)>,
 }
 
 impl Committed {
+    /// Checks the entries that member `id` has committed since its last check. `life` is its start
+    /// count, and after a restart its entries are checked again.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -38,6 +41,8 @@ impl Committed {
         Ok(())
     }
 
+    /// Records that member `id` has committed an entry. Fails if another term was committed at that
+    /// index.
     pub(super) fn commit(&mut self, id: NodeId, index: u64, term: u64) -> Result<(), String> {
         match *self.terms.entry(index).or_insert(term) {
             first if first != term => Err(format!(
@@ -54,7 +59,8 @@ impl Committed {
     }
 }
 
-/// The maximum number of entries to check in one turn.
+/// The maximum number of entries to check in one turn. If there are more, as after a restart, only
+/// the newest are checked.
 const LOOK_BACK: u64 = 10_000;
 
 #[cfg(test)]

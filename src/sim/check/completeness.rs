@@ -38,6 +38,7 @@ impl Completeness {
                 "{id} leads term {}, but its log ends at {} and entry {index} was committed",
                 seen.term, seen.last_index
             )),
+            // The entry matches, or a snapshot has replaced it.
             _ => Ok(()),
         }
     }
@@ -53,6 +54,8 @@ mod tests {
         for index in 1..=2 {
             committed.commit(id(1), index, 2).expect("the first time");
         }
+        // Member 3 leads term 4. Its log ends at `last_index`, and entry 2 has `term`, if it is in
+        // memory.
         let elected = |last_index, term| {
             let seen = BasicStatus { leads: true, last_index, ..basic_status(4, 0, 0) };
             Completeness::default().observe(id(3), &seen, &committed, |_| term)

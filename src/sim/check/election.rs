@@ -11,6 +11,8 @@ pub(super) struct Election {
 }
 
 impl Election {
+    /// Fails if member `id` leads a term that another member has led. `seen` is its status after a
+    /// turn.
     pub(super) fn observe(&mut self, id: NodeId, seen: &BasicStatus) -> Result<(), String> {
         if !seen.leads {
             return Ok(());

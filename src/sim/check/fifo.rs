@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 /// [`ExactlyOnce`]: super::ExactlyOnce
 #[derive(Debug, Default)]
 pub struct Fifo {
+    /// The highest number that has taken effect under each name.
     last: BTreeMap<String, u64>,
 }
 
@@ -33,6 +34,7 @@ impl Fifo {
     ///
     /// Fails if an earlier write of the same name has not been applied yet.
     pub fn took_effect(&mut self, name: &str, number: u64) -> Result<(), String> {
+        // Unlike `entry` alone, this allocates a key only for a new name.
         let last = match self.last.get_mut(name) {
             Some(last) => last,
             None => self.last.entry(name.to_owned()).or_default(),

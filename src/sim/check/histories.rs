@@ -1,4 +1,8 @@
 //! The checks across members, for each history that a run has.
+//!
+//! A *history* is a sequence of committed entries, and its `Lineage` identifies it. Members of
+//! different histories may have different entries at the same index, so each history has its own
+//! `Agreement`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +24,8 @@ pub(in crate::sim) struct Histories {
 }
 
 impl Histories {
-    /// Returns the history of a node, unless that is not known yet.
+    /// Returns the history of a node, unless that is not known yet. If a run can have only one
+    /// history, its key is `Lineage::NONE`.
     pub(in crate::sim) fn of(&self, node: &Node) -> Option<Lineage> {
         if !self.may_be_several {
             return Some(Lineage::NONE);

@@ -1,6 +1,9 @@
 //! The holders of a lock, an election or a semaphore fit its capacity, and their tokens increase.
 //!
 //! Each workload knows which of its jobs may still work, and passes those as the rivals of a claim.
+//!
+//! A claim takes a *weight* out of the resource's capacity, such as a number of permits. One that
+//! takes the whole capacity is *exclusive*. Its *token* is the fencing token of the grant.
 
 use std::fmt;
 
@@ -112,6 +115,7 @@ mod tests {
     #[test]
     fn only_an_owner_that_continues_its_claim_may_repeat_a_token() {
         let mut holders = Holders::default();
+        // In `claim("a", 5)`, "a" is the owner and 5 the token. The slice has the rivals.
         assert_eq!(holders.acquire(&claim("a", 5), &[]), Ok(()));
         assert_eq!(holders.hold(&claim("a", 5), &[]), Ok(()));
         assert!(holders.acquire(&claim("a", 5), &[]).is_err());

@@ -1,5 +1,8 @@
 //! Leases, including the implicit lease of each session: none expires before the deadline promised
 //! to its owner, and abandoned ones expire in time.
+//!
+//! A lease that is no longer kept alive is an *orphan*. A promise is a time on the clock of one
+//! process, so it is checked only while that process runs.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,6 +11,7 @@ use crate::id::{LeaseId, NodeId};
 /// A checker for the deadlines promised to the owners of leases.
 #[derive(Debug, Default)]
 pub struct Leases {
+    /// The latest promise for each lease whose owner may still rely on it.
     promised: BTreeMap<LeaseId, Promise>,
     /// The leases that are no longer kept alive, with the time at which that stopped.
     orphans: BTreeMap<LeaseId, Duration>,
@@ -18,6 +22,7 @@ struct Promise {
     node: NodeId,
     /// The deadline on the member's clock, valid until the member restarts.
     until: Duration,
+    /// The start count of the member when it made the promise.
     life: u64,
 }
 
@@ -97,6 +102,8 @@ mod tests {
         let lease = LeaseId::new(7).unwrap();
         let node = NodeId::new(1).unwrap();
         leases.promised(lease, node, 1, Duration::from_secs(5));
+        // The member is in its first life, and its clock shows `secs`. The first argument of
+        // `check` says whether the cluster still has the lease.
         let clock = |secs| move |_| Some((1, Duration::from_secs(secs)));
         assert!(leases.check(|_| true, clock(4)).is_ok());
         assert!(leases.check(|_| false, clock(5)).is_ok());

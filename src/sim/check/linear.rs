@@ -69,11 +69,13 @@ pub enum Seen {
 #[derive(Debug, Default)]
 pub struct Linear {
     entries: Vec<Entry>,
+    /// Counts the requests and responses. Only their order matters, so this serves as the time.
     clock: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
+    /// The number of the znode.
     node: u64,
     operation: Operation,
     began: u64,
@@ -163,6 +165,7 @@ impl Entry {
         Span { began: self.began, ended: self.ended.map(|(at, _)| at) }
     }
 
+    /// Describes the operation, its times and its result, for the message of a violation.
     fn tell(&self) -> String {
         match self.ended {
             Some((at, seen)) => format!("{:?} {}..{at} = {seen:?}", self.operation, self.began),
@@ -219,6 +222,7 @@ mod tests {
         let mut linear = Linear::new();
         let create = linear.begin(1, Operation::Create { value: 0 });
         linear.end(create, Seen::Done);
+        // Replay the starts (`true`) and the ends (`false`) in the order of their times.
         let mut moments: Vec<(u64, usize, bool)> = Vec::new();
         for (at, (_, began, ended, _)) in history.iter().enumerate() {
             moments.extend([(*began, at, true), (*ended, at, false)]);

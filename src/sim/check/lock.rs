@@ -11,9 +11,11 @@ use crate::id::Zxid;
 pub struct Locks {
     /// The clients that claim to hold the lock.
     claims: BTreeMap<String, Claim>,
+    /// Checks each claim against the others, and against the newest token.
     holders: Holders,
     /// The token of each fenced write, by the zxid at which it took effect.
     fenced: BTreeMap<Zxid, Zxid>,
+    /// The number of claims with a token above all earlier ones.
     acquired: u64,
 }
 
@@ -93,6 +95,7 @@ mod tests {
         locks.lost("b");
         assert!(locks.holds("a", Zxid::new(3)).is_err(), "an old token");
         assert!(locks.holds("a", Zxid::new(5)).is_err(), "one that was another's");
+        // The arguments are the zxid of the write, and then its token.
         locks.wrote(Zxid::new(4), Zxid::new(3));
         locks.wrote(Zxid::new(6), Zxid::new(5));
         assert!(locks.check().is_ok());

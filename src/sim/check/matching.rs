@@ -12,6 +12,7 @@ use crate::{
 /// each index and term, the logs match by induction.
 #[derive(Debug, Default)]
 pub(super) struct Matching {
+    /// By the index and the term of the entry.
     entries: BTreeMap<(u64, u64), Content>,
     looked: BTreeMap<NodeId, LastChecked>,
 }
@@ -44,6 +45,7 @@ impl Matching {
     ) -> Result<(), String> {
         let now = LastChecked { life, term: seen.term, commit: seen.commit, last: seen.last_index };
         let before = self.looked.insert(id, now).unwrap_or_default();
+        // The index up to which the log was checked, and cannot have changed since.
         let known = match (before.life == life, before.term == seen.term) {
             (false, _) => 0,
             // A log only grows within a term, and committed entries survive any change of term.
@@ -60,6 +62,7 @@ impl Matching {
         Ok(())
     }
 
+    /// Records that member `id` has an entry. Fails if another log differs at that index and term.
     fn has(
         &mut self,
         id: NodeId,
@@ -67,6 +70,7 @@ impl Matching {
         content: Content,
     ) -> Result<(), String> {
         let known = self.entries.entry((index, term)).or_insert(content);
+        // The preceding term is compared only if both logs know it.
         known.before = known.before.or(content.before);
         let same = Content { before: content.before.or(known.before), ..content };
         if *known != same {
@@ -78,7 +82,8 @@ impl Matching {
     }
 }
 
-/// The maximum number of entries to check in one turn.
+/// The maximum number of entries to check in one turn. If there are more, as after a restart, only
+/// the newest are checked.
 const LOOK_BACK: u64 = 10_000;
 
 #[cfg(test)]
@@ -87,6 +92,7 @@ mod tests {
 
     #[test]
     fn logs_that_diverge_before_a_common_entry_are_detected() {
+        // `has` takes the member, the entry's index and term, and its content.
         let content = |checksum, before| Content { checksum, before };
         let mut matching = Matching::default();
         assert!(matching.has(id(1), (5, 2), content(7, Some(1))).is_ok());

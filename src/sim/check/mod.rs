@@ -6,6 +6,10 @@
 //! them too. Record events in the order in which the clients saw them, and leave operations without
 //! a response open.
 //!
+//! A *turn* is one iteration of a member's run loop. A member's *life* is its start count, by which
+//! a checker tells a restart from a value that went back. *Rot* is the fault that corrupts a
+//! member's state in memory.
+//!
 //! ```
 //! use quorate::sim::check::{Linear, Operation, Seen};
 //! let mut history = Linear::new();
@@ -65,7 +69,8 @@ pub use transactions::{Test, Told, Transaction, Transactions};
 pub(super) use votes::check_votes;
 pub use watch::Watches;
 
-/// The invariants that hold across members.
+/// The invariants that hold across the members of one history. Each field with a module's name is
+/// the checker in that module.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
     /// The last observed status of each member, with its start count.
@@ -77,7 +82,8 @@ pub(super) struct Agreement {
     monotone: monotone::Monotone,
     pins: pins::Pins,
     state: state::States,
-    /// The members that were in quarantine when last observed.
+    /// The members that were in quarantine when last observed. A member is quarantined while its
+    /// state is known to be corrupt, until it has installed that of a peer.
     held: BTreeSet<NodeId>,
 }
 
@@ -91,11 +97,13 @@ impl Agreement {
         seen: &BasicStatus,
         node: &Node,
     ) -> Result<(), (&'static str, String)> {
+        // The state that ends a quarantine may be newer than the member's own log.
         if node.is_quarantined() {
             self.held.insert(id);
         } else if self.held.remove(&id) {
             self.monotone.expect_ahead(id);
         }
+        // Most turns do not change the status, and then there is nothing new to check.
         let before = self.seen.insert(id, (life, *seen));
         if before == Some((life, *seen)) {
             return Ok(());
@@ -119,6 +127,7 @@ impl Agreement {
         self.committed.observe(id, life, seen, node).map_err(|why| ("committed", why))?;
         let complete = self.completeness.observe(id, seen, &self.committed, term_at);
         complete.map_err(|why| ("completeness", why))?;
+        // The digest is compared once for each applied index, and again after a restart.
         match before {
             Some((last, before)) if last == life && before.applied == seen.applied => Ok(()),
             _ => {
@@ -148,6 +157,7 @@ impl Agreement {
     pub(super) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
         if self.state.is_touched(id) {
             let decoded = Frame::decode(frame, FRAME_BYTES_MAX);
+            // A piece of a fragmented frame does not show its contents, so it may be a snapshot.
             let is_piece = matches!(Fragment::decode(frame), Ok(Some(Fragment::Piece { .. })));
             if is_piece || matches!(decoded, Ok(Frame { body: Body::SnapshotChunk(_), .. })) {
                 self.state.offered(to);
@@ -165,6 +175,7 @@ impl Agreement {
 /// The initial Raft term of a cluster.
 pub(super) const FOUNDING_TERM: u64 = 1;
 
+/// Returns the status of a follower that has not voted, and whose log ends at `commit`.
 #[cfg(test)]
 fn basic_status(term: u64, commit: u64, applied: u64) -> BasicStatus {
     BasicStatus {

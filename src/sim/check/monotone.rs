@@ -44,6 +44,7 @@ impl Monotone {
             }
         };
         back("term", before.term, seen.term)?;
+        // A vote of 0 means that the member has not voted in that term.
         if seen.term == before.term && before.vote != 0 && seen.vote != before.vote {
             let term = seen.term;
             let then = before.vote;
@@ -100,6 +101,7 @@ impl Monotone {
         self.last.contains_key(&id)
     }
 
+    /// Forgets a member that has lost its disk, and with it its term and its vote.
     pub(super) fn forget(&mut self, id: NodeId) {
         self.last.remove(&id);
     }
@@ -116,6 +118,8 @@ mod tests {
 
     #[test]
     fn a_decrease_is_detected() {
+        // `observe` takes the member and its start count. `basic_status` takes the term, the commit
+        // index and the applied index.
         let mut monotone = Monotone::default();
         assert!(monotone.observe(id(1), 1, &basic_status(2, 7, 6)).is_ok());
         assert!(monotone.observe(id(1), 2, &basic_status(2, 3, 3)).is_ok(), "it was started again");

@@ -1,4 +1,7 @@
 //! Session moves: nothing that an attachment writes or sees follows a write of a later attachment.
+//!
+//! An *attachment* is the use of a session through one handle. Attaching the session again, usually
+//! on another member, *moves* it and gives it a higher *epoch*. The first epoch is 1.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +13,13 @@ use crate::id::{SessionId, Zxid};
 /// that a session has moved may still deliver earlier events.
 #[derive(Debug, Default)]
 pub struct Moves {
+    /// By the session and the epoch.
     attachments: BTreeMap<(SessionId, u64), Attachment>,
 }
 
 #[derive(Debug)]
 struct Attachment {
-    /// The first transaction that the attachment wrote.
+    /// The first transaction that the attachment wrote, or the highest zxid if it has written none.
     first: Zxid,
     /// The last transaction that it wrote or was notified of.
     last: Zxid,
@@ -56,6 +60,7 @@ impl Moves {
     ///
     /// Describes the two attachments that overlap.
     pub fn check(&self) -> Result<(), String> {
+        // The previous attachment's session and epoch, and the last zxid of that session so far.
         let mut before: Option<(SessionId, u64, Zxid)> = None;
         for (&(session, epoch), attachment) in &self.attachments {
             let earlier = before.filter(|(of, ..)| *of == session);
@@ -81,6 +86,7 @@ mod tests {
     fn an_attachment_that_continues_after_the_next_one_is_detected() {
         let session = |id| SessionId::new(id).unwrap();
         let mut moves = Moves::new();
+        // The second argument is the epoch.
         moves.wrote(session(1), 1, Zxid::new(3));
         moves.told(session(1), 1, Zxid::new(5));
         moves.wrote(session(1), 2, Zxid::new(6));

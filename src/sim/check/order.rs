@@ -2,6 +2,11 @@
 //!
 //! This is the algorithm of Wing and Gong, with Lowe's memoization. An operation with an unknown
 //! outcome may have taken effect at any time after its request, or never.
+//!
+//! The search walks through the requests in time order, and *linearizes* (appends to the order) the
+//! first operation that the current state allows. It must not pass the response of an operation
+//! that is not linearized yet, and backtracks there. Operations with unknown outcomes are tried
+//! only after all others, because most orders do not need them.
 
 use std::{collections::HashSet, hash::Hash};
 
@@ -43,12 +48,17 @@ struct Search<'a> {
     places: Vec<Event>,
     /// The number of remaining responses.
     ends: usize,
+    /// The highest number of responses that any order has explained so far.
     best: usize,
 }
 
+/// A request or a response, as an element of a doubly linked list. `next` and `before` are indexes
+/// into `Search::places`.
 #[derive(Clone, Copy)]
 struct Event {
+    /// An index into the spans.
     operation: usize,
+    /// Whether this is the request, and not the response.
     begins: bool,
     /// For a request, the position of its response.
     end: Option<usize>,
@@ -87,10 +97,14 @@ impl<'a> Search<'a> {
     ) -> Order {
         let all = self.ends;
         let mut state = start;
+        // One bit for each operation that is linearized.
         let mut placed = vec![0u64; self.spans.len().div_ceil(64)];
+        // The pairs of `placed` and a state that were reached before, and need no second search.
         let mut known = HashSet::new();
+        // The place of each linearized request, with the state before it.
         let mut order: Vec<(usize, S)> = Vec::new();
         let mut at = self.places[0].next;
+        // Whether this pass over the list tries the operations with unknown outcomes.
         let mut lost = false;
         while self.ends > 0 {
             if known.len() > KNOWN_MAX {
@@ -122,6 +136,7 @@ impl<'a> Search<'a> {
                 lost = true;
                 continue;
             }
+            // Undo the last choice, and continue the pass in which it was made.
             let Some((last, before)) = order.pop() else {
                 return Order::None { best: self.best, near: self.near() };
             };
@@ -135,6 +150,7 @@ impl<'a> Search<'a> {
         Order::Found
     }
 
+    /// Unlinks the request at `begin` and its response. Both keep their own links.
     fn take_out(&mut self, begin: usize) {
         for at in [Some(begin), self.places[begin].end].into_iter().flatten() {
             let Event { next, before, .. } = self.places[at];
@@ -146,6 +162,7 @@ impl<'a> Search<'a> {
         self.ends -= usize::from(self.places[begin].end.is_some());
     }
 
+    /// Undoes the last `take_out`, in reverse order, with the links that the elements have kept.
     fn put_back(&mut self, begin: usize) {
         for at in [self.places[begin].end, Some(begin)].into_iter().flatten() {
             let Event { next, before, .. } = self.places[at];

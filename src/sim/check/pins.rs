@@ -1,5 +1,8 @@
 //! A member that has seen a boot of a store accepts no earlier boot, and no different boot with the
 //! same number. Either indicates a rolled-back disk (docs/design/identity.md, "Greetings").
+//!
+//! A *boot* is one opening of a store, with a counter that grows and a random nonce. A *pin* is a
+//! member's durable record of the store and the latest boot of a peer.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +11,7 @@ use crate::id::{Incarnation, NodeId};
 /// The boots of its peers that each member has recorded on its disk.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
+    /// By the member that has the pin, and the peer that it describes.
     known: BTreeMap<(NodeId, NodeId), Incarnation>,
 }
 
@@ -46,6 +50,7 @@ mod tests {
 
     #[test]
     fn a_rolled_back_disk_is_detected() {
+        // The pins of a member that knows one boot of member 2.
         let opening = |store, counter, nonce| {
             let (store, boot) = (StoreId::from_bytes([store; 16]), Boot { counter, nonce });
             std::iter::once((id(2), Incarnation { store, boot }))

@@ -1,4 +1,8 @@
 //! Fencing tokens keep increasing when a backup is restored, even if it was restored before.
+//!
+//! A token is a zxid. The cluster that made a backup goes on issuing zxids, so a restored cluster
+//! must continue far above the backup's. The check drives single nodes by hand, without the
+//! simulator.
 
 use std::time::Duration;
 
@@ -20,6 +24,7 @@ pub(in crate::sim) fn check_restores(
 ) -> Result<(), String> {
     let id = source.status().id;
     let mut latest = source.image();
+    // The numbers are the times of the restores, in minutes on the wall clock.
     for generation in [[1, 2], [3, 4]] {
         let backup: Vec<Bytes> = latest.chunks().collect();
         for minute in generation {
@@ -37,13 +42,15 @@ pub(in crate::sim) fn check_restores(
     Ok(())
 }
 
-/// Runs a sole founder until it has applied its first entry, and returns its state.
+/// Runs a sole founder until it has applied its first entry, and returns its state. Its wall clock
+/// shows `minute`, which also gives it a store id of its own.
 fn restore(config: Config, minute: u8) -> Result<Image, String> {
     let tick_interval = config.tick_interval();
     let store = Restored::new(StoreId::from_bytes([minute; 16]), Boot { counter: 1, nonce: 1 });
     let mut node = Node::open(config, store).map_err(|error| error.to_string())?;
     let mut now = Now { mono: Duration::ZERO, wall_ms: u64::from(minute) * 60_000 };
     for _ in 0..TICKS_MAX {
+        // There is no disk, so each write counts as durable at once.
         while let Some(ready) = node.ready() {
             if let Some((_, token)) = ready.write {
                 node.confirm(token).map_err(|error| error.to_string())?;
@@ -60,4 +67,5 @@ fn restore(config: Config, minute: u8) -> Result<Image, String> {
 
 /// The number of tokens that a cluster is assumed to issue between two restores.
 const TOKENS_PER_MINUTE: u64 = 6_000_000;
+/// Far more than a sole voter needs to elect itself.
 const TICKS_MAX: u32 = 1_000;

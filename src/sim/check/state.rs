@@ -1,5 +1,9 @@
 //! State machine safety: members that have applied the same entries have the same state, unless a
 //! fault corrupted their memory.
+//!
+//! States are compared by their digests. A member whose memory was corrupted is exempt until its
+//! state matches a sound one again. Before the corruption is detected, the member may also store
+//! its state in a snapshot or send it to a peer, so the checker tracks where it can have gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +50,7 @@ impl States {
                 "after entry {applied} the digest is {known:x} on {first}, and {digest:x} on {id}"
             ));
         }
+        // A corrupt member that was ahead of this sound one had the same state, so it is repaired.
         if !self.offered.contains(&id) {
             self.rotten.retain(|_, last| *last != Some(state));
         }
@@ -85,12 +90,14 @@ impl States {
 mod tests {
     use super::{super::*, *};
 
+    /// Returns whether the checker exempts the state of `member`.
     fn may_be_bad(states: &States, member: u64) -> bool {
         states.spread || states.rotten.contains_key(&id(member))
     }
 
     #[test]
     fn a_different_state_after_the_same_entry_is_detected() {
+        // `observe` takes the member, its applied index and its digest.
         let mut states = States::default();
         assert!(states.observe(id(1), 5, 7).is_ok());
         assert!(states.observe(id(2), 5, 7).is_ok());

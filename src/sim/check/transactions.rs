@@ -68,6 +68,7 @@ pub enum Told {
 #[derive(Debug, Default)]
 pub struct Transactions {
     entries: Vec<Entry>,
+    /// Counts the requests and responses. Only their order matters, so this serves as the time.
     clock: u64,
 }
 
@@ -160,6 +161,8 @@ impl Transaction {
         all.max().map_or(0, |highest| highest + 1)
     }
 
+    /// Runs the transaction on the model, which has one state for each znode. Returns the new
+    /// states and the result.
     fn apply(&self, state: &[State]) -> (Vec<State>, Told) {
         let held = self.guards.iter().all(|(node, test)| match (*test, state[*node].0) {
             (Test::Exists(exists), node) => node.is_some() == exists,
@@ -193,8 +196,10 @@ mod tests {
     struct Moment(Transaction, u64, u64, Option<Told>);
 
     const READ: Operation = Operation::Read;
+    /// The results of a transaction that sets both znodes for the first time.
     const BOTH: [Seen; 2] = [Seen::Set(1), Seen::Set(1)];
 
+    /// Returns a transaction without guards. Each operation comes with the number of its znode.
     fn all(then: &[(usize, Operation)]) -> Transaction {
         Transaction { then: then.to_vec(), ..Transaction::default() }
     }
@@ -207,6 +212,7 @@ mod tests {
         Some(Told::Done { held: true, seen: seen.to_vec() })
     }
 
+    /// Returns the result of a read. In these histories, a znode's version equals its value.
     fn found(value: u64) -> Seen {
         Seen::Found(value, value)
     }
@@ -217,6 +223,7 @@ mod tests {
         let create = Operation::Create { value: 0 };
         let made = transactions.begin(all(&[(0, create), (1, create)]));
         transactions.end(made, done(&[Seen::Done, Seen::Done]));
+        // Replay the starts (`true`) and the ends (`false`) in the order of their times.
         let mut moments: Vec<(u64, usize, bool)> = Vec::new();
         for (at, Moment(_, began, ended, _)) in history.iter().enumerate() {
             moments.extend([(*began, at, true), (*ended, at, false)]);
@@ -232,14 +239,17 @@ mod tests {
         transactions.check().is_ok()
     }
 
+    /// Sets both znodes to 1, at some time from 1 to 9.
     fn write() -> Moment {
         Moment(all(&[set(0, 1), set(1, 1)]), 1, 9, done(&BOTH))
     }
 
+    /// Reads both znodes in one transaction that starts at `from`, and finds the values `seen`.
     fn look(from: u64, seen: [u64; 2]) -> Moment {
         Moment(all(&[(0, READ), (1, READ)]), from, from + 1, done(&seen.map(found)))
     }
 
+    /// Reads one znode in a transaction that starts at `from`, and finds `value`.
     fn read(node: usize, value: u64, from: u64) -> Moment {
         Moment(all(&[(node, READ)]), from, from + 1, done(&[found(value)]))
     }

@@ -1,4 +1,7 @@
-//! No machine has two votes, or it could stop the cluster by itself.
+//! No machine has two votes. Otherwise the failure of that one machine could cost the quorum.
+//!
+//! A machine that loses its disk rejoins under a new member id. It has two votes if the new member
+//! is promoted while the old one is still a voter.
 
 use std::collections::BTreeMap;
 

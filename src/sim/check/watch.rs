@@ -1,5 +1,8 @@
 //! Watches deliver every transaction once, whole and in order, and before any response that
 //! reflects it. A progress notification follows all events up to its zxid.
+//!
+//! A *stream* is the record of one registration of a watch, and a *mark* is a progress
+//! notification. A watch that is registered again under the same name starts a new stream.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,17 +18,22 @@ pub struct Watches {
     known: BTreeMap<Zxid, Vec<Event>>,
     /// The acknowledged transactions that every watch may see.
     acknowledged: BTreeSet<Zxid>,
+    /// The current stream of each watch, by its name.
     streams: BTreeMap<String, Stream>,
     /// The streams that have ended.
     ended: Vec<Stream>,
+    /// The number of progress notifications of all watches.
     marks: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Stream {
     name: String,
+    /// The zxid after which the watch starts.
     from: Zxid,
+    /// The zxid of its last delivery, or `from` if there was none.
     last: Zxid,
+    /// The transactions that it has delivered, without the progress notifications.
     told: Vec<Zxid>,
 }
 
@@ -158,6 +166,7 @@ mod tests {
     use super::*;
     use crate::op::EventKind;
 
+    /// Returns the delivery of a transaction with one event.
     fn changes(zxid: u64) -> Changes {
         let zxid = Zxid::new(zxid);
         let path = "/a".parse().unwrap();

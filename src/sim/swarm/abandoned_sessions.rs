@@ -1,7 +1,9 @@
-//! A workload of sessions that are abandoned immediately, or after their first renewal. Each must
-//! last as long as promised, and the former not much longer.
+//! A workload of sessions that are abandoned: their keep-alives stop, but they are not closed. Half
+//! are abandoned immediately, and half after their first renewal. Each must last as long as
+//! promised, and the former not much longer.
 //!
 //! Sessions that are kept alive rarely exercise the computation of expiry, but these always do.
+//! This file only records the deadlines, and `Records` checks them.
 
 use std::time::Duration;
 
@@ -35,6 +37,7 @@ impl AbandonedSessions {
             if session.over().is_some() {
                 continue;
             }
+            // The first renewal moves the deadline. At the end of the run, no session waits for it.
             if session.until() == first && !records.over {
                 self.renewing.push((session, first));
             } else {
@@ -64,10 +67,12 @@ impl AbandonedSessions {
     }
 }
 
+/// Records the deadline that the session was promised, and stops its keep-alives.
 fn abandon(session: Session, records: &mut Records, at: &Instance<'_>) {
     records.abandoned.promised(session.id().lease(), at.node, at.life, session.until());
     session.leave();
 }
 
+/// The shortest TTL that the default limits allow.
 const TTL_MIN: Duration = Duration::from_secs(2);
 const TTL_MAX: Duration = Duration::from_secs(12);

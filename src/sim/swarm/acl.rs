@@ -3,6 +3,10 @@
 //! The readers of a version are a function of the znode and the version. The ACL, the data and the
 //! name of the only child are replaced together, conditional on the version. Every disclosure can
 //! therefore be checked against the readers of its version.
+//!
+//! A protected znode is `/vault-N`. At version V, its data is the number V, and so are the name and
+//! the data of its child. Each worker acts as one of the `READERS`, none of which may write, and
+//! also makes the owner's replacements, as the superuser.
 
 use std::task::{Context, Poll, Waker};
 
@@ -26,11 +30,13 @@ use super::records::Records;
 #[derive(Debug)]
 pub(super) struct AclReader {
     name: &'static str,
+    /// Pending reads, each with the protected znode that it reads.
     reads: Vec<(Path, Completion<crate::client::Answer>)>,
     /// Pending writes that the ACL must deny.
     denied_writes: Vec<Completion<Written>>,
     /// Pending replacements by the owner.
     writes: Vec<Completion<Written>>,
+    /// The watched znode, and its watch. That is `Err` while the registration is pending.
     watch: Option<(Path, Result<Watcher, Completion<Watcher>>)>,
 }
 
@@ -63,10 +69,12 @@ impl AclReader {
         let as_reader = client.with_identities(self.identities());
         let protected_path = protected_path(number);
         match rng.below(10) {
+            // The owner replaces a version.
             0..3 if self.writes.len() < IN_FLIGHT_MAX => {
                 let owner = client.with_identities(Identities::superuser());
                 self.writes.push(owner.txn(self.replace(number, records, rng)));
             }
+            // The reader tries to write: directly, inside a transaction, or by creating a child.
             3 if self.denied_writes.len() < IN_FLIGHT_MAX => {
                 self.denied_writes.push(match rng.below(3) {
                     0 => as_reader.set(&protected_path, STOLEN, None),
@@ -80,6 +88,7 @@ impl AclReader {
                     }
                 })
             }
+            // The reader reads, which the ACL of the current version may or may not allow.
             4..10 if self.reads.len() < IN_FLIGHT_MAX => {
                 let consistency = if rng.chance(500_000) {
                     Consistency::Local
@@ -119,13 +128,16 @@ impl AclReader {
     /// current one.
     fn replace(&self, number: u64, records: &mut Records, rng: &mut Rng) -> Txn {
         let protected_path = protected_path(number);
+        // One in ten guesses the version, and is usually refused.
         let version = if rng.chance(100_000) {
             rng.below(3)
         } else {
             records.protected_versions.get(&number).copied().unwrap_or(0)
         };
         let next = version + 1;
+        // The transaction may take effect without a response, so record its readers first.
         records.leaks.allowed(protected_path.as_str(), next, readers(number, next));
+        // No reader has seen a later version, so the znode may not exist yet.
         if version == 0 && rng.chance(300_000) {
             records.leaks.allowed(protected_path.as_str(), 0, readers(number, 0));
             return Txn::all([
@@ -185,6 +197,7 @@ impl AclReader {
         self.watch(records)
     }
 
+    /// Checks the versions that the response to a read reveals, and remembers the newest.
     fn read(
         &self,
         protected_path: &Path,
@@ -212,6 +225,7 @@ impl AclReader {
         check_disclosure(&mut records.leaks, self.name, protected_path, versions)
     }
 
+    /// Checks the events of the watch. If it has ended, the next `submit` registers another.
     fn watch(&mut self, records: &mut Records) -> Result<(), String> {
         let Some((protected_path, watch)) = &mut self.watch else {
             return Ok(());
@@ -279,7 +293,8 @@ pub(super) fn check_denied_writes(view: &View) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the readers of a version.
+/// Returns the readers of a version. Each bit of a hash selects one, so each reader may see about
+/// half of the versions.
 fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
     let draw = mix(mix(number) ^ version);
     READERS
@@ -289,6 +304,7 @@ fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
         .map(|(_, reader)| reader)
 }
 
+/// Returns the ACL of a version: all rights for an owner, and the right to read for its readers.
 fn acl(number: u64, version: u64) -> Acl {
     let user = |name: &str| Principal::Digest(DigestId::new(name, "hash").expect("short"));
     let owner = Grant { principal: user("keeper"), rights: Rights::ALL };
@@ -296,6 +312,7 @@ fn acl(number: u64, version: u64) -> Acl {
     Acl::new([owner].into_iter().chain(readers(number, version).map(read))).expect("few")
 }
 
+/// Returns the creation of a child whose data is its name.
 fn create_op(path: &Path) -> Op {
     let data = path.name().to_owned();
     let mode = CreateMode::Persistent;
@@ -314,11 +331,13 @@ fn child(protected_path: &Path, name: &str) -> Path {
     format!("{protected_path}/{name}").parse().expect("valid")
 }
 
+/// Parses a version. Anything else gives `u64::MAX`, which no reader may see.
 fn version_of(data: &[u8]) -> u64 {
     String::from_utf8_lossy(data).parse().unwrap_or(u64::MAX)
 }
 
 const READERS: [&str; 3] = ["ann", "bob", "eve"];
 const PROTECTED_ZNODES: u64 = 3;
+/// The data, or the name of the child, in the writes that must be denied.
 const STOLEN: &str = "stolen";
 const IN_FLIGHT_MAX: usize = 3;

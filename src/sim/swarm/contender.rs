@@ -1,4 +1,9 @@
 //! A workload that contends for a lock or a leadership, and writes while it holds it.
+//!
+//! Each write is fenced: it may take effect only while its token is that of the holder. The
+//! contender also writes while it is suspended, and with the token of its previous hold. `Records`
+//! checks that no two contenders hold at once, and that the writes take effect in the order of
+//! their tokens.
 
 use std::time::Duration;
 
@@ -19,16 +24,20 @@ pub(super) struct Resource {
     pub(super) election: bool,
 }
 
+/// One process's contender for one resource.
 #[derive(Debug)]
 pub(super) struct Contender {
     pub(super) name: String,
     resource: Resource,
     stage: Stage,
+    /// Pending writes, each with the token that fences it.
     writes: Vec<(Zxid, Completion<Written>)>,
     /// The token and guard of a released lock. Writes fenced by it must fail.
     stale: Option<(Zxid, Guard)>,
 }
 
+/// The contender's cycle: it rests, waits for the resource, holds it until the given time, and
+/// waits for its release. Times are on the member's clock.
 #[derive(Debug)]
 enum Stage {
     Idle { until: Duration },
@@ -86,7 +95,8 @@ impl Contender {
         matches!(self.stage, Stage::Holds(..))
     }
 
-    /// Makes progress. Returns the zxid and the token of each write that took effect.
+    /// Makes progress. Returns the zxid and the token of each write that took effect. Without a
+    /// `session`, it starts no new attempt.
     pub(super) fn poll(
         &mut self,
         session: Option<&Session>,
@@ -134,6 +144,8 @@ impl Contender {
         done
     }
 
+    /// Sometimes writes as the holder, and gives the resource up at `until`. Returns the next
+    /// stage.
     fn hold(
         &mut self,
         held: Held,
@@ -169,6 +181,7 @@ impl Contender {
             return Stage::Holds(held, until);
         }
         match held {
+            // The guard is dropped, which must release the resource too.
             _ if gone || at.rng.chance(300_000) => Stage::Idle { until: at.now },
             Held::Lock(guard) => Stage::Leaves(guard.release()),
             Held::Leader(guard) => Stage::Leaves(guard.resign()),
@@ -182,6 +195,7 @@ impl Contender {
     }
 }
 
+/// Returns the time at which a new holder gives the resource up.
 fn leave_at(at: &mut Instance<'_>) -> Duration {
     at.now + at.rng.between(Duration::from_millis(50), Duration::from_secs(3))
 }

@@ -1,5 +1,9 @@
 //! A workload of things that expire: additional leases with their znodes, TTL znodes, and
 //! containers. None may expire early, or remain for long after its deadline.
+//!
+//! Expiry is decided on the *replicated clock*, which is part of the state machine, and lags behind
+//! the simulator's virtual time. This file records what was promised, and `Records` checks it
+//! against the tree.
 
 use std::time::Duration;
 
@@ -22,7 +26,9 @@ pub(super) struct ExpiryWorkload {
     left: Vec<LeaseId>,
     /// Pending creations of leased znodes, and revocations of leases.
     writes: Vec<Completion<Written>>,
+    /// Pending writes of TTL znodes and containers, each with the lifetime that it starts.
     made: Vec<(Lifetime, Completion<Written>)>,
+    /// The number of such znodes so far, which makes their names unique.
     number: u64,
 }
 
@@ -65,6 +71,7 @@ impl ExpiryWorkload {
             }
             _ => {}
         }
+        // Sometimes abandon the lease, or revoke it.
         match at.rng.below(10) {
             0 => self.leave(records),
             1 => {
@@ -147,6 +154,7 @@ impl ExpiryWorkload {
         if lease.state() != LeaseState::Lost {
             return records.leases.promised(id, at.node, at.life, until);
         }
+        // A lease may be lost early only if its session has ended, or is moving to another worker.
         if session.over().is_none() && records.is_latest(session.key()) && at.now < until {
             records.broken("leases", format!("lease {id} expired before {until:?}"));
         }
@@ -162,7 +170,8 @@ impl ExpiryWorkload {
         }
     }
 
-    /// Handles a move of the session to another member.
+    /// Handles a move of the session to another member. The abandoned leases live on with the
+    /// session, so their promises still hold.
     pub(super) fn part(&mut self, records: &mut Records) {
         self.leave(records);
         self.left.clear();

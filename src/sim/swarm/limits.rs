@@ -14,6 +14,7 @@ use crate::{
 /// need one snapshot after another.
 pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
     let lag = world.round_trip_max() + 2 * world.commit_latency;
+    // One more multiple for each 150 ms of lag, times one more for each 50 writes per second.
     let scale = (1 + lag.as_millis() as usize / 150) * (1 + world.load as usize / 50);
     let limits = Limits {
         payload_bytes_max: PAYLOAD_BYTES_MAX,
@@ -41,5 +42,6 @@ pub(super) fn container_grace(bounds: Bounds) -> Duration {
 
 /// The limit on a session's pending bytes, which the workload rarely reaches by accident.
 pub(super) const SESSION_BYTES_MAX: usize = 3 << 10;
-/// A value that exceeds the default would keep a slow link busy for seconds before it is refused.
+/// The limit on a value. The workloads send a larger one to see it refused, and at the default
+/// limit that would keep a slow link busy for seconds.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 10;

@@ -2,6 +2,23 @@
 //! in which the cluster must recover.
 //!
 //! `cargo run --profile checked --features sim --example swarm -- --seeds 2000` runs it.
+//!
+//! Each process runs a `Worker` (the core workload), the `services` workload, a probe for the
+//! `progress` check, and in some runs a ZooKeeper client. Random faults are injected for
+//! `Swarm::faulty`. Then `recovery` ends them, and the recorded histories are checked. The modules
+//! `isolation`, `obstacles`, `schedules` and `throughput` are simulations with clusters of their
+//! own.
+//!
+//! The modules share these conventions:
+//!
+//! - The *world* is the set of conditions that are not faults, such as round trips and disks.
+//! - `rng.chance(n)` is true with a probability of `n` in a million.
+//! - `bounds.sum(ms, r, c)` is `ms` milliseconds, plus `r` round trips and `c` commits of the
+//!   world.
+//! - `at` is the `Instance` of the polled process. Its `life` is its start count, and its `now` is
+//!   on its own clock, which may drift. The cluster's `now` is the true virtual time.
+//! - A workload's `submit` makes a request, its `poll` collects the responses, and its `is_waiting`
+//!   tells whether any is outstanding. At the end of a run, none may be.
 
 mod abandoned_sessions;
 mod acl;
@@ -141,7 +158,8 @@ impl Swarm {
         let clients = self.clients(plan);
         let is_remote = clients != ClientKind::Local;
         let bounds = Bounds::new(&world, is_remote);
-        // Dividing by eight gives every cluster size such runs.
+        // One run in five has watches with progress notifications. Dividing by the length of
+        // `NODES` gives every cluster size such runs.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
         // Every member applies every write, so the cost of a run grows with the square of its size.
         let size = if self.harsh_world { self.founders(plan).clamp(3, 9) as u32 } else { 3 };
@@ -159,9 +177,11 @@ impl Swarm {
         let may_confine =
             self.harsh_world && self.faults == Faults::swarm() && !cluster.victims().is_empty();
         cluster.is_confined = may_confine && Rng::stream(plan.seed(), CONFINED).chance(333_000);
+        // Remote clients of three voters see whole groups of learners come and go, as in a rollout.
         if let Some(learners) = cluster.learners.as_mut().filter(|_| is_remote && size == 3) {
             learners.group = ROLLOUT_LEARNERS;
         }
+        // Only plain hosts form their cluster at once. The others first look for an existing one.
         if machines != MachineKind::Host {
             await_bootstrap(&mut cluster)?;
         }
@@ -194,6 +214,7 @@ impl Swarm {
             throughput::check(plan, machines, clients)?;
         }
         Ok(Report {
+            // The other two are those of the transactions and of the `Service` calls.
             histories: worker::REGISTERS + 2,
             undecided: undecided + u64::from(!summary.is_decided),
             service_calls: summary.answered,
@@ -213,7 +234,8 @@ impl Swarm {
     }
 
     fn machines(&self, plan: &Plan) -> MachineKind {
-        // The number of kinds has no factor in common with that of the sizes.
+        // Three has no factor in common with the length of `NODES`, so each kind meets each size.
+        // Without the feature `tcp`, there are fewer kinds.
         let turn = plan.seed() % 3 % MachineKind::ALL.len() as u64;
         self.machines.unwrap_or(MachineKind::ALL[turn as usize])
     }
@@ -221,6 +243,7 @@ impl Swarm {
     fn clients(&self, plan: &Plan) -> ClientKind {
         let mut rng = Rng::stream(plan.seed(), OUTSIDE);
         let is_remote = rng.chance(250_000);
+        // A sixth of the other three quarters is one run in eight.
         let is_drawn = !is_remote && self.outside.is_none() && rng.chance(167_000);
         if self.workers.unwrap_or(is_drawn) && self.has_hosts(plan) {
             ClientKind::Worker
@@ -236,6 +259,7 @@ impl Swarm {
         matches!(self.machines(plan), MachineKind::Host | MachineKind::HealingHost)
     }
 
+    /// Builds the cluster, with the workloads in each process and their checks after each step.
     fn cluster(
         &self,
         plan: &Plan,
@@ -250,6 +274,7 @@ impl Swarm {
         let is_limited = self.small_messages.unwrap_or(small_messages) && self.has_hosts(plan);
         let limit = is_limited.then_some(FRAME_LIMIT_MIN);
         let mut rng = Rng::stream(plan.seed(), WAYS);
+        // Whether healing hosts keep their data in a `Store`, and not in the log's own files.
         let uses_store = rng.chance(500_000);
         let sockets = self.zookeeper.unwrap_or(rng.chance(333_000)).then(Sockets::default);
         let streams = sockets.clone().map(|sockets| Streams::new(sockets, Rng::new(rng.next())));
@@ -301,7 +326,8 @@ impl Swarm {
     }
 }
 
-/// Postpones faults and learners until founders that listen first have formed their cluster.
+/// Postpones faults and learners until the founders have formed their cluster. Healing hosts and
+/// `Member`s first listen for an existing one.
 fn await_bootstrap(cluster: &mut Cluster) -> Result<(), Violation> {
     let grace = std::mem::replace(&mut cluster.grace, BOOTSTRAP_MAX);
     let learners = cluster.learners.take();
@@ -331,6 +357,7 @@ impl<S: Application, P: Application> Application for Workloads<S, P> {
     }
 }
 
+/// Draws the options of the `Service` workload.
 fn service_options(
     plan: &Plan,
     pace: Duration,
@@ -348,7 +375,7 @@ fn service_options(
         short_ttl: bounds.steady_ttl(),
         is_reliable: false,
         is_remote,
-        // The others need later rules to heal.
+        // The other kinds of machine need the rules of later releases to heal.
         has_old_rules: machines == MachineKind::Host
             && Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
         oversized_bytes: limits::PAYLOAD_BYTES_MAX + 1,
@@ -363,7 +390,10 @@ const ROLLOUT_LEARNERS: usize = 4;
 const FOUNDING: Duration = Duration::from_secs(3);
 /// The longest commit for which a host may block. A turn that writes a snapshot has many of them.
 const BLOCKING_COMMIT_MAX: Duration = Duration::from_millis(20);
+/// The time in which founders that listen first must have formed their cluster.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
+// The ids of the streams of random numbers. Each decision has its own, so that a change to one does
+// not alter the others for a seed.
 const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
@@ -377,6 +407,7 @@ const WAYS: u64 = 0x5a << 32;
 const THROUGHPUT: u64 = 0x5b << 32;
 /// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
+/// One of this many runs requests progress notifications.
 const MARKS_EVERY: u64 = 5;
 /// The service workload acts this much less often than the other one, as its actions are larger.
 const SERVICE_PACE_FACTOR: u32 = 12;

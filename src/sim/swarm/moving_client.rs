@@ -1,5 +1,10 @@
 //! A client that moves between members, and carries the last zxid that it has seen. Its watch must
 //! resume without a gap, and its reads must not go back in time.
+//!
+//! There is one such client in a run. Its position is in the shared `Records`, and each worker has
+//! a `MovingClient`, which takes it over at random times. One stay on a member is a *visit*. The
+//! reads are not tied to a visit: any worker makes them, with the last acknowledged write as their
+//! minimum.
 
 use std::{
     task::{Context, Poll, Waker},
@@ -24,6 +29,7 @@ pub(super) struct MovingClient {
     visit: u64,
     /// The time at which the client next moves to this member.
     next_at: Option<Duration>,
+    /// The watch of the current visit. It is `Err` while the registration is pending.
     watch: Option<Result<Watcher, Completion<Watcher>>>,
     /// Pending reads, each with the minimum zxid that it must reflect.
     reads: Vec<(Zxid, Completion<Answer>)>,
@@ -41,6 +47,7 @@ pub(super) struct ClientPosition {
 }
 
 impl MovingClient {
+    /// Starts a visit if one is due, and checks the events and responses that have arrived.
     pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
         let arrives = self.next_at.is_some_and(|next| at.now >= next);
         if arrives || self.next_at.is_none() {
@@ -87,6 +94,8 @@ impl MovingClient {
         }
     }
 
+    /// Passes the deliveries to the checker. A watch that resumes continues the same stream there,
+    /// so a gap between two visits is detected.
     fn watch(&mut self, records: &mut Records) {
         let mut watcher = match self.watch.take() {
             Some(Ok(watcher)) => watcher,

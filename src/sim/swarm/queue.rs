@@ -1,4 +1,10 @@
-//! A worker that writes numbered items in its session, several at a time.
+//! A workload that writes numbered items in a worker's session, several at a time.
+//!
+//! Each item is a sequential child of `QUEUE`, and has the writer's name and its number as its
+//! data. At the end, `Records` checks that the items were created exactly once, and in the order of
+//! their numbers. A refused item is written again under the same number, so the numbers have no
+//! gaps. This file also checks that a local read in the session comes after the session's earlier
+//! writes.
 
 use std::collections::VecDeque;
 
@@ -20,11 +26,14 @@ use super::{
 pub(super) struct Queue {
     pub(super) name: String,
     key: SessionKey,
+    /// The number of the next item.
     next: u64,
+    /// The pending writes with their numbers, oldest first.
     out: VecDeque<(u64, Completion<Written>)>,
     /// A pending read of the queue, with the last item written before it.
     look: Option<(u64, Completion<Option<Stat>>)>,
-    /// A refused item. All later items must get their responses before writing continues.
+    /// The first refused item, from which writing continues once all later items have their
+    /// responses.
     refused: Option<u64>,
     /// The number of refusals that had been read in the session when the last item was written.
     refusals: u64,
@@ -63,6 +72,7 @@ impl Queue {
             return;
         }
         self.refusals = refusals;
+        // This number may have been refused before.
         queued.asked_again(&self.name, self.next);
         let prefix = Path::sequential_prefix(&format!("{QUEUE}/i-")).expect("valid");
         let data = format!("{} {} {}", self.name, self.next, ".".repeat(bytes));
@@ -127,6 +137,7 @@ impl Queue {
 
     /// Checks that a read of the session sees all its earlier writes.
     fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, records: &mut Records) {
+        // The oldest write without a response. The read must not be answered before it.
         let first = self.out.front().map_or(u64::MAX, |(number, _)| *number);
         match look.try_take() {
             None => self.look = Some((after, look)),
@@ -141,4 +152,5 @@ impl Queue {
 }
 
 const IN_FLIGHT_MAX: usize = 6;
+/// With any other pending write, this exceeds the session's limit.
 const LARGE_BYTES: usize = SESSION_BYTES_MAX;

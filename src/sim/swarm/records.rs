@@ -1,4 +1,12 @@
 //! The state shared by the workers of a run: requests, responses, lease deadlines and held locks.
+//!
+//! The workloads record here what they were told, and the checks compare that with the cluster at
+//! three points: `observe` after each step, and `check_final_tree` and `check_histories` at the
+//! end. A failed check returns its name and the reason.
+//!
+//! Three clocks occur. Virtual time is the simulator's own. A member's clock may drift, and starts
+//! anew with each of its *lives* (starts). The replicated clock is part of the state machine, and
+//! decides what expires.
 
 use std::{
     cell::RefCell,
@@ -37,16 +45,20 @@ use super::{
 /// The records that outlive the simulated processes.
 #[derive(Debug)]
 pub(super) struct Records {
+    /// The mean interval between two requests of a worker.
     pub(super) pace: Duration,
     pub(super) bounds: Bounds,
     /// Whether watches request progress notifications, and have little credit.
     pub(super) marks: bool,
+    /// The reads and writes of the registers.
     pub(super) linear: Linear,
     /// The writes to the queue.
     pub(super) queued: ExactlyOnce,
     pub(super) watches: Watches,
+    /// The sessions and leases of the workers.
     pub(super) leases: Leases,
-    /// Abandoned sessions, with deadlines on the replicated clock.
+    /// The sessions of `AbandonedSessions`. For the check of orphans, each is recorded with the end
+    /// of its TTL on the replicated clock.
     pub(super) abandoned: Leases,
     /// Newly abandoned sessions, with their TTLs.
     pub(super) newly_abandoned: Vec<(LeaseId, Duration)>,
@@ -78,6 +90,7 @@ pub(super) struct Records {
     /// The zxid at which each member's watch resumes.
     pub(super) resume: BTreeMap<NodeId, Zxid>,
     pub(super) client_position: ClientPosition,
+    /// The start count of each member at the last check.
     lives: BTreeMap<NodeId, u64>,
     /// The pending request of each member's worker, at the end of the run.
     pub(super) open: BTreeMap<NodeId, Option<&'static str>>,
@@ -87,13 +100,17 @@ pub(super) struct Records {
     /// The responses to ZooKeeper clients, and their fenced writes.
     pub(super) zookeeper_answers: u64,
     pub(super) zookeeper_locks: u64,
+    /// The last value that a register or a transaction was given. No value is written twice.
     pub(super) next_value: u64,
     /// The register with the most recently acknowledged write.
     pub(super) fresh: u64,
+    /// The number of responses, for the report.
     pub(super) answered: u64,
+    /// Whether the run is ending, so that the workloads only finish their pending requests.
     pub(super) over: bool,
     /// The first violation that a worker has found.
     wrong: Option<(&'static str, String)>,
+    /// The time at which the checks that read the tree run again.
     next_check: Duration,
 }
 
@@ -101,6 +118,7 @@ pub(super) struct Records {
 #[derive(Debug, Default)]
 struct LockRecord {
     locks: Locks,
+    /// A contender is dropped with its process, and then holds nothing.
     contenders: Vec<Weak<RefCell<Contender>>>,
     /// The holders at the last check, as positions and tokens.
     held: Vec<(usize, Zxid)>,
@@ -191,6 +209,7 @@ impl Records {
         earlier.map_or(Ok(()), |held| Err(format!("token {token} is granted while {held} is held")))
     }
 
+    /// Returns the number of times that any lock or leadership was acquired.
     pub(super) fn acquired(&self) -> u64 {
         self.contenders.values().map(|lock| lock.locks.acquired()).sum()
     }
@@ -224,6 +243,7 @@ impl Records {
                 self.abandoned.gone(node, Duration::MAX);
             }
         }
+        // A plain host does not heal. The simulated operator replaces it.
         if cluster.kind != MachineKind::Host {
             check_votes(cluster, |_| true).map_err(|why| ("votes", why))?;
         }
@@ -235,6 +255,7 @@ impl Records {
         subtrees::check(&view).map_err(|why| ("quotas", why))?;
         self.start_abandoned_ttls(cluster, &view);
         // A remote client may have a promise from a member that died before the others applied it.
+        // A lease that this view has not reached has therefore not expired.
         let lives = |id| !view.has_begun(id) || view.lease(id).is_some();
         [&self.leases, &self.abandoned].into_iter().try_for_each(|leases| {
             let early = leases.check(lives, |node| cluster.clock(node));
@@ -398,7 +419,8 @@ fn ownerless(view: &View, path: &str) -> Option<String> {
     left.next().map(|child| child.name)
 }
 
-/// Returns the writer and the number of each item in the queue at `path`.
+/// Returns the writer and the number of each item in the queue at `path`. They are in the order of
+/// their creation, because their names are sequential.
 fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
     let path: Path = path.parse().expect("valid");
     let mut found = Vec::new();
@@ -418,6 +440,7 @@ fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
 
 /// The znode under which sessions write in order.
 pub(super) const QUEUE: &str = "/queue";
+/// The interval of the checks that read the tree, which would be too slow after every step.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// On the replicated clock, a lease expires at most one renewal interval and one spare tick after
 /// its deadline. Two more ticks allow for the delivery.

@@ -1,4 +1,13 @@
 //! The last phase of a run: the faults end, and the cluster must recover and answer every request.
+//!
+//! `Recovery::run` takes these steps. Each wait has a time limit, and exceeding it is a violation.
+//!
+//! - It waits for a leader, a write, and the votes of the founders that have lost their data.
+//! - If no member has failed for good and no state was corrupted, it runs the checks that need a
+//!   calm cluster: `responsiveness`, `single_faults`, `slow_turns` and `stops`.
+//! - It stops the workloads, and waits until abandoned sessions have expired, all members agree,
+//!   and every request has a response.
+//! - It checks that a backup of the final state can be restored.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -64,6 +73,8 @@ impl Recovery<'_> {
                 if is_fast && rng.chance(500_000) {
                     slow_turns::check(cluster, &self.live(cluster), self.bounds, rng)?;
                 }
+                // This always runs with an even number of voters, where exactly half of them is no
+                // quorum.
                 if cluster.voters().len() % 2 == 0 || rng.chance(125_000) {
                     stops::check(cluster, &self.live(cluster), self.bounds, rng)?;
                 }
@@ -94,6 +105,7 @@ impl Recovery<'_> {
         live
     }
 
+    /// Returns whether `node` is not among the members that have failed permanently.
     fn stays(&self, node: NodeId) -> bool {
         !self.excluded.contains(&node)
     }
@@ -144,6 +156,7 @@ impl Recovery<'_> {
                 let mode = CreateMode::Persistent;
                 writes.extend(client(cluster).map(|client| client.create(&path, "1", mode)));
             }
+            // An earlier attempt, or an earlier call of this function, may have created the znode.
             let there = |error: &Error| matches!(error.op(), Some(OpError::NodeExists { .. }));
             let done = |write: &mut Completion<Written>| {
                 write.try_take().is_some_and(|answer| answer.as_ref().map_or_else(there, |_| true))
@@ -201,6 +214,7 @@ pub(super) fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId>
         excluded = cluster.victims().to_vec();
     }
     let killed = rng.chance(500_000);
+    // The links are cut in both directions (0), from the member (1), or to it (2).
     let way = rng.below(3);
     for node in &excluded {
         if killed {
@@ -222,6 +236,7 @@ pub(super) fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId>
 const LEADER_MAX: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_MAX: Duration = Duration::from_secs(15);
+/// The time in which a founder that has lost its data must vote again.
 const HEALING_MAX: Duration = Duration::from_secs(60);
 const AGREE_MAX: Duration = Duration::from_secs(10);
 /// [`Limits::request_ticks_max`](crate::Limits::request_ticks_max), plus a margin.

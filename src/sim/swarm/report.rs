@@ -1,4 +1,4 @@
-//! The statistics of a run.
+//! The statistics of a run. They show how much a run that has passed has really tested.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -105,7 +105,8 @@ impl Report {
     }
 }
 
-/// Returns the number of manual faults so far whose kind `is_counted`.
+/// Returns the number of *deeds* so far whose kind `is_counted`. A deed is a fault or a repair that
+/// the test has made by hand, outside the seed's schedule.
 pub(super) fn count_deeds(cluster: &Cluster, is_counted: fn(DeedKind) -> bool) -> u64 {
     cluster.by_hand().iter().filter(|deed| is_counted(deed.kind)).count() as u64
 }

@@ -1,6 +1,10 @@
 //! Checks that every call gets a response within a second while no fault is active. This includes
 //! calls on a member that has just restarted and must first find its peers, and calls in flight on
 //! a connection that breaks.
+//!
+//! For four seconds, each member gets a random call every 50 ms. Meanwhile, restarts of a follower
+//! alternate with broken connections to the leader. A call that is lost in either must be repeated
+//! at once, and not only after its timeout.
 
 use std::time::Duration;
 
@@ -15,7 +19,9 @@ use crate::{
 
 /// A pending call.
 struct Call {
+    /// The machine on which the call was made.
     at: NodeId,
+    /// The virtual time of the call.
     asked: Duration,
     what: &'static str,
     /// Polls for the response, which is an error if the outcome is unknown.
@@ -41,6 +47,7 @@ pub(super) fn check(
         if cluster.now() >= next_restart && cluster.now() < end {
             next_restart += RESTARTS;
             if let Some(node) = restart(cluster, live, rng) {
+                // The calls of that process have died with it.
                 calls.retain(|call: &Call| call.at != node);
                 cluster.run_for(2 * DOWN)?;
                 // Call the member before it has heard from any peer.
@@ -97,6 +104,7 @@ fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<Node
     synced.retain(|member| lags[member] <= LAG_MAX);
     let synced = synced.into_iter().filter_map(|member| cluster.machine_of(member));
     let followers: Vec<NodeId> = synced.filter(|node| live.contains(node)).collect();
+    // Without this follower, the running voters must still be a majority.
     if 2 * (up.max(1) - 1) <= voters.len() || followers.is_empty() {
         return None;
     }
@@ -105,7 +113,8 @@ fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<Node
     Some(node)
 }
 
-/// Breaks a follower's connection to the leader, and drops the calls just made on it.
+/// Makes a call on a random follower, and breaks its connection to the leader within a millisecond,
+/// so that the request or its response may be lost.
 fn disconnect(
     cluster: &mut Cluster,
     live: &[NodeId],
@@ -124,6 +133,7 @@ fn disconnect(
     Ok(())
 }
 
+/// Makes a random call on machine `at`, at the time `asked`.
 fn submit(client: &Client, (at, asked): (NodeId, Duration), rng: &mut Rng) -> Call {
     let path: Path = format!("/calm-{at}").parse().expect("valid");
     fn waits<T: 'static>(mut call: Completion<T>) -> Box<dyn FnMut() -> Option<Result<(), Error>>> {
@@ -153,6 +163,8 @@ fn session(mut opening: Completion<Session>) -> Box<dyn FnMut() -> Option<Result
     })
 }
 
+/// Removes the calls that have ended. Fails if one is late, or has an error that is not the result
+/// of its operation, such as a missing znode.
 fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     let now = cluster.now();
     let mut late = None;
@@ -186,7 +198,9 @@ const QUIET_MAX: Duration = Duration::from_secs(10);
 const LAG_MAX: u64 = 16;
 /// The time that a process takes to restart.
 const DOWN: Duration = Duration::from_millis(1);
+/// The interval between two rounds of calls.
 const PAUSE: Duration = Duration::from_millis(50);
 const ROUNDS: u32 = 80;
+/// The interval between two restarts, and between two broken connections.
 const RESTARTS: Duration = Duration::from_millis(1_300);
 const ANSWERED_MAX: Duration = Duration::from_secs(1);

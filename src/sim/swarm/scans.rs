@@ -2,6 +2,10 @@
 //!
 //! A transaction takes the subtree from one version to the next, and its operations depend only on
 //! that number. The model therefore knows every version, even if the writer got no response.
+//!
+//! Under `SCANNED` are the marker `a`, which holds the version, the groups `g0` to `g2` with keys
+//! such as `g1/k0`, and the leased znode `z`. Version 0 is the empty subtree. Each key holds the
+//! version that has last put it.
 
 use std::{
     collections::BTreeMap,
@@ -43,11 +47,13 @@ struct Scanning {
     /// The latest version that was seen before the scan began.
     version_min: u64,
     first_page: Completion<Scan>,
+    /// Set once the first page has arrived.
     scan: Option<Scan>,
     found: Vec<Child>,
 }
 
 impl ScanWorkload {
+    /// Starts a scan, unless one is in progress.
     pub(super) fn submit(&mut self, records: &Records, at: &Instance<'_>) {
         self.scan.get_or_insert_with(|| {
             let list = List::of(path("")).end(LEASED).recursive().with_data().with_stat();
@@ -99,6 +105,7 @@ impl ScanWorkload {
             match next {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Some(Ok(child))) => scanning.found.push(child),
+                // A scan may fail under faults. Only a complete one is checked.
                 Poll::Ready(Some(Err(_))) => break Ok(()),
                 Poll::Ready(None) => break scanning.check(zxid, &mut records.versions),
             }
@@ -115,6 +122,7 @@ impl Scanning {
         let version = marker.and_then(|marker| marker.data.as_deref()).map_or(0, number);
         let created = marker.and_then(|marker| marker.stat).map_or(Zxid::ZERO, |stat| stat.mzxid);
         let next = versions.0.range(version + 1..).next();
+        // The version must not be stale, must exist at `zxid`, and must not be replaced by then.
         if version < self.version_min || created > zxid || next.is_some_and(|(_, &at)| at <= zxid) {
             return Err(format!("a scan at {zxid} has version {version} of {versions:?}"));
         }
@@ -131,6 +139,7 @@ impl Scanning {
 
 /// The change that leads to a version: a range of groups is deleted, and then keys are put.
 struct Step {
+    /// The first name of the range, and the name after it.
     deleted: [String; 2],
     put: [String; 3],
 }
@@ -138,6 +147,7 @@ struct Step {
 impl Step {
     fn to(version: u64) -> Self {
         let mut rng = Rng::new(version);
+        // Half of the ranges lie beyond the last group, and delete nothing.
         let start = rng.below(2 * GROUPS);
         Self {
             deleted: [start, start + 1 + rng.below(2)].map(|group| format!("g{group}")),
@@ -172,6 +182,7 @@ fn model(version: u64) -> Vec<(String, Bytes)> {
         znodes.retain(|name: &String, _| !(&start..&end).contains(&name));
         znodes.insert(MARKER.to_owned(), data(version));
         for name in put {
+            // A put creates its group, if that is missing.
             znodes.insert(name[..2].to_owned(), Bytes::new());
             znodes.insert(name, data(version));
         }
@@ -179,6 +190,7 @@ fn model(version: u64) -> Vec<(String, Bytes)> {
     znodes.into_iter().collect()
 }
 
+/// Checks the result of `advance`, and records the version that it has created or read.
 fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Result<(), String> {
     let written = match result {
         Ok(written) => written,
@@ -188,6 +200,7 @@ fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Resu
         Err(_) => return Ok(()),
     };
     let Outcome::Txn { results, .. } = &written.outcome else { return Ok(()) };
+    // These two put the same key, with a lease and without. Its version must grow with that move.
     if let [_, _, _, leased, released, ..] = &results[..] {
         let version = |outcome: &Outcome| match outcome {
             Outcome::Created { stat, .. } | Outcome::Set { stat } => Some(stat.version),
@@ -198,7 +211,9 @@ fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Resu
         }
     }
     match &results[..] {
+        // The guard has failed, and the second branch has read the marker.
         [Outcome::Node { data, stat }] => versions.0.insert(number(data), stat.mzxid),
+        // Version 1 of the subtree has created the marker, whose own version starts at 0.
         [Outcome::Created { stat, .. } | Outcome::Set { stat }, ..] => {
             versions.0.insert(stat.version + 1, written.zxid)
         }
@@ -227,4 +242,5 @@ const MARKER: &str = "a";
 const LEASED: &str = "z";
 /// Small enough for the name of every bound to have one digit.
 const GROUPS: u64 = 3;
+/// The znodes per page. Most versions need more than one page.
 const PAGE: u32 = 4;

@@ -1,6 +1,10 @@
 //! Faults of one member at a time, in an otherwise calm cluster.
 //!
 //! Random faults overlap so often that they leave few failovers for the progress check to measure.
+//!
+//! This file injects the faults, mostly into the leader, and the progress check judges their
+//! effects. Its only check of its own, `split votes`, limits the terms of an election among three
+//! voters.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -21,6 +25,7 @@ pub(super) fn inject(
 ) -> Result<(), Violation> {
     let voters = cluster.voters();
     let live_voters: Vec<NodeId> = live.iter().copied().filter(|id| voters.contains(id)).collect();
+    // Whether a quorum remains if one live voter fails. Otherwise members only stall.
     let has_spare = 2 * live_voters.len().saturating_sub(1) > voters.len();
     let end = cluster.now() + DURATION;
     while cluster.now() < end {
@@ -59,6 +64,8 @@ fn fail(
     bounds: Bounds,
     rng: &mut Rng,
 ) -> Result<(), Violation> {
+    // A crash (0 to 2) closes the member's connections. A power failure (3), a pause (4) and a
+    // partition (5) leave them silent.
     let kind = rng.below(6);
     let failure = if kind < 3 { Failure::Closed } else { Failure::Silent };
     let outage = bounds.failover(failure) + bounds.call() + MARGIN;
@@ -94,7 +101,9 @@ fn stall(
 const DURATION: Duration = Duration::from_secs(12);
 /// The terms that two surviving voters may use for one election, which allows for one split vote.
 const TERMS_MAX: u64 = 2;
+/// The longest random delay of a fault, which varies its timing against the keep-alives.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The time that the progress check needs to notice a late call.
 const MARGIN: Duration = Duration::from_millis(100);
+/// Just over the default election timeout of 500 ms.
 const STALL_MIN: Duration = Duration::from_millis(550);

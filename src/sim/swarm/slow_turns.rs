@@ -1,5 +1,8 @@
 //! Makes the loops of all members slow and irregular, and checks that an abandoned session expires
 //! neither early nor late, and that the leader stays.
+//!
+//! An application that runs a member on its own loop may do other work between two turns. Here a
+//! pause of the machine stands for that work.
 
 use std::time::Duration;
 
@@ -11,11 +14,15 @@ use crate::{
 
 /// The loops, each of which does other work between its turns.
 struct Loops<'a> {
+    /// The machines whose loops are slow.
     live: &'a [NodeId],
+    /// The longest pause between two turns.
     work_max: Duration,
     rng: &'a mut Rng,
 }
 
+/// Opens a session on the leader, abandons it, and measures when it expires. Does nothing unless
+/// there is a leader, and all voters are `live` and stay.
 pub(super) fn check(
     cluster: &mut Cluster,
     live: &[NodeId],
@@ -90,4 +97,5 @@ const WORK_MAX: Duration = Duration::from_millis(300);
 /// The least time for which a loop takes turns, between two pieces of other work.
 const STEP: Duration = Duration::from_millis(5);
 const TTL: Duration = Duration::from_secs(6);
+/// The time to wait for the session to open: the request timeout of 10 s, and a margin.
 const PATIENCE: Duration = Duration::from_secs(11);

@@ -1,4 +1,8 @@
 //! Checks that a voter gets the permission to stop exactly if a quorum remains without it.
+//!
+//! The permission is that of `may_stop`, which an instance asks for before a planned shutdown. One
+//! voter, the *asker*, asks repeatedly while more and more of the others fail. Only one voter may
+//! have the permission at a time.
 
 use std::{
     task::{Context, Poll, Waker},
@@ -26,6 +30,7 @@ pub(super) fn check(
         return Ok(());
     }
     let asker = others.swap_remove(rng.below(count as u64) as usize);
+    // The number of voters that can be down without the loss of the quorum.
     let spare = (count - 1) / 2;
     if spare > 0 {
         if let Err(why) = ask(cluster, asker, bounds)? {
@@ -37,8 +42,10 @@ pub(super) fn check(
             return Err(cluster.violation("stops", why));
         }
     }
+    // With the `first` down, one voter is still spare. With the `last` too, none is.
     let (last, first) =
         others[..spare].split_last().map_or((None, &[][..]), |(last, first)| (Some(*last), first));
+    // They must stay down for the two decisions that follow.
     for other in first {
         cluster.crash(*other, None, 4 * DECISION_MAX + 2 * bounds.catch_up());
     }
@@ -51,7 +58,8 @@ pub(super) fn check(
     }
     let leader = cluster.leader().filter(|leader| *leader != asker && Some(*leader) != last);
     match (last, leader.filter(|_| rng.chance(500_000))) {
-        // It still responds to the asker, but gets no entries.
+        // The last one is cut off from the leader. It still responds to the asker, but gets no
+        // entries.
         (Some(last), Some(leader)) => {
             cluster.cut(leader, last);
             cluster.run_for(LAG + bounds.catch_up())?;

@@ -1,5 +1,10 @@
 //! A workload on subtrees: one with a quota, which all workers fill, and others that are deleted
 //! recursively while a session owns a znode in them.
+//!
+//! The usage that the cluster counts for the quota must equal the real one, and stay within the
+//! limits. A deleted subtree is created again with a persistent znode in place of the ephemeral
+//! one. That znode must outlive the session, which shows that the deletion has removed it from the
+//! session's znodes.
 
 use std::time::Duration;
 
@@ -17,11 +22,14 @@ use super::{expiry::Lifetime, records::Records};
 /// One member's state in this workload.
 #[derive(Debug, Default)]
 pub(super) struct Subtrees {
+    /// The number of subtrees so far, which makes their names unique.
     number: u64,
     subtree: Option<Subtree>,
+    /// The pending request that sets the quota.
     bounding: Option<Completion<Written>>,
     /// Whether the quota is set. No worker fills the subtree before that.
     bounded: bool,
+    /// The pending writes under the quota.
     filling: Vec<Completion<Written>>,
 }
 
@@ -33,6 +41,8 @@ struct Subtree {
     write: Completion<Written>,
 }
 
+/// The write that is pending: the creation with an ephemeral child, the recursive deletion, or the
+/// creation with a persistent child.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Owned,
@@ -41,6 +51,7 @@ enum Step {
 }
 
 impl Subtrees {
+    /// Starts a new subtree, sets the quota, or writes under the quota.
     pub(super) fn submit(&mut self, session: Option<&Session>, at: &mut Instance<'_>) {
         match (at.rng.below(4), session) {
             (0, Some(session)) if self.subtree.is_none() => {
@@ -108,10 +119,12 @@ fn planted(path: &Path, mode: CreateMode) -> Txn {
     Txn::all([create(path, CreateMode::Persistent), create(&tree_of(path), mode)])
 }
 
+/// Returns the path of the only child of `subtree`.
 fn tree_of(subtree: &Path) -> Path {
     format!("{subtree}/tree").parse().expect("valid")
 }
 
+/// Returns a lifetime which requires that the child of `subtree` never disappears.
 fn stays(subtree: &Path, made: Zxid) -> Lifetime {
     let path = tree_of(subtree);
     Lifetime {
@@ -125,7 +138,8 @@ fn stays(subtree: &Path, made: Zxid) -> Lifetime {
     }
 }
 
-/// Creates, deletes or rewrites a child.
+/// Creates, deletes or rewrites a child. There are twice as many names as the quota has room for,
+/// and one value can nearly fill it, so both limits are reached.
 fn fill(at: &mut Instance<'_>) -> Completion<Written> {
     let child = format!("{QUOTA_ROOT}/{}", at.rng.below(2 * CHILDREN_MAX));
     let child: Path = child.parse().expect("valid");
@@ -164,6 +178,7 @@ pub(super) fn check(view: &View) -> Result<(), String> {
 
 /// The znode with the quota.
 pub(super) const QUOTA_ROOT: &str = "/pen";
+/// The quota on znodes, without the root of the subtree.
 const CHILDREN_MAX: u64 = 5;
 const BYTES_MAX: u64 = 40;
 /// Longer than any run.

@@ -2,6 +2,11 @@
 //!
 //! This has a small cluster of its own, because every watch of the other workloads would have to
 //! follow its thousands of writes per second.
+//!
+//! A remote client or a `ClientHost` slows down when its member refuses a write for lack of room.
+//! Here it writes 2,500 times per second, and adds one burst that exceeds the session's limit. Its
+//! backlog must then grow, which shows that it has slowed down, and must shrink again within
+//! `RECOVERY_MAX`.
 
 use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
 
@@ -111,16 +116,22 @@ fn take_results(writes: &mut VecDeque<Completion<Written>>) -> Result<(), Error>
     Ok(())
 }
 
-/// 2,500 writes per second, which is twice the pace that follows a refusal.
+/// The interval between rounds. With `WRITES_PER_ROUND`, it gives 2,500 writes per second, which is
+/// twice the pace that follows a refusal.
 const INTERVAL: Duration = Duration::from_millis(10);
 const WRITES_PER_ROUND: usize = 25;
+/// The round in which the burst is sent.
 const WARM_UP_ROUNDS: u32 = 30;
+/// The number of writes in the burst.
 const BURST: usize = 512;
 const BURST_BYTES: usize = 200;
 /// Less than the burst and a link's least window, but more than the pace after a refusal needs.
 const PENDING_BYTES_MAX: usize = 32 << 10;
 /// The writes of 100 ms.
 const BACKLOG_USUAL: usize = 10 * WRITES_PER_ROUND;
+/// The time in which the backlog must be gone. It is also the session's TTL, and the unit of the
+/// other waits.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(20);
+/// The id of this check's stream of random numbers.
 const STREAM: u64 = 0x58 << 32;

@@ -1,4 +1,8 @@
 //! A workload of transactions over several znodes, with guards, two branches and reads.
+//!
+//! Each is drawn as a `Transaction` of the checker's model, and then converted into a request on
+//! the znodes `/exchange-N`. At the end, `check::Transactions` searches for an order that explains
+//! all responses.
 
 use bytes::Bytes;
 
@@ -17,6 +21,7 @@ use super::records::Records;
 /// The transactions in flight.
 #[derive(Debug, Default)]
 pub(super) struct TxnWorkload {
+    /// Each with its id in the history.
     out: Vec<(usize, Completion<Written>)>,
 }
 
@@ -80,21 +85,25 @@ fn draw(records: &mut Records, rng: &mut Rng) -> Transaction {
     };
     let set = |value| Operation::Set { value, expected: None };
     match rng.below(10) {
+        // Create a znode, or set it if it exists.
         0..3 => Transaction {
             then: vec![(one, Operation::Create { value: value() })],
             otherwise: Some(vec![(one, set(value())), (other, Operation::Read)]),
             guards: vec![(one, Test::Exists(false))],
         },
+        // Set two znodes if the version is right, and otherwise read them.
         3..6 => Transaction {
             guards: vec![(one, Test::Version(version(rng)))],
             then: vec![(one, set(value())), (other, set(value()))],
             otherwise: Some(vec![(one, Operation::Read), (other, Operation::Read)]),
         },
+        // Delete a znode under two guards, without a second branch. This also resets its version.
         6 => Transaction {
             guards: vec![(one, Test::Exists(true)), (other, Test::Version(version(rng)))],
             then: vec![(one, Operation::Delete { expected: None }), (other, Operation::Read)],
             otherwise: None,
         },
+        // The creation often fails, which must undo the write before it.
         7 => Transaction {
             then: vec![
                 (one, set(value())),
@@ -170,9 +179,13 @@ fn refused(error: &Error) -> Option<Told> {
     match error.op()? {
         OpError::GuardFailed { .. } => Some(Told::GuardFailed),
         OpError::InTxn { index, cause } => Some(Told::Refused(*index as usize, seen(cause)?)),
+        // An error without an index is that of the first operation.
         other => Some(Told::Refused(0, seen(other)?)),
     }
 }
 
+/// The number of znodes. It is small, so that transactions conflict.
 const NODES: u64 = 4;
+/// The limit for each worker. Overlapping transactions multiply the orders that the checker must
+/// try.
 const IN_FLIGHT_MAX: usize = 2;

@@ -1,4 +1,16 @@
 //! The workload of each member: reads and writes of registers, a queue, locks, and a watch.
+//!
+//! A `Worker` is the core workload of one process, whichever kind of client that has. (It is
+//! unrelated to `ClientKind::Worker`.) It holds a session, drives the smaller workloads of the
+//! neighboring modules, and records what it is told in the shared `Records`.
+//!
+//! A *register* is one of the znodes `/register-N`, which all workers read and write, and whose
+//! history must be linearizable. The worker's watch covers the whole tree, and resumes after a
+//! restart.
+//!
+//! This file itself checks that local reads never go back (`local reads`), that an event precedes
+//! the response to its write (`events first`), and that a view is no older than a delivered event
+//! (`views`).
 
 mod session;
 
@@ -46,17 +58,25 @@ pub(super) struct Worker {
     /// The name of the worker's watch.
     name: String,
     records: Rc<RefCell<Records>>,
+    /// The pending creations of the parent znodes.
     setup: Vec<Completion<Written>>,
+    /// Whether the parent znodes exist.
     ready: bool,
+    /// The time of the next request, on the member's clock.
     next_at: Duration,
     session: SessionState,
     /// The last request of a session before it was closed.
     last_request: Option<(Completion<Written>, Session)>,
+    /// The number of sessions that it has opened or attached, which makes the names of their queues
+    /// unique.
     sessions: u64,
-    /// Pending writes, each with its register.
+    /// Pending writes, each with its id in the history, and its register.
     writes: Vec<(usize, u64, Completion<Written>)>,
+    /// Pending linearizable reads, each with its id in the history.
     reads: Vec<(usize, Completion<(Bytes, Stat)>)>,
+    /// Pending local reads.
     local: Vec<Completion<Answer>>,
+    /// The highest zxid that a local read has reflected.
     local_zxid: Zxid,
     queue: Option<Queue>,
     contenders: Vec<(Resource, Rc<RefCell<Contender>>)>,
@@ -70,13 +90,15 @@ pub(super) struct Worker {
     scans: ScanWorkload,
     /// Views requested after an event, each with the minimum zxid that it must reflect.
     views: Vec<(Zxid, Completion<View>)>,
-    /// A watch of the session.
+    /// A watch of the session. It is `Err` while the registration is pending.
     own_watch: Option<Result<Box<Watcher>, Completion<Watcher>>>,
 }
 
+/// The state of the worker's watch on the whole tree.
 #[derive(Debug)]
 enum Watching {
     Not,
+    /// The pending registration, and the zxid after which the watch resumes, if it does.
     Arming(Box<Completion<Watcher>>, Option<Zxid>),
     /// An active watch, and the transaction up to which it must catch up.
     On(Box<Watcher>, Zxid),
@@ -147,6 +169,7 @@ impl Worker {
         }
     }
 
+    /// Registers the watch whenever there is none, and passes its deliveries to the checker.
     fn watch(&mut self, at: &mut Instance<'_>) {
         let mut records = self.records.borrow_mut();
         let mut context = Context::from_waker(Waker::noop());
@@ -213,6 +236,7 @@ impl Worker {
         let caught_up = match &self.watch {
             // A watch without credit delivers later.
             _ if records.marks => false,
+            // A watch that still replays the history may lag behind the responses.
             Watching::On(_, current) => {
                 records.resume.get(&self.node).is_some_and(|resume| resume > current)
             }
@@ -225,6 +249,7 @@ impl Worker {
         }
     }
 
+    /// Collects the responses that have arrived, and records or checks each.
     fn take_answers(&mut self) {
         let records = Rc::clone(&self.records);
         let records = &mut *records.borrow_mut();
@@ -253,6 +278,7 @@ impl Worker {
             let number = |data: &[u8]| String::from_utf8_lossy(data).parse().unwrap_or(u64::MAX);
             let found = |(data, stat): &(Bytes, Stat)| Seen::Found(number(data), stat.version);
             match seen(answer.as_ref().map(found)) {
+                // A read without a result constrains nothing, so the history leaves it out.
                 Some(Seen::Unknown) | None => records.linear.refused(*entry),
                 Some(seen) => records.linear.end(*entry, seen),
             }
@@ -296,7 +322,7 @@ impl Worker {
         }
     }
 
-    /// Makes a random request.
+    /// Makes a random request. The ranges of `what` are the shares of the workloads, in percent.
     fn submit(&mut self, at: &mut Instance<'_>) {
         let mut records = self.records.borrow_mut();
         if records.over {
@@ -403,6 +429,7 @@ impl Worker {
         }
     }
 
+    /// Takes one step of every workload. Events are read before responses, which `shown` relies on.
     fn work(&mut self, at: &mut Instance<'_>) {
         self.watch(at);
         self.watch_in_session();
@@ -429,6 +456,7 @@ impl Worker {
         let over = self.records.borrow().over;
         for (resource, contender) in &self.contenders {
             let mut contender = contender.borrow_mut();
+            // At the end of the run, a contender gets no session, and so makes no new attempt.
             let done = contender.poll(session.filter(|_| !over), at);
             if contender.may_hold() {
                 self.records.borrow_mut().contested = true;
@@ -464,10 +492,12 @@ const RESOURCES: [Resource; 2] = [
     Resource { path: "/lock", written: "/by-holder", election: false },
     Resource { path: "/election", written: "/by-leader", election: true },
 ];
+/// The number of registers. It is small, so that the workers conflict.
 pub(super) const REGISTERS: u64 = 5;
 const IN_FLIGHT_MAX: usize = 6;
 /// The credit of a watch that requests progress notifications.
 pub(super) const CREDIT: u32 = 8;
 /// A credit that no burst of events uses up, so that no response may overtake the watch.
 const AMPLE: u32 = 1 << 16;
+/// The interval of progress notifications, in ticks.
 const MARK_TICKS: u32 = 4;

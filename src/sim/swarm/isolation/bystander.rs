@@ -1,4 +1,8 @@
 //! The clients that must not notice the offender. Each holds claims, and makes small requests.
+//!
+//! On each machine, one job writes its progress every `INTERVAL`, and the others only hold their
+//! leadership. The durations of the calls go to `Shared`, and the parent module compares them with
+//! their bounds.
 
 use std::{future::pending, time::Duration};
 
@@ -32,6 +36,8 @@ pub(super) async fn jobs(client: Client, machine: NodeId, scenario: Scenario, sh
         };
         campaigns.push(job.campaign(service, machine, shared, work));
     }
+    // Some offenses need a client that follows the offender's writes. The roles are assigned once
+    // the cluster has a leader.
     let follow = async {
         while shared.offender.get().is_none() {
             sleep(&client, INTERVAL).await;
@@ -44,6 +50,7 @@ pub(super) async fn jobs(client: Client, machine: NodeId, scenario: Scenario, sh
     join(join_all(campaigns), follow).await;
 }
 
+/// Writes under `term` for ever, and records how long each write takes.
 async fn write(client: &Client, term: Term, machine: NodeId, shared: &Shared) {
     loop {
         let phase = shared.phase.get();
@@ -55,7 +62,8 @@ async fn write(client: &Client, term: Term, machine: NodeId, shared: &Shared) {
     }
 }
 
-/// Keeps a session on the server of ZooKeeper's offenders, and writes and reads in turn.
+/// Keeps a session on the server of ZooKeeper's offenders, and writes and reads in turn. It ends
+/// only if its connection fails, which is a violation unless its server is left behind.
 pub(super) async fn zookeeper(mut crowd: Crowd, machine: NodeId, shared: &Shared) {
     let bystander = Bystander::ZooKeeper(machine);
     let why = async {
@@ -80,4 +88,5 @@ pub(super) async fn zookeeper(mut crowd: Crowd, machine: NodeId, shared: &Shared
     }
 }
 
+/// The pause between a bystander's calls, and between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -1,4 +1,8 @@
 //! The jobs of the bystanders. Each has a rival on another machine, and the two must never overlap.
+//!
+//! A job is an election with two candidates, and a *term* is one period in which a candidate leads.
+//! An overlap is checked twice: a new term must not begin while another machine's is held, and the
+//! future of an old term must not go on running once a new one has begun.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
@@ -65,12 +69,14 @@ impl Job {
         work: impl Fn(Term) -> F,
     ) {
         let client = service.client();
+        // A job has a TTL once its first term has begun.
         while machine != self.machine && shared.jobs.ttl(self).is_none() {
             sleep(client, CHECK_INTERVAL).await;
         }
         let job = |term: Term| {
             let number = self.begin(&term, machine, shared);
             let run = Run { job: self, jobs: &shared.jobs, client };
+            // The service drops this future when the term ends, so it must never see a later term.
             let check = async move {
                 while run.is_term(number) {
                     sleep(client, CHECK_INTERVAL).await;
@@ -129,7 +135,8 @@ impl Jobs {
         history.evicted.is_some_and(|evicted| history.term.token() > evicted)
     }
 
-    /// Returns the evictions of the current holders of one kind.
+    /// Returns the evictions of the current holders, among the jobs with a fast takeover or among
+    /// the others, and remembers their tokens.
     fn choose_evictions(&self, is_short: bool) -> Vec<Eviction> {
         let mut evictions = Vec::new();
         for (job, history) in self.0.borrow_mut().iter_mut() {

@@ -3,6 +3,15 @@
 //! One offender makes a mistake within the default limits, while jobs run on every machine, and an
 //! operator evicts some of them. This has a cluster of its own, because the other workloads need
 //! small limits and faults.
+//!
+//! The *offender* is the client that overloads the cluster, and its mistake is the *offense*. The
+//! *bystanders* are all other clients. There are five machines: three members, the *neighbor*,
+//! which has only a client and a ZooKeeper client, and the last one, which has only a client.
+//!
+//! A run goes through each `Phase`, and measures the calls of the bystanders in it. In the end,
+//! there must have been no election, the calls must have stayed within their bounds, each evicted
+//! job must have a successor, and the other jobs must not have been interrupted, except as
+//! `check_job` allows.
 
 mod bystander;
 mod jobs;
@@ -51,11 +60,14 @@ struct Scenario {
     way: Way,
     machines: MachineKind,
     clients: ClientKind,
+    /// The bandwidth of the links, in Mbit/s. If one machine has narrower links, it is that of
+    /// those.
     megabits: u64,
     round_trip: Duration,
     /// Selects the server of ZooKeeper's offenders.
     choice: u64,
-    /// The TTL of further jobs, which have a fast takeover. It shortens the windows of all.
+    /// The TTL of further jobs, which have a fast takeover. It also shrinks the flow-control
+    /// windows of all clients.
     short_ttl: Option<Duration>,
     /// The time from the start of the offense to the evictions.
     eviction_delay: Duration,
@@ -63,12 +75,15 @@ struct Scenario {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 enum Phase {
+    /// The jobs are starting.
     #[default]
     Start,
+    /// There is no offense yet. The times of the calls are the baseline for the later phases.
     Idle,
     Offense,
     /// The offender's last request has been answered.
     Recovery,
+    /// The calls must be about as fast as before the offense.
     Calm,
 }
 
@@ -90,6 +105,7 @@ struct Shared {
     failure: RefCell<Option<String>>,
 }
 
+/// A client whose calls are timed, with its machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Bystander {
     Job(NodeId),
@@ -97,12 +113,14 @@ enum Bystander {
 }
 
 impl Shared {
+    /// Records the duration of a bystander's call.
     fn record(&self, bystander: Bystander, began_in: Phase, time: Duration) {
         let mut writes = self.writes.borrow_mut();
         let longest = writes.entry((bystander, began_in)).or_default();
         *longest = time.max(*longest);
     }
 
+    /// Records a violation. Only the first one is kept.
     fn fail(&self, why: String) {
         self.failure.borrow_mut().get_or_insert(why);
     }
@@ -130,6 +148,7 @@ pub fn run_offender(seed: u64) -> Result<(), Violation> {
 }
 
 impl Scenario {
+    /// The seeds take the offenses in turn, and the rest is random.
     fn draw(seed: u64) -> Self {
         let mut rng = Rng::stream(seed, STREAM);
         let offense = Offense::ALL[(seed % Offense::ALL.len() as u64) as usize];
@@ -181,7 +200,7 @@ impl Scenario {
         let followers: Vec<NodeId> = members.into_iter().filter(|id| *id != leader).collect();
         let neighbor = cluster.add_client_machine();
         let last = cluster.add_client_machine();
-        // All other links are ten times as fast.
+        // These offenses need one machine with narrow links. All other links are ten times as fast.
         let narrow = match self.offense {
             Offense::BulkLoad | Offense::LastingLoad => Some(followers[1]),
             Offense::EventsOfAnotherWriter => Some(neighbor),
@@ -200,6 +219,7 @@ impl Scenario {
         if self.offense == Offense::FollowedTrees {
             cluster.machine_mut(followers[1]).expect("it is a member").slowdown = 4;
         }
+        // The operator runs on another machine than the offender.
         shared.operator.set(Some(if self.way == Way::Leader { followers[0] } else { leader }));
         shared.offender.set(Some(match self.way {
             Way::Leader => leader,
@@ -221,6 +241,7 @@ impl Scenario {
         }
         let term = cluster.status(leader).expect("it runs").term;
 
+        // The offender starts with its phase, and ends that by setting the next one.
         for (phase, time) in [(Phase::Idle, IDLE), (Phase::Offense, OFFENSE_MAX)] {
             shared.phase.set(phase);
             let end = cluster.now() + time;
@@ -268,6 +289,8 @@ impl Scenario {
         clients
     }
 
+    /// Checks that an evicted job has a successor, and that any other was never interrupted. A
+    /// short TTL is promised that only on fast links, and beside values of at most 200 kB.
     fn check_job(self, job: Job, shared: &Shared) {
         if job.is_evicted {
             if !shared.jobs.has_successor(job) {
@@ -286,6 +309,7 @@ impl Scenario {
         }
     }
 
+    /// Compares a bystander's slowest call in each phase with its slowest one before the offense.
     fn check_writes(self, bystander: Bystander, shared: &Shared) {
         if shared.is_left_behind(bystander) {
             return;
@@ -337,12 +361,15 @@ impl Scenario {
             .round_trips(move |_, _| self.round_trip)
             .application(move |machine| self.programs(machine, &shared, &sockets));
         let mut cluster = builder.build().expect("the defaults are valid");
+        // No connection breaks by chance, so that only the offender can delay a bystander.
         cluster.break_ppm = 0;
         cluster.client_machines = self.clients;
         cluster.zookeeper = Some(streams);
         cluster
     }
 
+    /// Returns the applications of `machine`. Each machine has all four, and those whose role it
+    /// does not get return early.
     fn programs(self, machine: NodeId, shared: &Rc<Shared>, sockets: &Sockets) -> Programs {
         let state = Rc::clone(shared);
         let jobs =
@@ -401,11 +428,15 @@ const EVICTION_DELAY_MAX: Duration = Duration::from_secs(4);
 /// The time for an eviction, and for a member that was left behind to catch up.
 const SUCCESSION_MAX: Duration = Duration::from_secs(60);
 const START_MAX: Duration = Duration::from_secs(30);
+/// The duration of the phases `Idle` and `Calm`.
 const IDLE: Duration = Duration::from_secs(2);
+/// The time in which all requests of the offender must be answered.
 const OFFENSE_MAX: Duration = Duration::from_secs(150);
 const RECOVERY: Duration = Duration::from_secs(2);
 /// A write may meet the snapshot that the offense has made due.
 const CALM_MARGIN: Duration = Duration::from_millis(100);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(20);
+/// The duration of a sync.
 const COMMIT: Duration = Duration::from_millis(2);
+/// The id of this simulation's stream of random numbers. The ZooKeeper connections use the next.
 const STREAM: u64 = 0x5c << 32;

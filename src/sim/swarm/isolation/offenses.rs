@@ -1,4 +1,9 @@
 //! Ordinary mistakes of an application, all within the default limits.
+//!
+//! `Offense::commit` prepares the znodes, and then makes the mistake through a `Client`, or through
+//! a `Crowd` of ZooKeeper clients. The counts and sizes are large enough to saturate a link, a
+//! member's thread or one of its budgets. `megabits` is the bandwidth of the narrowest link, in
+//! Mbit/s, which carries 125,000 bytes per second for each.
 
 use std::{collections::VecDeque, convert::Infallible, future::pending, time::Duration};
 
@@ -32,6 +37,7 @@ pub(super) enum Offense {
     RetryLoop,
     /// More small writes at once than a member takes.
     Flood,
+    /// Thousands of sessions that are opened at once, and then closed at once.
     BurstOfSessions,
     /// Reads of a large value, in transactions and without.
     LargeReplies,
@@ -71,7 +77,7 @@ impl Offense {
     /// Returns the ways in which it can be committed.
     pub(super) fn ways(self) -> &'static [Way] {
         match self {
-            // The protocol has no such operations, and needs a connection for each session.
+            // ZooKeeper's protocol has no such operations, and needs a connection for each session.
             Self::HeavyTransactions | Self::BurstOfSessions => {
                 &[Way::Leader, Way::Follower, Way::Client]
             }
@@ -119,7 +125,7 @@ impl Offense {
             let session = client.open_session(TTL).await?;
             session.txn(put(FOLLOWED, 200_000)).await?;
             match self {
-                // One transaction can just delete as many.
+                // With their parent, these are the 10,000 znodes that one deletion may remove.
                 Self::Listings | Self::WatchedDeletion | Self::HeavyTransactions => {
                     fill(&session, 9_999, 0).await?;
                 }
@@ -146,6 +152,7 @@ impl Offense {
         session: &Session,
         megabits: u64,
     ) -> Result<(), Error> {
+        // No child is ephemeral, so this listing visits them all and returns none.
         let filtered = || List::of(path(DIRECTORY)).only(Children::Ephemeral);
         let delete = || Op::DeleteTree { path: path(DIRECTORY) };
         // The bytes that the narrow link carries in a second.
@@ -168,16 +175,19 @@ impl Offense {
             }
             Self::HeavyTransactions => {
                 let lists = session.txn(Txn::all((0..2_000).map(|_| Op::List(filtered()))));
+                // This fails each transaction after its deletion, so the next has the same work.
                 let absent = || Op::Delete { path: path("/absent"), version: None };
                 finish(start(60, || client.txn(Txn::all([delete(), absent()])))).await;
                 let _ = lists.await;
             }
             Self::BulkLoad => {
+                // As much as the narrow link carries in 8 s, and at most 60 MB.
                 for _ in 0..(8 * second).min(60_000_000) / 200_000 {
                     session.txn(put(FOLLOWED, 200_000)).await?;
                 }
             }
             Self::EventsOfAnotherWriter => {
+                // Values of 100,000 bytes, at three times the rate of the narrow link.
                 let interval = Duration::from_secs(100_000) / (3 * second as u32);
                 for _ in 0..500 {
                     drop(session.txn(put(FOLLOWED, 100_000)));
@@ -227,6 +237,7 @@ impl Offense {
             Self::FollowedTrees => {
                 let began = client.now();
                 let mut writes = VecDeque::new();
+                // 3,000 writes per second, for 10 s.
                 for number in 0..30_000 {
                     let due = began + Duration::from_secs(1) * number / 3_000;
                     sleep(client, due.saturating_sub(client.now())).await;
@@ -236,6 +247,7 @@ impl Offense {
             }
             Self::PipelinedLoad => {
                 let mut writes = VecDeque::new();
+                // The same amount as in `BulkLoad`, with 64 writes in flight.
                 for _ in 0..(8 * second).min(60_000_000) / 200_000 {
                     writes.push_back(session.txn(put(FOLLOWED, 200_000)));
                     if writes.len() == 64 {
@@ -348,7 +360,8 @@ async fn write_steadily(client: &Client, session: &Session, megabits: u64) -> Re
     Ok(())
 }
 
-/// Creates `count` children of [`DIRECTORY`] with `bytes` each.
+/// Creates `count` children of [`DIRECTORY`] with `bytes` each. Each transaction has at most 1,000
+/// puts and 200 kB.
 async fn fill(session: &Session, count: u32, bytes: usize) -> Result<(), Error> {
     session.create(&path(DIRECTORY), "", CreateMode::Persistent).await?;
     let numbers: Vec<u32> = (0..count).collect();
@@ -364,6 +377,7 @@ fn child(number: u32) -> String {
     format!("{DIRECTORY}/{number}")
 }
 
+/// Makes a call `count` times, without waiting.
 fn start<T>(count: usize, call: impl FnMut() -> Completion<T>) -> VecDeque<Completion<T>> {
     std::iter::repeat_with(call).take(count).collect()
 }
@@ -391,6 +405,8 @@ const FOLLOWED_VALUES: u32 = 3_000;
 const CHANGED: u32 = 100;
 /// The number of writes of [`Offense::LastingLoad`]. They take longer than the default TTL.
 const STEADY_WRITES: u32 = 400;
-/// A fifth of the request timeout for the slow member, and a second to get through the backlog.
+/// The longest time that a write of `Offense::LastingLoad` may take: a fifth of the request
+/// timeout, for which the leader waits for the slow member, and a second to get through the
+/// backlog.
 const HELD_BACK_MAX: Duration = Duration::from_secs(3);
 const TTL: Duration = Duration::from_secs(10);

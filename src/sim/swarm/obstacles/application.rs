@@ -1,4 +1,8 @@
 //! The application of every instance: one call for each kind of job, which reports what it does.
+//!
+//! The jobs work in short *steps*, and report each to the `Observer`. The warnings in the log and
+//! the errors of the calls are reported too, as the explanations that an idle job needs. This file
+//! itself checks that no job runs twice at a time, and that no call ends unexpectedly.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,14 +43,17 @@ pub(super) enum Recipe {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Job {
     pub(super) recipe: Recipe,
+    /// The number of the partition, or 0 for the other recipes.
     partition: u32,
 }
 
+/// A message from an instance to the `Observer`.
 pub(super) enum Report {
     /// The job has completed a step under its term.
     Worked(Job),
     /// A warning, or the error of a call.
     Explained(String),
+    /// A guarantee is broken, for this reason.
     Violated(String),
 }
 
@@ -84,6 +91,7 @@ struct Running<'a> {
 /// Reports the log records from the level of warnings on.
 struct Warnings(Arc<Shared>);
 
+/// The text of a log record, followed by its key-value pairs.
 struct Line(String);
 
 /// Runs all jobs, on one service after another.
@@ -116,6 +124,7 @@ pub(super) async fn run(client: Client, node: NodeId, scenario: Scenario, shared
     }
 }
 
+/// Returns the name of the instance on `node`, by which the operator drains it.
 pub(super) fn name(node: NodeId) -> String {
     format!("instance-{node}")
 }
@@ -129,6 +138,7 @@ impl Instance {
             let ended = format!("the call of {} on machine {}", recipe.path(), self.node);
             match result {
                 Err(Error::ServiceClosed) => return,
+                // The call of a lock ends with its job, which is one step.
                 Ok(()) if is_lock => {}
                 Err(error) if is_lock || !has_policy => {
                     self.shared.report(Report::Explained(format!("{ended} has failed: {error}")));
@@ -180,6 +190,7 @@ impl Instance {
 }
 
 impl<'a> Running<'a> {
+    /// Records the start of a job, and checks that its previous term is no longer held.
     fn begin(shared: &'a Shared, job: Job, node: NodeId, term: &'a Term) -> Self {
         let previous = shared.0.lock().terms.insert(job, (node, term.clone()));
         let mut rivals = Vec::new();

@@ -3,6 +3,12 @@
 //! Every instance runs every kind of job, while a quota fills or some instances are too far away
 //! for their TTL. This has a cluster of its own, because the other workloads need room for their
 //! writes, and a TTL that they can keep.
+//!
+//! An *obstacle* is such a lasting condition, which keeps jobs from working without being a fault.
+//! A run has a few *episodes*. In each, the `Tenant` fills the quota, some ordinary events make the
+//! jobs start again, and then the quota and the drains are lifted. The `Observer` requires that an
+//! idle job is explained in time, and that all jobs work steadily after each episode. Long round
+//! trips stay for the whole run.
 
 mod application;
 mod observer;
@@ -30,6 +36,8 @@ struct Scenario {
     quota: Option<Quota>,
     distance: Option<Distance>,
     fast_takeover: Option<Duration>,
+    /// Whether the services have a failure policy, which restarts a failed job instead of ending
+    /// its call.
     has_policy: bool,
 }
 
@@ -119,6 +127,7 @@ impl Scenario {
         }
     }
 
+    /// Returns the round trip between the machines at two positions.
     fn round_trip(self, one: usize, other: usize) -> Duration {
         match self.distance {
             Some(Distance { round_trip, only: None }) => round_trip,
@@ -170,6 +179,7 @@ impl Run {
         })
     }
 
+    /// Sets the quota, and plays the episodes. The jobs must work steadily before and after each.
     fn complete(mut self) -> Result<(), Violation> {
         if let Some(quota) = self.scenario.quota {
             let root = application::ROOT.parse().expect("it is valid");
@@ -217,6 +227,7 @@ impl Run {
     fn cause_event(&mut self, markers: &mut Vec<String>) -> Result<(), Violation> {
         let nodes = self.cluster.nodes();
         let event = choose(&mut self.rng, &Event::ALL);
+        // The first machine has the operator, so it must not crash.
         let candidates = if matches!(event, Event::Crash) { &nodes[1..] } else { &nodes[..] };
         let node = choose(&mut self.rng, candidates);
         self.observer.note(self.cluster.now(), format!("{event:?}, with machine {node}"));
@@ -278,6 +289,7 @@ impl Run {
         Err(self.violation(&format!("a request of the operator has failed: {last_error:?}")))
     }
 
+    /// Runs until `is_done`, and fails with the message `why` after `RESUME_MAX`.
     fn run_until(&mut self, why: &str, is_done: impl Fn(&Self) -> bool) -> Result<(), Violation> {
         let end = self.cluster.now() + RESUME_MAX;
         while !is_done(self) {
@@ -297,6 +309,7 @@ impl Run {
         Ok(())
     }
 
+    /// Runs the cluster for one `STEP`, lets the tenant write, and checks the new reports.
     fn step(&mut self) -> Result<(), Violation> {
         self.cluster.run_for(STEP)?;
         if let Some(tenant) = &mut self.tenant {
@@ -324,12 +337,17 @@ const MS: Duration = Duration::from_millis(1);
 /// The interval at which the jobs are observed.
 const STEP: Duration = Duration::from_millis(250);
 const EPISODES: usize = 2;
+/// The highest number of events in an episode.
 const EVENTS_MAX: u64 = 3;
+/// The longest pause after an event, and the longest time for which a crashed machine is down.
 const PAUSE_MAX: Duration = Duration::from_secs(6);
-/// The longest delay of a failure policy, an expiry and a probation, and then a steady window.
+/// The time in which the jobs must work steadily again. It covers the longest delay of a failure
+/// policy, an expiry and a probation, and then the time that `Observer::is_steady` needs.
 const RESUME_MAX: Duration = Duration::from_secs(90);
+/// The time for the cluster to start, and for a request of the operator to succeed.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// Each is at least twice what the jobs of five instances need.
 const QUOTA_NODES: u64 = 160;
 const QUOTA_BYTES: u64 = 12_000;
+/// The id of this simulation's stream of random numbers.
 const STREAM: u64 = 0x6a << 32;

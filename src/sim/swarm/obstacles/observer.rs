@@ -1,5 +1,8 @@
 //! The rules for the reports of the jobs: none is idle for long without an explanation, and all
 //! work steadily once the temporary obstacles are gone.
+//!
+//! A job is *idle* since its last step of work. An *explanation* is a warning or an error whose
+//! text has both the job's path and a word for one of the scenario's obstacles.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -112,6 +115,7 @@ impl Observer {
         2 * (Service::TTL + self.pause_max)
     }
 
+    /// Credits a warning or an error to the jobs that it explains, and adds it to the trace.
     fn explain(&mut self, text: String) {
         if self.causes.iter().any(|cause| text.contains(cause)) {
             for (job, progress) in &mut self.jobs {
@@ -142,10 +146,12 @@ impl fmt::Display for Observer {
     }
 }
 
-/// More than the intervals of the schedules and of the calls of a lock.
+/// The value of `pause_max` on short links. It is more than the intervals of the schedules and of
+/// the calls of a lock.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
 /// The handover of a schedule takes about ten writes.
 const HANDOVER_ROUND_TRIPS: u32 = 20;
-/// The interval at which a warning is repeated, and the longest delay between two attempts.
+/// The time for which an explanation counts, even if the job has worked since: the interval at
+/// which a warning is repeated, plus the longest delay between two attempts.
 const WARNING_AGE_MAX: Duration = Duration::from_secs(90);
 const TRACE_MAX: usize = 40;

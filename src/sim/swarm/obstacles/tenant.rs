@@ -1,4 +1,7 @@
 //! The part of the application that fills the quota, and takes any room that a job gives up.
+//!
+//! It writes under the same quota as the jobs, like another user of the cluster, and keeps writing
+//! after the quota is full. A job that deletes its znode then finds no room for the next one.
 
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ pub(super) struct Tenant {
     /// The writes of the current batch, from the largest to the smallest.
     batch: Vec<Completion<()>>,
     next_batch_at: Duration,
+    /// The number of writes so far, which names their znodes.
     written: u64,
     has_filled_quota: bool,
 }
@@ -50,6 +54,7 @@ impl Tenant {
 
 /// The parent of the tenant's znodes.
 pub(super) const DATA: &str = "/app/data";
+/// The first write of a batch has 2 to the power of this many bytes, and the last has one byte.
 const SIZE_EXPONENT_MAX: u32 = 10;
 /// The interval between batches once the quota is full.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -57,6 +57,7 @@ pub(in crate::sim) struct Bounds {
     round_trip: Duration,
     /// The duration of a sync.
     commit: Duration,
+    /// Whether the clients reach their members over the network.
     pub(super) is_remote: bool,
     /// The time that a keep-alive may take in addition, because it is lost and repeated.
     pub(super) keep_alive_retry: Duration,
@@ -158,6 +159,7 @@ pub(super) fn margin(ttl: Duration) -> Duration {
 
 /// The time after which a remote client also dials the next address.
 const DIAL_STAGGER: Duration = Duration::from_millis(250);
+/// Two thirds, less the allowance for drift; see `margin`.
 const MARGIN_PERCENT: u32 = 65;
 /// The default of [`Limits::session_ttl_min`](crate::Limits::session_ttl_min).
 const TTL_MIN: Duration = Duration::from_secs(2);

@@ -1,4 +1,7 @@
 //! The effect of the active faults on each machine, as only the simulator knows it.
+//!
+//! `Health` derives from these conditions which clients are excused from making progress. A machine
+//! is judged by the faults that were injected, and not by what its member reports.
 
 use super::bounds::Failure;
 use crate::{
@@ -28,6 +31,7 @@ pub(super) fn conditions(cluster: &Cluster, reference: &Status) -> Vec<Condition
     let is_linked = |one, other| cluster.network.is_clear(cluster.now, one, other);
     let reaches_quorum =
         |node| 2 * voters.iter().filter(|voter| is_linked(node, **voter)).count() > voter_count;
+    // The voters that could become the leader.
     let electable: Vec<NodeId> = voters.iter().copied().filter(|id| reaches_quorum(*id)).collect();
     let condition = |machine: &Machine| {
         let id = machine.id;
@@ -49,12 +53,13 @@ pub(super) fn conditions(cluster: &Cluster, reference: &Status) -> Vec<Condition
     cluster.machines.iter().map(condition).collect()
 }
 
+/// Returns whether the machine has a member, and is not paused.
 fn runs(cluster: &Cluster, machine: &Machine) -> bool {
     machine.node().is_some() && machine.paused_until <= cluster.now
 }
 
-/// Returns whether a founder has healed, and the voters are not yet as before. It is not ready
-/// until then.
+/// Returns whether a founder has rejoined under a new id after the loss of its data, and that id is
+/// not yet its only member and a voter. It is not ready until then.
 fn awaits_vote(cluster: &Cluster, machine: &Machine, reference: &Status) -> bool {
     let is_own = |member: &&NodeId| cluster.homes.get(*member) == Some(&machine.id);
     machine.heals()

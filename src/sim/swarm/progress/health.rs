@@ -2,6 +2,10 @@
 //!
 //! A fault excuses its own machine until that has had time to catch up. It excuses the others only
 //! if it takes away their quorum, their leader, or the member that a remote client uses.
+//!
+//! An *excused* client is not checked, and a client without an excuse is *calm*. Each machine has a
+//! `Timeline` with the times at which its excuses end. A fault moves them into the future, by the
+//! times in `Bounds`.
 
 use std::time::Duration;
 
@@ -43,6 +47,7 @@ pub(super) struct Timeline {
     resets: u64,
     /// The time since which its member has been ready, if it became ready after its last fault.
     ready_since: Option<Duration>,
+    /// Whether its member was ready at the last update.
     pub(super) is_ready: bool,
     /// The time until which the faults of other machines excuse its client.
     disturbed_until: Duration,
@@ -80,7 +85,8 @@ impl Health {
         let now = cluster.now();
         self.timelines.resize(cluster.machines.len(), Timeline::NEW);
         let election = self.bounds.failover(Failure::Silent);
-        // A sole founder listens for longer than an election takes.
+        // Everyone is excused until there is a cluster. A sole founder first listens for other
+        // members, which takes longer than an election.
         let reference = cluster.reference().filter(|status| status.waiting != Some(Waiting::Calls));
         let Some(reference) = reference else {
             let until = now + self.bounds.catch_up() + election;
@@ -100,6 +106,8 @@ impl Health {
             self.failed_term = self.term;
             self.was_heard = self.leader.is_some_and(|at| is_heard(cluster, &cluster.machines[at]));
         }
+        // The first term after the failure is the regular election, and each further one a split
+        // vote.
         if now < self.elected_by {
             let nodes = cluster.machines.iter().filter_map(Machine::node);
             let term = nodes.map(|node| node.basic_status().term).max();
@@ -119,6 +127,7 @@ impl Health {
             2 * ready.count() > reference.members.values().filter(|entry| entry.voter).count();
         let is_transferring = cluster.operator.transferred_at.is_some_and(|at| now < at + election);
         let spoils_election = has_lost_voter && now < self.elected_by;
+        // The conditions under which no election can be expected to have ended.
         if !has_quorum || is_transferring || spoils_election || self.is_deposed(cluster) {
             self.elected_by = now + election;
             self.timelines.iter_mut().for_each(|timeline| timeline.interrupt(now + election));
@@ -180,6 +189,7 @@ impl Health {
         let broken = (breaks < client.breaks()).then_some(Failure::Closed);
         let bounds = self.bounds;
         let machines = cluster.machines.iter().zip(&self.timelines);
+        // The addresses that a dial may try first and get no response from. Each delays it.
         let silent = machines.clone().enumerate().filter(|(position, (machine, timeline))| {
             let is_silent = match timeline.condition {
                 Condition::Failed(_) if cluster.clients == ClientKind::Worker => true,
@@ -190,6 +200,7 @@ impl Health {
             (is_silent || !is_reached) && is_dialed_first
         });
         let silent = silent.count() as u32;
+        // A client may take this long to leave a member that responds, but cannot serve it.
         let may_stay = now + bounds.relocation(Failure::Silent, silent);
         let mut running = machines.filter(|(machine, _)| machine.process().is_some());
         if client.is_balanced() && running.any(|(_, timeline)| timeline.caught_up > now) {
@@ -215,6 +226,7 @@ impl Health {
                 // The member responds, so the client may stay with it.
                 self.timelines[at].interrupt(may_stay);
             }
+            // A failure excuses the client only once, when it is first seen.
             failure = failure.or(found.filter(|_| before != Some((server, found))));
             self.timelines[at].server = client.server().map(|_| (server, found));
         }
@@ -231,6 +243,7 @@ fn is_heard(cluster: &Cluster, machine: &Machine) -> bool {
 }
 
 impl Timeline {
+    /// A machine whose process has not started yet.
     const NEW: Self = Self {
         condition: Condition::Failed(Failure::Closed),
         resets: 0,
@@ -262,6 +275,7 @@ impl Timeline {
     ) -> Option<Failure> {
         let resets = machine.lives + machine.disconnects;
         let was_reset = std::mem::replace(&mut self.resets, resets) != resets;
+        // A restart between two updates counts as a failure, although the machine is up again.
         let condition = if was_reset { Condition::Failed(Failure::Closed) } else { condition };
         let before = std::mem::replace(&mut self.condition, condition);
         if before != condition {

@@ -3,6 +3,9 @@
 //!
 //! A [`Probe`] in each process records what it waits for. [`Health`] knows from the injected faults
 //! when each client is excused, and [`Bounds`] how long everything may take at other times.
+//!
+//! A client is *excused*, and not checked, while a fault may affect it. A *hold* is a session, a
+//! lease or a job's term that a probe keeps alive. `bounds.rs` lists the checks and the excuses.
 
 mod bounds;
 mod condition;
@@ -132,6 +135,7 @@ impl Progress {
         chosen.map(|(_, timeline)| timeline.calm_from).max().unwrap_or_default()
     }
 
+    /// Checks that no call without an excuse has failed, and that the pending one is not overdue.
     fn check_calls(&mut self, journal: &mut Journal, timeline: &Timeline) -> Result<(), String> {
         // The readiness of the member on its machine means nothing to a remote client.
         let is_remote = self.bounds.is_remote;
@@ -159,11 +163,13 @@ impl Progress {
         Ok(())
     }
 
+    /// Checks that no hold is lost without an excuse, and that each is renewed in time.
     fn check_holds(&self, journal: &mut Journal, timeline: &Timeline) -> Result<(), String> {
         let now = journal.now;
         let holds = journal.holds.iter().flatten().copied();
         let lapsed = holds.clone().filter(|hold| hold.until < now);
         for hold in journal.losses.drain(..).chain(lapsed) {
+            // A TTL with the margin for an election must survive the failure of one other member.
             let is_tolerant = hold.ttl >= self.bounds.failover_ttl(self.health.split_votes);
             let excused = if is_tolerant { timeline.one_failure_from } else { timeline.calm_from };
             // The next keep-alive may have been due slightly earlier, because of drift.
@@ -187,4 +193,5 @@ fn due(hold: &Hold) -> Duration {
     hold.until.saturating_sub(bounds::margin(hold.ttl))
 }
 
+/// The interval between two checks, unless a fault begins earlier.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);

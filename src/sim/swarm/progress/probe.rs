@@ -1,5 +1,9 @@
 //! The application whose progress is checked. It makes one call after another, and holds a session,
 //! a lease and a job for as long as it can.
+//!
+//! A probe checks nothing itself. It records its calls and its holds in a `Journal`, which
+//! `Progress` compares with the bounds. Its paths are its own, so no other client can delay it by
+//! holding its lock.
 
 use std::{
     cell::RefCell,
@@ -94,13 +98,15 @@ impl Probe {
         let rng = Rng::new(at.rng.next());
         vec![
             Program::new(move |_| {
+                // The session gets the longer TTL, because a lease ends with its session.
                 holder.use_sessions(first_ttl.max(second_ttl), first_ttl.min(second_ttl), rng)
             }),
             Program::new(move |_| worker.run_jobs(job_ttl)),
         ]
     }
 
-    /// Returns one of the two shortest TTLs that are stated, or a longer one.
+    /// Returns the shortest TTL for a steady leader, the shortest for a failover, or a random
+    /// longer one.
     fn draw_ttl(&self, rng: &mut Rng) -> Duration {
         match rng.below(3) {
             0 => self.bounds.steady_ttl(),
@@ -218,6 +224,7 @@ impl Task {
         let hold = &mut journal.holds[holding as usize];
         match state {
             LeaseState::Held { until } => {
+                // Convert the deadline from the client's clock to virtual time.
                 let until = journal.now + until.saturating_sub(self.client.now());
                 match hold {
                     // A small step may come from the conversion to virtual time, so it does not

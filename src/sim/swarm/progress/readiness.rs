@@ -1,4 +1,7 @@
 //! The check that a member is ready only if its tree is recent.
+//!
+//! A ready member must have applied every entry that any member had committed `LAG_MAX` ago. No
+//! fault excuses it: a member that is cut off must stop reporting that it is ready.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -28,7 +31,8 @@ impl Freshness {
 
     /// Checks a member that reports that it is ready.
     pub(super) fn check(&self, now: Duration, machine: &Machine) -> Result<(), String> {
-        // A node learns the time only from its ticks.
+        // A node learns the time only from its ticks, so one that cannot take a turn is not
+        // checked.
         let is_running =
             |process: &Process| machine.paused_until <= now && !process.is_in_turn(now);
         let node = machine.process().filter(|process| is_running(process)).and_then(Process::node);

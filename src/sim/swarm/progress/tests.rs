@@ -1,4 +1,8 @@
 //! Tests that the progress check reports slow clusters, and excuses only the clients that it must.
+//!
+//! The clusters run only the probes. The first two tests make a cluster slower than its bounds
+//! assume, so the check must fail. In the others, each `run_for` that succeeds shows that it has
+//! found nothing.
 
 use testkit::length;
 
@@ -12,6 +16,7 @@ fn probed(builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
     probed_with(Bounds::new(&World::IDEAL, false), builder)
 }
 
+/// Returns a cluster with probes, which is checked against `bounds` after each step.
 fn probed_with(bounds: Bounds, builder: Builder) -> (Cluster, Rc<RefCell<Progress>>) {
     let progress = Rc::new(RefCell::new(Progress::new(bounds)));
     let probes = Rc::clone(&progress);
@@ -41,6 +46,7 @@ fn keep_alives_that_take_longer_than_their_bound_are_reported() {
 #[ignore = "slow"]
 fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time() {
     let (mut cluster, progress) = probed(Cluster::builder().nodes(5));
+    // Wait until the excuses for the start of the cluster have ended.
     cluster.run_for(6 * SECOND).expect("nothing breaks");
     let leader = cluster.leader().expect("an election");
     let mut others = cluster.nodes();
@@ -57,6 +63,7 @@ fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time()
     cluster.kill(leader);
     cluster.run_for(3 * SECOND).expect("nothing breaks");
     let excused = progress.borrow().calm_from(&cluster, &others) - began;
+    // The bound for a leader whose process has ended is 1.45 s.
     assert!((SECOND..2 * SECOND).contains(&excused), "{excused:?}");
     let coverage = progress.borrow().coverage;
     assert_eq!(coverage.failovers, 1);
@@ -82,6 +89,7 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
         let calls = progress.borrow().coverage.calls;
         let nodes = cluster.nodes();
         let mut writes = Vec::new();
+        // Twenty writes of 20 kB per second, for 20 s. Each takes many datagrams, and 1% are lost.
         for node in nodes.iter().cycle().take(400) {
             let client = cluster.client(*node).expect("it runs");
             writes.push(client.set(&crate::path::Path::root(), vec![7; 20_000], None));

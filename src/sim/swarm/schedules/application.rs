@@ -1,4 +1,7 @@
 //! The application of every instance: both schedules, and the commands of an operator.
+//!
+//! It checks nothing itself. It reports each start, return and loss through `Shared`, and the
+//! `Ledger` of that schedule judges them.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -25,6 +28,7 @@ use crate::{
 /// A fact that an application knows. Times are in milliseconds since the Unix epoch.
 #[derive(Debug)]
 pub(super) enum Report {
+    /// The job of this due time has started.
     Started(u64),
     /// The job has returned, without an error.
     Returned(u64),
@@ -42,7 +46,9 @@ pub(super) enum Report {
 pub(super) enum Command {
     Pause(Kind),
     Resume(Kind),
+    /// Requests a run for this time.
     Run(Kind, u64),
+    /// Drains the instance on this machine for this long.
     Drain(NodeId, Duration),
 }
 
@@ -133,6 +139,7 @@ impl Instance {
         self.shared.report(kind, Report::Started(due));
         let (time, ending) = {
             let rng = &mut self.shared.0.lock().rng;
+            // A few runs outlast the interval, the policy's timeout and `max_delay`.
             let longest = if rng.chance(60_000) { 4 * SECOND } else { SECOND / 2 };
             (rng.between(Duration::ZERO, longest), rng.below(8))
         };
@@ -141,6 +148,7 @@ impl Instance {
         }
         match ending {
             0 => term.fail("a planned error"),
+            // The job heeds its notice. It returns unfinished, so its time must not count as done.
             1..=3 if term.is_stopping() => {}
             _ => self.shared.report(kind, Report::Returned(due)),
         }

@@ -2,6 +2,11 @@
 //!
 //! The due times are the multiples of the interval. Any other time is that of a requested run. All
 //! are in milliseconds since the Unix epoch.
+//!
+//! The *record* is the schedule's state in the tree: the znode `last`, with the latest time that it
+//! has passed, and the znode with the outcomes. The ledger sees each version of it, and the reports
+//! of the jobs. Each time that the record passes must get one outcome, which matches what the job
+//! has done and never changes. A *loss* is any outcome but `Done`, and must reach `on_loss`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +27,18 @@ pub(super) struct Ledger {
     scenario: Scenario,
     paths: SchedulePaths,
     position: Position,
+    /// Whether a pause was ever ordered. Otherwise no outcome may be `Paused`.
     has_been_paused: bool,
-    /// The times whose job has ever started, and those of them that the record must know of.
+    /// The times whose job has ever started.
     started: BTreeSet<u64>,
+    /// Those of them that the record must know of. It may forget a start when a wrong clock sets it
+    /// back.
     known_starts: BTreeSet<u64>,
+    /// The times whose job has returned without an error.
     returned: BTreeSet<u64>,
-    /// All outcomes that were ever recorded, and those that were passed to `on_loss`.
+    /// All outcomes that were ever recorded.
     recorded: BTreeSet<Fact>,
+    /// The outcomes that were passed to `on_loss`.
     reported: BTreeSet<Fact>,
     /// The times that the failure policy has heard to be given up.
     given_up: BTreeSet<u64>,
@@ -39,6 +49,7 @@ pub(super) struct Ledger {
 pub(super) struct Position {
     /// The value of the znode `last`, once it exists.
     last: Option<u64>,
+    /// The outcomes of the due times, without the requested runs.
     outcomes: BTreeMap<u64, ScheduleOutcome>,
     /// The at-most-once time that is recorded, and waits for its outcome.
     open: Option<u64>,
@@ -105,6 +116,7 @@ impl Ledger {
         self.position.clone()
     }
 
+    /// Returns to the position at the time of a backup, which has just been restored.
     pub(super) fn restore(&mut self, position: Position) {
         self.position = position;
         if self.scenario.has_clock_jumps {
@@ -135,6 +147,8 @@ impl Ledger {
         Err(format!("{:?}: {why}", self.kind))
     }
 
+    /// Checks that a time does not start after its outcome, or twice if it must run at most once. A
+    /// requested run must, in both kinds of schedule.
     fn note_start(&mut self, due: u64) -> Result<(), String> {
         let Position { outcomes, requests, .. } = &self.position;
         if let Some(outcome) = outcomes.get(&due).or(requests.get(&due).and_then(Option::as_ref)) {
@@ -148,6 +162,8 @@ impl Ledger {
         Ok(())
     }
 
+    /// Checks that each newly passed time has one true outcome, and that no earlier outcome has
+    /// changed.
     fn check_record(&mut self, last: u64, entries: &[ScheduleEntry]) -> Result<(), String> {
         let previous = self.position.last.replace(last).unwrap_or(last);
         if last < previous {
@@ -168,6 +184,7 @@ impl Ledger {
                     self.position.outcomes.insert(due, *outcome);
                     self.check_outcome(due, *outcome)?;
                 }
+                // An at-most-once time is recorded before its run, and gets its outcome later.
                 None if self.kind == Kind::AtMostOnce && due == last => {
                     self.position.open = Some(due);
                 }
@@ -228,6 +245,7 @@ impl Ledger {
         if is_true { Ok(()) } else { Err(format!("the outcome {outcome:?} of {due} is false")) }
     }
 
+    /// Returns a time that was given up without a report to the failure policy.
     fn unheard_by_policy(&self) -> Option<u64> {
         if !self.scenario.has_policy {
             return None;

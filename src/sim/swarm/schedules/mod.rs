@@ -3,6 +3,12 @@
 //!
 //! This has a cluster of its own, because the other workloads of the swarm cannot check their
 //! histories across a restore.
+//!
+//! Three `Member`s each run an at-least-once and an at-most-once schedule, which are due every
+//! second. A run causes `EVENTS` random events, and then waits until all due times are accounted
+//! for. A `Ledger` for each schedule compares what the jobs have done with each version of the
+//! schedule's *record*, the znodes that hold its position and its outcomes. A *loss* is any outcome
+//! but `Done`.
 
 mod application;
 mod ledger;
@@ -24,8 +30,12 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 struct Scenario {
     is_remote: bool,
+    /// Whether the services have a failure policy, which retries a run and then gives it up.
     has_policy: bool,
+    /// The delay after which a due time is missed, if there is one.
     max_delay: Option<Duration>,
+    /// The time that a run gets to return when it must stop. It is shorter than many runs, or
+    /// longer than all.
     notice: Duration,
     has_clock_jumps: bool,
     has_restores: bool,
@@ -45,13 +55,16 @@ enum Event {
     Outage,
     /// A process is stopped, and then continues.
     Freeze,
+    /// A machine is cut off from all others for a while.
     Isolation,
     FullDisk,
     /// An instance closes its service, and starts another.
     Shutdown,
     Drain,
+    /// An operator pauses a schedule.
     Pause,
     Resume,
+    /// An operator requests an additional run.
     Request,
     /// The wall clock of one machine, or of all, jumps for a while.
     ClockJump,
@@ -66,6 +79,7 @@ struct Run {
     rng: Rng,
     observer: Observer,
     backup: Option<Backup>,
+    /// The number of runs that were requested so far.
     requests: u64,
     /// The events so far, for the message of a violation.
     history: Vec<String>,
@@ -80,6 +94,7 @@ struct Observer {
     zxid: Zxid,
 }
 
+/// A backup, with the state of the ledgers at the time when it was taken.
 struct Backup {
     chunks: Vec<Bytes>,
     zxid: Zxid,
@@ -99,6 +114,7 @@ pub fn run_schedules(seed: u64) -> Result<(), Violation> {
         has_policy: rng.chance(600_000),
         max_delay: if rng.chance(750_000) { Some(2 * SECOND) } else { None },
         notice: if rng.chance(500_000) { SECOND / 4 } else { 6 * SECOND },
+        // Four consecutive seeds have all combinations of these two.
         has_clock_jumps: seed % 2 == 1,
         has_restores: seed % 4 >= 2,
     };
@@ -139,6 +155,7 @@ impl Run {
     fn complete(&mut self) -> Result<(), Violation> {
         self.await_members()?;
         self.run_for(3 * SECOND)?;
+        // An event that is listed several times is drawn more often.
         let mut events = Event::ORDINARY.to_vec();
         if self.scenario.has_clock_jumps {
             events.extend([Event::ClockJump; 2]);
@@ -155,6 +172,8 @@ impl Run {
         self.settle()
     }
 
+    /// Causes one event. Each uses only those of the random `node`, `kind` and `time` that it
+    /// needs.
     fn cause(&mut self, event: Event) -> Result<(), Violation> {
         let nodes = self.cluster.nodes();
         let node = self.rng.pick(&nodes).expect("there are machines");
@@ -213,7 +232,7 @@ impl Run {
                 let skew_ms = self.rng.either_way(&(5_000..=100_000));
                 self.history.push(format!("the clocks of {affected:?} jump by {skew_ms} ms"));
                 self.set_skew(&affected, skew_ms);
-                // A leader takes a shorter jump for a glitch.
+                // A leader would ignore a shorter jump as a glitch.
                 self.run_for(3 * SECOND + time)?;
                 self.set_skew(&nodes, 0);
             }
@@ -236,6 +255,7 @@ impl Run {
         Some(Backup { chunks: node.image().chunks().collect(), zxid, positions })
     }
 
+    /// Empties all disks, restores `backup` on the first machine, and sets the ledgers back to it.
     fn restore(&mut self, backup: Backup) -> Result<(), Violation> {
         self.history.push("the cluster is restored".to_owned());
         let now = self.cluster.now();
@@ -277,6 +297,7 @@ impl Run {
         }
     }
 
+    /// Sets the difference between the wall clocks of `nodes` and the true time.
     fn set_skew(&mut self, nodes: &[NodeId], skew_ms: i64) {
         let now = self.cluster.now();
         for node in nodes {
@@ -318,6 +339,7 @@ impl Run {
         })?
     }
 
+    /// Returns the time that a correct wall clock shows, in milliseconds since the Unix epoch.
     fn true_time(&self) -> u64 {
         WALL_MS.unsigned_abs() + self.cluster.now().as_millis() as u64
     }
@@ -370,9 +392,12 @@ impl Event {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
+/// The interval of both schedules.
 const INTERVAL_MS: u64 = 1_000;
 const EVENTS: usize = 12;
 /// Enough to catch up with the longest backlog, or to wait for a record that is a minute ahead.
 const SETTLE_MAX: Duration = Duration::from_secs(240);
+/// The name under which a violation is reported.
 const CHECK: &str = "schedule outcomes";
+/// The id of this simulation's stream of random numbers.
 const STREAM: u64 = 0x91 << 32;

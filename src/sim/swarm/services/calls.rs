@@ -2,6 +2,9 @@
 //!
 //! Every `put` writes unique data, so the history shows where it was applied. Deletes and reads are
 //! given the earliest position that fits their result, which leaves the most room for later calls.
+//!
+//! A *position* is an index into the versions of the `History`. The checks are listed in the parent
+//! module.
 
 use std::ops::RangeInclusive;
 
@@ -51,6 +54,7 @@ fn locate_puts(log: &Log) -> Result<Positions, Failure> {
     let mut positions = vec![None; log.calls.len()];
     for (position, version) in log.history.versions().iter().enumerate() {
         for event in &version.events {
+            // Registrations and the claims of locks are ephemeral, and no `put` writes them.
             let Some(after) = event.after.as_ref().filter(|content| content.stat.owner.is_none())
             else {
                 continue;
@@ -106,6 +110,7 @@ fn check_order(
             && call.expect == Expect::Success
             && (is_settled || last_acknowledged.is_some_and(|last| index < last));
         let range = window(history, call, written);
+        // `None` if no position in the range fits the result.
         let position = match (&call.request, call.result()) {
             (Request::Get(path), Some(Ok(value))) => {
                 let range = window(history, call, completed);
@@ -125,6 +130,7 @@ fn check_order(
                 Some(position) if call.has_succeeded() => {
                     range.contains(&position).then_some(position)
                 }
+                // Without a known result, it may be applied late, but not before an earlier write.
                 Some(position) => (position >= written).then_some(position),
             },
             (Request::Delete { path, .. }, result) => {
@@ -201,6 +207,7 @@ fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), F
                 continue;
             };
             let Some(put) = CallId::of(&before.data) else { continue };
+            // Under the 0.2 rules, an empty container is reaped even if it has a value.
             if log.options.has_old_rules && before.stat.lifetime == Lifetime::Container {
                 continue;
             }

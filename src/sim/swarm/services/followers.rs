@@ -1,4 +1,8 @@
 //! Reads followed values, and compares them with the history.
+//!
+//! A *follower* is a handle from `follow`, `follow_tree` or `living`. A `Reader` records each value
+//! that it shows, and at the end `check` finds a version of the `History` for each. Those versions
+//! must be in order, and none may be older than a write that the process had seen acknowledged.
 
 use std::{
     cell::RefCell,
@@ -30,6 +34,7 @@ pub(super) struct Follower {
     readings: Vec<Reading>,
 }
 
+/// What a follower follows: a znode, a subtree, or the registrations.
 #[derive(Clone, Debug)]
 pub(super) enum Target {
     Value(Path),
@@ -37,6 +42,7 @@ pub(super) enum Target {
     Living,
 }
 
+/// The value of each kind of `Target`.
 #[derive(PartialEq, Eq, Debug)]
 enum Value {
     Single(Option<Bytes>),
@@ -44,6 +50,7 @@ enum Value {
     Living(Vec<Bytes>),
 }
 
+/// One value that a follower has shown.
 struct Reading {
     at: Moment,
     /// The number of writes that the process knew to be acknowledged.
@@ -99,6 +106,7 @@ impl Reader {
             let acknowledged = self.acknowledged();
             let reading = Reading { at, acknowledged, value: convert(&value) };
             self.log.borrow_mut().followers[self.index].readings.push(reading);
+            // Hold the old value while the next one arrives, or drop it now.
             let _kept = self.keeps_values.then_some(value);
             let mut changed = pin!(followed.changed());
             let next = poll_fn(|cx| match changed.as_mut().poll(cx) {
@@ -118,6 +126,7 @@ impl Reader {
         }
     }
 
+    /// Returns the number of writes that the reader's process knows to be acknowledged.
     fn acknowledged(&self) -> usize {
         self.log.borrow().process_of(self.call).acknowledged.len()
     }
@@ -131,6 +140,7 @@ impl Follower {
 }
 
 impl Target {
+    /// Returns the value that a follower must show for `version`.
     fn value_in(&self, version: &Version) -> Value {
         match self {
             Self::Value(path) => Value::Single(version.value(path).cloned()),

@@ -22,6 +22,7 @@ pub(super) struct History {
     /// The newest transaction that was read, whether or not it changed the subtree.
     zxid: Zxid,
     now: Moment,
+    /// Whether no transaction was missed.
     is_complete: bool,
 }
 
@@ -37,6 +38,7 @@ pub(super) struct Version {
 #[derive(Clone)]
 pub(super) struct Znode {
     pub(super) data: Bytes,
+    /// The transaction that created it. For the claim of a lock, this is the token.
     pub(super) czxid: Zxid,
     pub(super) is_ephemeral: bool,
 }
@@ -82,6 +84,7 @@ impl History {
         self.now = Moment { step: self.now.step + 1, time: cluster.now() };
     }
 
+    /// Applies an event to the latest version. The first event of a transaction starts a new one.
     fn push(&mut self, event: Event) {
         if self.latest().events.last().is_none_or(|last| last.zxid != event.zxid) {
             let znodes = self.latest().znodes.clone();
@@ -143,7 +146,8 @@ impl Version {
         self.znodes.get(path).map(|znode| &znode.data)
     }
 
-    /// Returns whether a write with this token, if it has one, may be applied.
+    /// Returns whether a write with this token, if it has one, may be applied: the claim that has
+    /// the token must still exist.
     pub(super) fn admits(&self, token: Option<Zxid>) -> bool {
         let mut contenders = self.znodes.values().filter(|znode| znode.is_ephemeral);
         token.is_none_or(|token| contenders.any(|znode| znode.czxid == token))

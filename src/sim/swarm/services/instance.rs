@@ -1,4 +1,9 @@
 //! The random calls of one process. They use only the public API of [`Service`].
+//!
+//! A `Caller` makes bursts of reads and writes, runs jobs, follows values, registers itself, and
+//! sometimes closes or drops its service. It records each call in the `Log`, with the result that
+//! it expects. The paths are in *items*, the subtrees `ROOT/N`, of which a new one comes into use
+//! every `ITEM_INTERVAL`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -29,6 +34,7 @@ use crate::{
     sim::{Instance, Rng},
 };
 
+/// The workload of one process: its basic calls, and those of the recipes.
 pub(super) struct ServiceUser {
     log: Rc<RefCell<Log>>,
     process: ProcessId,
@@ -37,6 +43,7 @@ pub(super) struct ServiceUser {
     recipes: Option<RecipeUser>,
 }
 
+/// The basic calls of one process, on one service after another.
 struct Caller {
     log: Rc<RefCell<Log>>,
     process: ProcessId,
@@ -53,6 +60,7 @@ struct Caller {
     followers: Tasks,
 }
 
+/// A term, with the service and the job that it belongs to.
 #[derive(Clone)]
 struct KeptTerm {
     term: Term,
@@ -140,6 +148,7 @@ impl Caller {
         let is_stopping = self.log.borrow().is_stopping;
         let acknowledged = self.acknowledged();
         self.requests.run(now, is_stopping);
+        // A follower must show an acknowledged write at once, so its reader looks again now.
         if self.acknowledged() > acknowledged {
             self.followers.wake_all();
         }
@@ -214,6 +223,7 @@ impl Caller {
         self.consume(call, result, |value| value);
     }
 
+    /// Makes a write that must be refused, for its relative path or for its size.
     fn write_invalid(&mut self, path: &Path) {
         let call = self.add_call(Request::Invalid, Expect::Refusal);
         let result = match self.rng.below(2) {
@@ -223,6 +233,7 @@ impl Caller {
         self.consume(call, result, |()| None);
     }
 
+    /// Makes a write that is fenced by the term of a running job, or of one that has ended.
     fn write_through_term(&mut self, path: &Path) {
         if let Some(job) = self.running_jobs().pop() {
             let term = job.term.clone();
@@ -283,6 +294,7 @@ impl Caller {
     ) {
         let mut schedule = Schedule::default();
         match self.rng.below(10) {
+            // The future is dropped without a poll.
             0 => return,
             1 => schedule.cancel_at = Some(self.within(Duration::from_millis(2))),
             2 | 3 => schedule.paused_until.set(self.within(Duration::from_secs(1))),
@@ -310,6 +322,7 @@ impl Caller {
         let closing_ppm = if matches!(form, Form::Guard { .. }) { 160_000 } else { 80_000 };
         let closes_service = self.rng.chance(closing_ppm);
         let blocks = self.rng.chance(if closes_service { 800_000 } else { 200_000 });
+        // A job that closes its service often outlasts the time for which `close` waits.
         let longest = if closes_service { 3 * JOB_GRACE } else { Duration::from_millis(600) };
         let cancel_at = self.rng.chance(400_000).then(|| self.within(Duration::from_millis(300)));
         let schedule = Schedule { cancel_at, ..Schedule::default() };
@@ -368,6 +381,7 @@ impl Caller {
             let result = result.await;
             log.borrow_mut().answer(call, result.as_ref().map(|_| None).map_err(Clone::clone));
             if result.is_ok() {
+                // Keep the registration until its task is cancelled.
                 pending::<()>().await;
             }
         });
@@ -385,7 +399,8 @@ impl Caller {
         let result = self.service.close();
         self.log.borrow_mut().services[service.0].is_closed = true;
         self.log.borrow_mut().services[service.0].is_draining = is_draining;
-        // The jobs of `lead` never look at their notice, and a candidate gets none.
+        // `close` must end the term of an election at once, and leave that of a lock. The jobs of
+        // `lead` never look at their notice, and a candidate gets none.
         if let Some(job) = jobs.iter().find(|job| job.term.is_held() == job.plan.form.is_election())
         {
             let state = if job.plan.form.is_election() { "is held" } else { "has ended" };
@@ -411,6 +426,7 @@ impl Caller {
         self.replace_service();
     }
 
+    /// Drops the service, and continues with a new one.
     fn replace_service(&mut self) {
         let options = self.log.borrow().options;
         self.service = new_service(&self.client, options, &mut self.rng);
@@ -466,6 +482,7 @@ impl Caller {
         self.log.borrow().jobs.running().filter(|job| job.plan.process == self.process).collect()
     }
 
+    /// Returns the number of writes that this process knows to be acknowledged.
     fn acknowledged(&self) -> usize {
         self.log.borrow().processes[self.process.0].acknowledged.len()
     }
@@ -485,7 +502,9 @@ const JOB_GRACE: Duration = Duration::from_secs(5);
 const LONG_TTL: Duration = Duration::from_secs(8);
 /// The time between two new items.
 const ITEM_INTERVAL: Duration = Duration::from_secs(3);
+/// The highest number of calls in a burst.
 const BURST_MAX: u64 = 6;
+/// This and the following limits are on the tasks that a process has at a time.
 const REQUESTS_MAX: usize = 24;
 const JOBS_MAX: usize = 3;
 const FOLLOWERS_MAX: usize = 4;

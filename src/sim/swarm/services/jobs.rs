@@ -1,4 +1,8 @@
 //! Jobs under locks and leaderships, and the check that they exclude each other.
+//!
+//! A job does nothing but take time. It may assume that it holds its lock until the last deadline
+//! that its term has reported, even if it is blocked and no longer polled. No other job may start
+//! on the same path until then, and each new job must have a higher token.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,6 +29,7 @@ use crate::{
 pub(super) struct Jobs {
     running: Vec<Weak<Job>>,
     holders: BTreeMap<Path, Holders>,
+    /// The number of jobs so far, for the report.
     started: u64,
 }
 
@@ -43,6 +48,7 @@ pub(super) struct Plan {
     pub(super) service: ServiceId,
     pub(super) client: Client,
     pub(super) path: Path,
+    /// The time that each run of the job takes.
     pub(super) duration: Duration,
     /// For blocking work, the time until which the call's future is not polled.
     pub(super) blocks_until: Option<Rc<Cell<Duration>>>,
@@ -150,6 +156,7 @@ impl Job {
                 job.plan.has_returned.set(true);
                 return Poll::Ready(());
             }
+            // No timer wakes this job, so it asks to be polled again.
             cx.waker().wake_by_ref();
             Poll::Pending
         })

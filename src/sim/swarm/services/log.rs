@@ -1,4 +1,7 @@
 //! The record of all calls and their results, which outlives the processes that made them.
+//!
+//! Each result is checked here as it arrives (`service results`). Its effects are compared with the
+//! history at the end, in `calls` and `followers`.
 
 use std::{fmt, sync::Arc};
 
@@ -31,6 +34,7 @@ pub(super) struct Log {
     pub(super) jobs: Jobs,
     /// Behind a mutex, because the jobs of recipes must be `Send`.
     pub(super) recipes: Arc<Mutex<Model>>,
+    /// Whether the run is ending, so that no new call is made and all jobs return.
     pub(super) is_stopping: bool,
     /// The first violation that a process has found.
     pub(super) failure: Option<Failure>,
@@ -107,6 +111,7 @@ pub(super) enum Expect {
 }
 
 pub(super) struct Answer {
+    /// The step in which the result was read, which may be long after it arrived.
     pub(super) read: Moment,
     /// Only a `get` has a value.
     pub(super) result: Result<Option<Bytes>, Error>,
@@ -176,6 +181,7 @@ impl Log {
         self.calls[id.0].answer = Some(Answer { read: self.history.now(), result });
     }
 
+    /// Returns whether `error` is a permitted result of `call`. The first arm that matches decides.
     fn may_fail(&self, call: &Call, error: &Error) -> bool {
         let is_closed = self.services[call.service.0].is_closed;
         match (&call.request, error) {
@@ -183,7 +189,7 @@ impl Log {
             _ if call.expect == Expect::Refusal => {
                 !error.outcome_unknown() || !self.options.is_reliable
             }
-            // This would be the effect of another write's failure.
+            // A service must not let the failure of one write fail another.
             (_, Error::Withheld) => false,
             (Request::Delete { .. }, _) if is_not_empty(error) => true,
             (Request::Register | Request::Job, Error::ServiceClosed) => is_closed,
@@ -197,6 +203,7 @@ impl Log {
         }
     }
 
+    /// Records a violation. Only the first one is kept.
     pub(super) fn fail(&mut self, check: &'static str, message: String) {
         self.failure.get_or_insert(Failure::new(check, message));
     }

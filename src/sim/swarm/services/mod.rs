@@ -3,6 +3,11 @@
 //!
 //! The swarm runs it under faults, and the model test runs it at a higher rate without them.
 //!
+//! Each process makes calls (`instance`, `recipes`), and records them and their results in the
+//! `log`. The `history`, also called the model, has each version of the subtree as the members
+//! applied it. At the end, `calls` and `followers` compare the two. A *follower* here is a followed
+//! value, and not a Raft role. A *term* is the period in which a job holds its lock or leadership.
+//!
 //! # Checks
 //!
 //! - `service writes`: An acknowledged `put` is applied, a refused one is not, and none is applied
@@ -54,6 +59,7 @@ use crate::{
 #[derive(Clone)]
 pub(in crate::sim) struct Workload {
     log: Rc<RefCell<Log>>,
+    /// The latest process on each machine, for as long as it runs.
     users: Rc<RefCell<BTreeMap<NodeId, Weak<RefCell<ServiceUser>>>>>,
 }
 

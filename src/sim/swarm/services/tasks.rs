@@ -1,6 +1,9 @@
 //! An executor that polls futures late, or drops them early.
 //!
 //! A future is polled only after its waker was called, so a lost wake-up leaves it unsettled.
+//!
+//! It stands for an application that is busy, or that cancels its calls. Each task has a
+//! `Schedule`, which is unrelated to the recipe of that name.
 
 use std::{
     cell::Cell,
@@ -35,6 +38,7 @@ pub(super) struct Schedule {
     pub(super) cancel_at: Option<Duration>,
 }
 
+/// The waker of a task. It records that the task must be polled.
 struct Flag(AtomicBool);
 
 impl<C> Default for Tasks<C> {
@@ -44,6 +48,7 @@ impl<C> Default for Tasks<C> {
 }
 
 impl<C: Copy> Tasks<C> {
+    /// Adds a task, which starts as woken.
     pub(super) fn spawn(
         &mut self,
         call: C,
@@ -81,6 +86,7 @@ impl<C: Copy> Tasks<C> {
         self.0.iter().for_each(|task| task.woken.wake_by_ref());
     }
 
+    /// Returns the labels of the tasks that have not ended.
     pub(super) fn calls(&self) -> impl Iterator<Item = C> {
         self.0.iter().map(|task| task.call)
     }

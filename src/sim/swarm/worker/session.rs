@@ -1,4 +1,8 @@
 //! A worker's session: opening or attaching it, watching in it, handing it over and closing it.
+//!
+//! A worker hands its session over by putting the key into `Records::offered`, from which any
+//! worker may attach it under the next epoch. Half of the time, the first worker goes on using it,
+//! and the cluster must fence that worker off.
 
 use std::{
     rc::Rc,
@@ -35,6 +39,7 @@ impl Worker {
         let Some((last, session)) = &mut self.last_request else { return };
         let Some(result) = last.try_take() else { return };
         let ended = Error::Request(RequestError::Unknown(Unknown::SessionEnded));
+        // If the session has expired or moved, its end may overtake the request.
         let lived = now < session.until() && session.over() != Some(Detach::Moved);
         // A member that skips both requests with a snapshot finds the session and its replies gone.
         let was_skipped = !session.client().is_remote() && session.over() == Some(Detach::Expired);
@@ -45,6 +50,7 @@ impl Worker {
         self.last_request = None;
     }
 
+    /// Takes the next step in the life of the worker's session.
     pub(super) fn keep_session(&mut self, at: &mut Instance<'_>) {
         let records = Rc::clone(&self.records);
         let records = &mut *records.borrow_mut();
@@ -77,6 +83,7 @@ impl Worker {
             if at.client.is_remote() && at.rng.chance(700_000) {
                 return SessionState::Opening(vec![client.open_session(records.ttl())], None);
             }
+            // Two requests with the same secret stand for the retry of an open.
             let times = if at.rng.chance(300_000) { 2 } else { 1 };
             let secret = Secret::from_bytes(at.rng.bytes());
             let asked = (0..times).map(|_| client.open_session_with(secret, records.ttl()));
@@ -117,6 +124,7 @@ impl Worker {
         }
     }
 
+    /// Starts the queue and the watch of a session, which must not be closed before `since`.
     fn opened(&mut self, session: Session, since: Duration, at: &Instance<'_>) -> SessionState {
         self.sessions += 1;
         let name = format!("{}.{}.{}", at.node, at.life, self.sessions);
@@ -126,6 +134,8 @@ impl Worker {
         SessionState::Open(session, since)
     }
 
+    /// Checks and records the session's deadline, and at random hands the session over or closes
+    /// it.
     fn hold_session(
         &mut self,
         (session, since): (Session, Duration),
@@ -143,6 +153,7 @@ impl Worker {
         // All sessions close at the end. A previous owner may have left a contender behind, which
         // would block the others for as long as the session lives.
         let ends = records.over && self.queue.as_ref().is_none_or(|queue| !queue.is_waiting());
+        // These chances apply at each poll, which is at least every 10 ms.
         let closes = (at.rng.chance(300) && !records.over || ends) && records.now >= since;
         let leaves = at.rng.chance(150) && !records.over;
         if over.is_none() && leaves {
@@ -162,7 +173,8 @@ impl Worker {
                 self.expiry.end(records);
                 records.leases.over(session.id().lease());
             }
-            // The session is closed or has expired. The locks detect that on their own.
+            // The session is closed or has expired. The locks detect that on their own. One more
+            // request is sent just ahead of the close, for `check_last_request`.
             let last = session.txn(Op::Exists { path: Path::root() }.into());
             self.last_request = Some((last, session.clone()));
             drop(session.close());

@@ -1,5 +1,10 @@
 //! The appends of a ZooKeeper session take effect at most once, and in the order of their requests,
 //! also across its connections.
+//!
+//! An *append* creates a sequential child of `APPENDED`. Like ZooKeeper's own client, the simulated
+//! one sends some right behind its handshake. If a server resumes the session on a connection that
+//! the client has already closed, those may take effect late. No server can prevent that, so they
+//! are *excused* from the order.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
@@ -14,10 +19,13 @@ pub(in crate::sim::swarm) struct Appends {
 }
 
 impl Appends {
+    /// Records an append that was sent before the handshake was answered. `is_excused` is the
+    /// connection's flag from `Socket::was_resumed_late`.
     pub(super) fn sent_early(&mut self, name: &str, number: u64, is_excused: Rc<Cell<bool>>) {
         self.early.insert((name.to_owned(), number), is_excused);
     }
 
+    /// Records a response. Any error code means that the append had no effect.
     pub(super) fn answered(&mut self, name: &str, number: u64, code: ErrorCode) {
         if code == ErrorCode::Ok {
             self.results.acknowledged(name, number);
@@ -51,6 +59,7 @@ mod tests {
 
     #[test]
     fn a_late_append_is_detected_unless_its_connection_excuses_it() {
+        // Append 2 of the session "a" takes effect after append 3.
         let effects = [1, 3, 2].map(|number| ("a".to_owned(), number));
         let mut appends = Appends::default();
         assert!(appends.check(&effects[..2]).is_ok(), "an unanswered one may be lost");

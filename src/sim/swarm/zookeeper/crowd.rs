@@ -1,4 +1,8 @@
 //! ZooKeeper clients of one server that all make the same requests, without waiting in between.
+//!
+//! The simulation in `isolation` uses a crowd as an offender, and a crowd of one as a bystander.
+//! Each call sends its request `times` times on every connection, and waits for all responses,
+//! whatever their error codes. Its futures register no waker, so they must run in a `Program`.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
@@ -17,6 +21,7 @@ pub(in crate::sim::swarm) struct Crowd {
     client: Client,
     sockets: Sockets,
     machine: NodeId,
+    /// Selects the server; see `Sockets::dial`.
     choice: u64,
     links: Vec<Link>,
 }
@@ -129,5 +134,7 @@ impl Crowd {
     }
 }
 
+/// The session timeout, and the time in which a handshake must be answered.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The mode of `addWatch` for a persistent watch on a whole subtree.
 const RECURSIVE: i32 = 1;

@@ -1,4 +1,8 @@
 //! One connection of a ZooKeeper client: its handshake, its pings and its pending requests.
+//!
+//! It keeps the times of ZooKeeper's own client: it pings after a third of the session timeout
+//! without a request, and gives up after two thirds without a packet. An *xid* is the number that
+//! pairs a response with its request. Responses must come in the order of the requests.
 
 use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
 
@@ -14,12 +18,16 @@ pub(super) struct Link {
     timeout: Option<Duration>,
     /// The time at which the client leaves, unless it hears from the server until then.
     gives_up_at: Duration,
+    /// The time at which the client leaves on purpose, to test a reconnection.
     leaves_at: Duration,
+    /// The time of the last request.
     sent_at: Duration,
     last_xid: i32,
+    /// The unanswered requests with their xids, oldest first.
     pending: VecDeque<(i32, OpCode, Purpose)>,
 }
 
+/// What a client needs to resume its session on another connection.
 pub(super) struct Session {
     pub(super) id: i64,
     password: Vec<u8>,
@@ -65,10 +73,12 @@ impl Link {
         }
     }
 
+    /// Returns whether the handshake was answered.
     pub(super) fn is_open(&self) -> bool {
         self.timeout.is_some()
     }
 
+    /// Returns whether the connection is closed, or the client must leave it.
     pub(super) fn is_over(&self, now: Duration) -> bool {
         self.socket.is_closed() || now >= self.gives_up_at.min(self.leaves_at)
     }
@@ -113,6 +123,7 @@ impl Link {
     /// Returns the next packet. Pass it to [`decode`](Self::decode) before the next call.
     pub(super) fn receive(&mut self, now: Duration) -> Option<Vec<u8>> {
         let packet = self.socket.receive()?;
+        // The first packet is the response to the handshake, which has the timeout.
         let granted = || ConnectResponse::decode(&packet).map_or(0, |response| response.timeout);
         let timeout = self.timeout.unwrap_or_else(|| Duration::from_millis(granted() as u64));
         self.gives_up_at = now + timeout * 2 / 3;
@@ -152,5 +163,7 @@ impl Link {
     }
 }
 
+/// The xid that ZooKeeper's protocol reserves for events.
 const EVENT_XID: i32 = -1;
+/// The xid that it reserves for pings.
 const PING_XID: i32 = -2;

@@ -2,6 +2,10 @@
 //!
 //! Such a client has no lease, so it can learn late that it has lost the lock. It must still never
 //! overtake a holder, and its fenced writes must stop when its successor's begin.
+//!
+//! It follows ZooKeeper's recipe: create an ephemeral sequential znode, and list the contenders
+//! until that is the first. The znode's `czxid` is the token. The contender then makes one write,
+//! in a transaction that checks that its znode still exists, and releases the lock.
 
 use std::time::Duration;
 
@@ -19,7 +23,8 @@ pub(super) struct Lock {
     stage: Stage,
     /// Whether the request of this stage is in flight.
     is_pending: bool,
-    /// The beginning of the name of its znode.
+    /// The beginning of the name of its znode. It is random, so that the contender finds the znode
+    /// even if the response to its creation is lost.
     prefix: String,
     /// The path of that znode, once it was seen.
     path: String,
@@ -81,11 +86,15 @@ impl Lock {
     /// Handles the loss of the connection on which the request was in flight.
     pub(super) fn interrupted(&mut self) {
         self.is_pending = false;
+        // The creation may have taken effect, so it is not repeated. The listing shows whether it
+        // has.
         if self.stage == Stage::Creating {
             self.stage = Stage::Listing;
         }
     }
 
+    /// Takes the response to the current stage's request, and moves on. Fails if the lock is
+    /// granted while an earlier contender still holds it.
     pub(super) fn answered(
         &mut self,
         code: ErrorCode,
@@ -108,6 +117,8 @@ impl Lock {
                 }
                 Stage::Releasing
             }
+            // The lock is released, or a znode is missing, so start over. After other errors,
+            // repeat.
             _ if matches!(code, ErrorCode::Ok | ErrorCode::NoNode) => Stage::Creating,
             (stage, _) => stage,
         };
@@ -120,12 +131,15 @@ impl Lock {
             return Stage::Creating;
         };
         self.path = format!("{PATH}/{own}");
+        // The order is that of the sequence numbers, which end the names.
         let first = names.iter().min_by_key(|name| name.rsplit('-').next());
         if first == Some(own) { Stage::ReadingToken } else { Stage::Waiting }
     }
 }
 
+/// The lock of the workers.
 pub(super) const PATH: &str = "/lock";
+/// The znode that its holders write.
 const WRITTEN: &str = "/by-holder";
 /// The mean time between two attempts.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(3);

@@ -2,6 +2,11 @@
 //!
 //! It shares the registers and the lock of the other workers, appends to a queue of its own kind,
 //! and often reconnects while it has writes in flight.
+//!
+//! It speaks ZooKeeper's wire protocol to the members' ports. A *register* is a znode whose history
+//! must be linearizable, and an *append* creates a sequential child of `APPENDED`. This file itself
+//! checks that the zxids of the responses never go back, also across connections. In requests, a
+//! version of -1 matches any.
 
 mod appends;
 pub(super) mod crowd;
@@ -39,7 +44,9 @@ pub(super) struct ZooKeeperClient {
     appends: u64,
     /// The highest zxid in any response.
     zxid: i64,
+    /// The earliest time of the next connection.
     dials_at: Duration,
+    /// The time of the next random request.
     acts_at: Duration,
     registers: Registers,
     lock: Lock,
@@ -50,12 +57,14 @@ pub(super) struct ZooKeeperClient {
 enum Purpose {
     /// Its response needs no attention.
     Other,
+    /// The append with this number.
     Append(u64),
-    /// The entry in the history of the registers, and the register.
+    /// A write of a register, with its id in the history.
     Write(usize),
+    /// A read, with its id in the history and its register.
     Read(usize, u64),
     Lock,
-    /// It follows one request of each kind.
+    /// The last request of `send_each_kind`. After its response, the session is closed.
     Last,
     Close,
 }
@@ -97,6 +106,7 @@ impl ZooKeeperClient {
         Ok(())
     }
 
+    /// Checks the zxid of a response, and passes the response on according to its purpose.
     fn handle(
         &mut self,
         purpose: Purpose,
@@ -142,15 +152,18 @@ impl ZooKeeperClient {
     fn disconnect(&mut self, records: &mut Records) {
         for purpose in self.link.take().into_iter().flat_map(Link::close) {
             match purpose {
+                // A read without a result constrains nothing. A write stays open in the history.
                 Purpose::Read(entry, _) => records.linear.refused(entry),
                 Purpose::Lock => self.lock.interrupted(),
                 _ => {}
             }
         }
+        // The watches have ended with the connection.
         self.registers = Registers::default();
         self.lock.notice(lock::PATH);
     }
 
+    /// Connects to the next server, and resumes the session if there is one.
     fn dial(&mut self, records: &mut Records, at: &mut Instance<'_>) {
         self.choice = self.choice.wrapping_add(1);
         self.dials_at = at.now + DIAL_INTERVAL;
@@ -202,6 +215,8 @@ impl ZooKeeperClient {
         }
     }
 
+    /// Takes one step. At the end of the run, it makes only the last requests, and closes the
+    /// session.
     fn work(&mut self, records: &mut Records, at: &mut Instance<'_>) -> Result<(), String> {
         self.receive(records, at)?;
         if self.link.as_ref().is_some_and(|link| link.is_over(at.now)) {
@@ -262,11 +277,13 @@ fn send_each_kind(link: &mut Link, now: Duration) {
     link.send(&Request::Sync(PathRecord { path }), Purpose::Last, now);
 }
 
+/// Returns a creation with ZooKeeper's open ACL. The permissions 31 are all five.
 fn create<'a>(path: &'a str, data: &'a [u8], flags: i32) -> Request<'a> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     Request::Create(OpCode::Create, CreateRequest { path, data: Some(data), acl, flags })
 }
 
+/// This and the next two are the flags of a creation in ZooKeeper's protocol.
 const PERSISTENT: i32 = 0;
 const PERSISTENT_SEQUENTIAL: i32 = 2;
 const EPHEMERAL_SEQUENTIAL: i32 = 3;
@@ -276,4 +293,5 @@ const DIAL_INTERVAL: Duration = Duration::from_millis(50);
 /// It acts this much less often than a worker.
 const PACE_FACTOR: u32 = 6;
 const PENDING_MAX: usize = 8;
+/// The highest number of appends that are sent together.
 const BURST_MAX: u64 = 2;

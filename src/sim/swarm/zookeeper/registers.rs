@@ -1,4 +1,8 @@
 //! A ZooKeeper client's reads, writes and watches of the registers that all workers share.
+//!
+//! The reads and writes go into the same history as those of the other workers, which must be
+//! linearizable. Each read also sets a watch. Until its event arrives, a later read on that
+//! connection must show the same state.
 
 use std::collections::BTreeMap;
 
@@ -60,6 +64,7 @@ impl Registers {
 
 /// Sends a read with a watch. The `sync` before it makes it linearizable.
 pub(super) fn read(link: &mut Link, records: &mut Records, at: &mut Instance<'_>) {
+    // A stale read is most likely to miss the latest write of any worker.
     let register = if at.rng.chance(500_000) { records.fresh } else { at.rng.below(REGISTERS) };
     let path = &path_of(register);
     let entry = records.linear.begin(register, Operation::Read);
@@ -68,6 +73,7 @@ pub(super) fn read(link: &mut Link, records: &mut Records, at: &mut Instance<'_>
     link.send(&request, Purpose::Read(entry, register), at.now);
 }
 
+/// Sends a creation, a deletion or a write of a random register, in the same mix as a worker.
 pub(super) fn write(link: &mut Link, records: &mut Records, at: &mut Instance<'_>) {
     let register = at.rng.below(REGISTERS);
     let path = &path_of(register);
@@ -75,6 +81,7 @@ pub(super) fn write(link: &mut Link, records: &mut Records, at: &mut Instance<'_
     let value = records.next_value;
     let text = value.to_string();
     let expected = at.rng.chance(400_000).then(|| at.rng.below(4));
+    // In ZooKeeper's protocol, -1 matches any version.
     let version = expected.map_or(-1, |expected| expected as i32);
     let (operation, request) = match at.rng.below(100) {
         0..15 => (Operation::Create { value }, create(path, text.as_bytes(), PERSISTENT)),

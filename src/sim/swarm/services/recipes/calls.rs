@@ -1,4 +1,8 @@
 //! One call of each recipe. They use only the public API of [`Service`].
+//!
+//! Each call reports its jobs and results to the shared `Model`, which makes the checks that the
+//! parent module lists. The Curator and Kazoo layouts are the two ways to name the znodes of a
+//! recipe.
 
 use std::{
     panic::resume_unwind,
@@ -24,6 +28,7 @@ use crate::{
     sim::Rng,
 };
 
+/// The context of one call.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) node: NodeId,
@@ -67,6 +72,7 @@ impl Call {
         let layout = if self.below(4) == 0 { Layout::Kazoo } else { Layout::Curator };
         let service = self.service.with_layout(layout);
         let path = "/recipes/read-write";
+        // In the model, a writer takes the whole capacity and a reader one unit.
         let all = Resource::ReadWrite.capacity();
         let (lock, weight) = match self.below(6) {
             0 => (service.lock(path), all),
@@ -76,6 +82,8 @@ impl Call {
         self.hold(lock, Resource::ReadWrite, weight).await
     }
 
+    /// Runs a job under `lock`, which takes `weight` of `resource`. Half of the calls have a
+    /// timeout.
     async fn hold(&self, lock: Lock, resource: Resource, weight: u32) -> Result<(), Error> {
         let timeout = match self.below(4) {
             0 => Some(Duration::ZERO),
@@ -93,6 +101,7 @@ impl Call {
         }
     }
 
+    /// Campaigns with a unique value, and checks that the leader sees that value in the election.
     async fn lead(&self) -> Result<(), Error> {
         let path = "/recipes/leader";
         let value = self.below(u64::MAX).to_string();
@@ -125,6 +134,7 @@ impl Call {
 
     async fn count(&self) -> Result<(), Error> {
         let path = "/recipes/counter";
+        // The result must exceed every count that was acknowledged before this call.
         let floor = self.model.lock().begin_count();
         let value = match self.below(2) {
             #[cfg(feature = "serde")]
@@ -141,6 +151,7 @@ impl Call {
         Ok(())
     }
 
+    /// Creates one of a few znodes. Only one call may ever report that it has created it.
     async fn create(&self) -> Result<(), Error> {
         let path = format!("/recipes/created/{}", self.below(8));
         if self.service.create(&path, "").await? {
@@ -153,6 +164,7 @@ impl Call {
         let is_at_most_once = self.below(2) == 0;
         let every = Schedule::every(INTERVAL);
         let schedule = if is_at_most_once { every.at_most_once() } else { every.at_least_once() };
+        // The current run. If it times out, it stays a holder, in `timed_out`.
         let running = Arc::new(Mutex::new(Weak::new()));
         let reported = Arc::clone(&running);
         let model = Arc::clone(&self.model);
@@ -162,7 +174,8 @@ impl Call {
                 *kept.lock() = reported.lock().upgrade();
             }
         });
-        // After a crash, the report falls to a leader that may have no policy.
+        // A time that is given up counts as ended. This uses `on_loss` and not the policy, because
+        // after a crash the report falls to a leader that may have no policy.
         let schedule = schedule.on_loss(move |entry| {
             if entry.outcome == ScheduleOutcome::GivenUp && !is_at_most_once {
                 model.lock().end_run(*entry.times.end() + INTERVAL);
@@ -195,6 +208,7 @@ impl Call {
             holder.term.stopping().await;
             self.work().await;
         };
+        // The work after a notice takes up to `WORK_MAX`, so half of the jobs overrun it.
         let partitioning = Partitioning::new(PARTITIONS).notice(WORK_MAX / 2);
         let ended = service.partitions("/recipes/partitions", partitioning, job).await;
         if ended.is_ok() {
@@ -213,6 +227,7 @@ impl Call {
         }
         let attempts = 1 + self.below(3) as u32;
         let policy = FailurePolicy::restart(report).run_attempts(attempts);
+        // About one run in eight takes longer than this timeout.
         (self.service.with_failure_policy(policy.run_timeout(WORK_MAX / 8 * 7)), true)
     }
 
@@ -226,6 +241,7 @@ impl Call {
         true
     }
 
+    /// Records the start of a job, which counts as running until the result is dropped.
     pub(super) fn begin(&self, resource: Resource, weight: u32, term: Term) -> Arc<Holder> {
         let holder = Holder::new(self.node, resource, weight, term, self.service.client().clone());
         self.model.lock().acquire(holder)
@@ -250,5 +266,7 @@ impl Call {
     }
 }
 
+/// The longest time that a job works.
 const WORK_MAX: Duration = Duration::from_millis(500);
+/// The interval of the schedules.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);

@@ -53,7 +53,7 @@ pub(super) enum Recipe {
     Operator,
 }
 
-/// The recipes that a run uses.
+/// The recipes that a run uses, with one bit for each `Recipe`.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Recipes(u64);
 
@@ -80,7 +80,8 @@ pub(super) struct RecipeUser {
     user: User,
     next_action: Duration,
     tasks: Tasks<Recipe>,
-    /// The membership that stays after the workload has stopped.
+    /// The call of `partitions` that starts when the workload stops, and stays. With it, the final
+    /// shares can be checked.
     last_membership: Tasks<Recipe>,
 }
 
@@ -135,6 +136,7 @@ impl RecipeUser {
         has_partitions.then(|| self.model.lock().unbalanced(self.node)).flatten()
     }
 
+    /// Starts a call of a random recipe, or rarely closes the service and starts another.
     fn act(&mut self, now: Duration) {
         if self.rng.chance(15_000) {
             *self.user.is_closed.lock() = true;
@@ -147,6 +149,7 @@ impl RecipeUser {
         if !self.options.recipes.contains(recipe) || running >= recipe.calls_max() {
             return;
         }
+        // Three calls in ten are cancelled early, and so is any call that may never return, later.
         let longest = match self.rng.below(10) {
             0 => Some(Duration::from_millis(10)),
             1 | 2 => Some(Duration::from_millis(300)),
@@ -172,6 +175,7 @@ impl RecipeUser {
         let is_closed = Arc::clone(&self.user.is_closed);
         async move {
             let mut run = pin!(call.clone().run(recipe));
+            // While a job blocks its thread, its call is not polled.
             let result = poll_fn(|cx| {
                 if call.service.now() >= *call.blocked_until.lock() {
                     return run.as_mut().poll(cx);
@@ -183,7 +187,7 @@ impl RecipeUser {
             let is_allowed = match &error {
                 Error::ServiceClosed | Error::LockLost if *is_closed.lock() => true,
                 Error::LockLost if call.model.lock().has_evicted => true,
-                // The wall clock has jumped.
+                // A schedule conflicts with its own record if the wall clock has jumped.
                 Error::Conflict { path, .. } => !is_reliable && path.name() == "last",
                 error => !is_reliable && error.is_transient(),
             };
@@ -195,21 +199,25 @@ impl RecipeUser {
 }
 
 impl User {
+    /// The ids come in blocks of two, so that new blocks are reserved often.
     fn new(service: Service) -> Self {
         Self { ids: service.ids("/recipes/ids", 2), service, is_closed: Arc::default() }
     }
 }
 
 impl Recipe {
+    /// Returns whether a call may have no end, so that the workload must cancel it.
     fn may_never_return(self) -> bool {
         matches!(self, Self::Barrier | Self::Schedule | Self::Partitions | Self::Operator)
     }
 
+    /// Returns the number of calls that a process may have at a time.
     fn calls_max(self) -> usize {
         if matches!(self, Self::Partitions | Self::Leader) { 1 } else { 2 }
     }
 }
 
+/// The recipes to draw from. Those that are listed twice are twice as likely.
 const WEIGHTED: [Recipe; 13] = [
     Recipe::Semaphore,
     Recipe::Semaphore,

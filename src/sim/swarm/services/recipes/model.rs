@@ -1,4 +1,7 @@
 //! The observations of all processes, and the guarantees that they must meet.
+//!
+//! The calls of the recipes report here, and each method checks the new fact against all earlier
+//! ones. The parent module lists the checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,17 +27,20 @@ pub(in crate::sim::swarm::services) struct Model {
     pub(in crate::sim::swarm::services) failure: Option<Failure>,
     /// The number of results and jobs that were checked.
     pub(in crate::sim::swarm::services) checked: u64,
+    /// The jobs that have started. Each is dropped when it ends.
     holders: Vec<Weak<Holder>>,
     /// The checker of each resource, by its name.
     resources: BTreeMap<String, Holders>,
     /// The events that may happen only once.
     taken: BTreeSet<String>,
-    /// The number of additions to the counter that have begun, and the highest result.
+    /// The number of additions to the counter that have begun.
     additions: i64,
+    /// The highest result of an addition.
     counter: i64,
     barriers: Vec<Barrier>,
     /// The earliest due time of the at-least-once schedule that has not been run to its end.
     next_due: Option<SystemTime>,
+    /// Whether an operator has tried an eviction, after which any call may lose its lock.
     pub(super) has_evicted: bool,
     /// The number of requests for a run that no run has followed.
     pub(super) open_requests: u64,
@@ -59,12 +65,14 @@ pub(super) struct Holder {
     pub(super) term: Term,
     node: NodeId,
     pub(super) resource: Resource,
+    /// The part of the resource's capacity that the job takes.
     weight: u32,
     client: Client,
     /// The deadline that the term reported at the start, on the clock of `client`.
     deadline: Duration,
 }
 
+/// The waits that have begun at one barrier, and the rounds in which it has let any pass.
 #[derive(Default)]
 struct Barrier {
     arrivals: u32,
@@ -113,6 +121,7 @@ impl Model {
             .then(|| format!("the shares are {shares:?}"))
     }
 
+    /// Records an event, and fails if it has occurred before.
     pub(super) fn take_once(&mut self, event: String) {
         self.checked += 1;
         if let Some(event) = self.taken.replace(event) {
@@ -126,6 +135,8 @@ impl Model {
         self.counter
     }
 
+    /// Checks the result of an addition. It must be new, above the `floor` from `begin_count`, and
+    /// at most the number of additions.
     pub(super) fn counted(&mut self, floor: i64, value: i64) {
         self.take_once(format!("count {value}"));
         self.counter = self.counter.max(value);
@@ -146,6 +157,7 @@ impl Model {
         newest
     }
 
+    /// Records that a wait has ended in `round`. Each round needs `BARRIER_SIZE` arrivals.
     pub(super) fn pass(&mut self, barrier: usize, round: u64) {
         self.checked += 1;
         let Barrier { arrivals, rounds } = &mut self.barriers[barrier];
@@ -157,6 +169,7 @@ impl Model {
         }
     }
 
+    /// Checks that a run of the at-least-once schedule does not overtake an unfinished due time.
     pub(super) fn begin_run(&mut self, due: SystemTime) {
         // A schedule that began on a wrong clock skips the times before the simulation's start,
         // which were never due.
@@ -182,6 +195,7 @@ impl Resource {
     pub(super) fn capacity(self) -> u32 {
         match self {
             Self::Semaphore(_) => 2,
+            // More than the readers of any run. A writer takes all of it.
             Self::ReadWrite => 1_000,
             Self::Leader | Self::Schedule { .. } | Self::RequestedSchedule | Self::Partition(_) => {
                 1

@@ -1,4 +1,8 @@
 //! What an operator does to the jobs. The other checks then show that nothing overlaps.
+//!
+//! An eviction takes a claim away from its holder, a drain makes a process hand over its jobs, and
+//! a request adds one run to a schedule. The only check here is that there are no more requested
+//! runs than requests.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +20,7 @@ use crate::{
 };
 
 impl Call {
+    /// Gives a random command, or runs the schedule that the requests are for.
     pub(super) async fn operate(&self) -> Result<(), Error> {
         // A command may fail for any reason, and has no effect on the checks then.
         let _ = match self.below(6) {
@@ -69,6 +74,8 @@ impl Call {
         self.service.put_with_ttl(marker, "", time).await
     }
 
+    /// Requests a run, by writing the znode that the schedule watches. The request counts even if
+    /// the call fails, because it may still have taken effect.
     async fn request_run(&self) -> Result<(), Error> {
         self.model.lock().open_requests += 1;
         self.service.put(format!("{SCHEDULE}/quorate-run"), "").await
@@ -78,6 +85,7 @@ impl Call {
         let job = |due: SystemTime, term| async move {
             let _holder = self.begin(Resource::RequestedSchedule, 1, term);
             let since_epoch = due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            // Regular due times are multiples of the interval, so any other is a requested run.
             if since_epoch.as_millis() % INTERVAL.as_millis() != 0 {
                 let mut model = self.model.lock();
                 match model.open_requests.checked_sub(1) {
