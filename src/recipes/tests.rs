@@ -1,4 +1,9 @@
 //! Tests of the recipes against a small model of the namespace, under random schedules.
+//!
+//! A recipe is a sans-IO state machine: it takes an `Input` and returns each `Action`. The model's
+//! `Client` carries out the actions against a `Model`, and queues the inputs. A *contender* is a
+//! position in the queue of a lock or an election, and its *token* is the `czxid` of its znode. A
+//! `Layout` is the naming of those znodes by Curator or by kazoo, two ZooKeeper client libraries.
 
 mod model;
 mod observer;
@@ -16,8 +21,10 @@ use crate::{
     path::Path,
 };
 
+/// The end of a lease that never runs out. `Input::Renewed` confirms a lease until a given time.
 const FOREVER: Duration = Duration::from_secs(1 << 40);
 
+/// Returns the lock's token if it is held.
 fn holder(lock: &Lock) -> Option<Zxid> {
     match lock.state(Duration::ZERO) {
         State::Held { token, .. } => Some(token),
@@ -84,6 +91,8 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
         let faults = if calm { Faults::Off } else { faults };
         let at = rng.below(5) as usize;
         let (client, lock) = &mut clients[at];
+        // 0, 10 and 11 answer a request, and 1 and 12 deliver events. A calm step only draws 0 to
+        // 3.
         match rng.below(if calm { 4 } else { 14 }) {
             0 | 10 | 11 => client.answer(&mut model, &mut rng, faults),
             1 | 12 => client.watch(&model, &mut rng, faults),
@@ -139,6 +148,7 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
 
 /// Runs without faults until every contender has acquired and released the lock.
 fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift, seed: u64) {
+    // Each round lets the queue come to rest, and then releases the holder and the lost contenders.
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
             for (client, lock) in clients.iter_mut() {
@@ -188,10 +198,11 @@ fn one_holder_per_token_tokens_increase_and_every_contender_finishes() {
         held += run_locks(seed, Faults::On);
         held += run_locks(seed, Faults::Off);
     }
+    // At least about seven acquisitions for each seed.
     assert!(held as u64 > 2_000 * seeds / 300, "the schedules do something: {held}");
 }
 
-/// Drives one lock until it has nothing more to do.
+/// Drives one lock until it has nothing more to do. Returns the number of events that it received.
 fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
     let mut rng = XorShift(7);
     let mut events = 0;
@@ -271,6 +282,7 @@ fn after_a_loss_the_old_znode_is_deleted_before_contending_again() {
     assert_eq!(lock.state(Duration::ZERO), State::Lost);
     lock.handle(Input::Renewed(FOREVER));
     lock.acquire([2; 16], Bytes::new());
+    // A request in flight is lost when the session moves.
     client.out = None;
     let action = lock.action().map(|action| match action {
         Action::Unwatch(_) => lock.action(),
@@ -300,10 +312,12 @@ fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
                 (Client::new(session), election)
             })
             .collect();
+        // `eye` is the observer's client.
         let (mut eye, mut observer) = (Client::new(9), Observer::new(path));
         let mut told: Vec<Leadership> = Vec::new();
         for step in 0..3_000 {
             let (client, election) = &mut candidates[rng.below(3) as usize];
+            // In the last third, the candidates only answer requests, so that the election settles.
             match rng.below(if step > 2_000 { 1 } else { 12 }) {
                 1 => election.resign(),
                 2 | 3 => election.campaign(random_id(&mut rng), "first".into()),
@@ -357,6 +371,7 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
     let Op::Create { path, .. } = txn.ops().last().unwrap() else {
         panic!("{txn:?}");
     };
+    // The test plays the server. The contender gets number 7, and its predecessor has number 6.
     let own: Path = format!("{path}0000000007").parse().expect("valid");
     let czxid = Zxid::new(10);
     let stat = Stat { czxid, ..Stat::default() };
@@ -377,6 +392,8 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
     assert!(matches!(watch, Some(Action::Watch { from, .. }) if from < Zxid::new(11)));
 }
 
+/// A holder downgrades by replacing its writer's znode with a reader's that has the same number. A
+/// listing in pages can miss both, so the writer must list again before it takes the lock.
 #[test]
 fn a_downgrade_between_two_pages_does_not_let_a_writer_in() {
     use super::{contender::Contender, layout::Role};

@@ -1,4 +1,9 @@
-//! Files of certificates: read, refused, and replaced.
+//! Tests of loading and reloading certificate files, and of the errors for unusable ones.
+//!
+//! `authority.write(dns_names, subject, last_year)` issues a certificate that is valid until that
+//! year, and returns the paths of the certificate, its key and the authority's certificate. The
+//! files are named after the subject, so a second call with the same subject replaces them. The
+//! members of the cluster `a` need the DNS name `member.a`.
 #![expect(clippy::disallowed_methods, reason = "files have times of their own")]
 
 use std::time::{Duration, SystemTime};
@@ -9,7 +14,7 @@ use testkit::certificates::Authority;
 use super::*;
 
 impl Certificates {
-    /// A certificate for these names, of a subject with this common name.
+    /// Issues and loads a certificate for these DNS names, with `subject` as its common name.
     pub(crate) fn sample(
         authority: &Authority,
         names: &[&str],
@@ -25,13 +30,14 @@ impl Certificates {
 fn new_files_are_taken_up_and_bad_ones_leave_the_old_certificate_in_use() {
     let authority = Authority::new();
     let certificates = Certificates::sample(&authority, &["member.a"], "one", 2030);
-    // To the day, whatever the leap years are.
+    // Returns the year of the expiry, to within a day. Four years have 1,461 days.
     let year = |it: &Certificates| {
         let since = it.ends_at().expect("known").duration_since(SystemTime::UNIX_EPOCH);
         1970 + (since.expect("later").as_secs() / (24 * 3600) + 1) * 4 / 1461
     };
     assert_eq!(year(&certificates), 2030);
     assert!(!certificates.reload().expect("nothing is new"));
+    // A reload notices a change by the time and length of a file, so the new time must differ.
     std::thread::sleep(Duration::from_millis(20));
     let [_, key, _] = authority.write(&["member.a"], "one", 2040);
     assert!(certificates.reload().expect("they fit"));
@@ -57,7 +63,7 @@ fn an_intermediate_certificate_counts_for_the_expiry_and_a_root_does_not() {
     }
 }
 
-/// What Java 17 says of the certificates in the file stands before each.
+/// In `subjects.pem`, each certificate follows a line with its subject as Java 17 prints it.
 #[test]
 fn subjects_are_written_as_java_writes_them() {
     let (mut expected, mut certificate, mut count) = ("", String::new(), 0);
@@ -126,6 +132,7 @@ fn a_reload_keeps_the_old_certificate_if_members_would_refuse_the_new_one() {
     refused("must contain the DNS name member.a");
     let own = authority.write(&["member.a"], "one", 2021);
     refused("has expired");
+    // The certificate and the key are replaced, and the trusted authority stays.
     for (from, to) in foreign.write(&["member.a"], "one", 2041).iter().zip(&own).take(2) {
         std::fs::copy(from, to).unwrap();
     }
@@ -169,7 +176,7 @@ fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     refused(&key, &pem("ENCRYPTED PRIVATE KEY", "AAAA"), "encrypted");
     let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA";
     refused(&key, &pem("RSA PRIVATE KEY", traditional), "encrypted");
-    // Only the object identifier of the curve.
+    // These keys hold only the object identifier of a curve: P-521, and then P-256.
     refused(&key, &pem("EC PRIVATE KEY", "BgUrgQQAIw=="), "P-521");
     refused(&key, &pem("EC PRIVATE KEY", "BggqhkjOPQMBBw=="), "public half");
     refused(&certificate, include_str!("version-1.pem"), "version 1");
@@ -180,6 +187,7 @@ fn restricted_versions_and_cipher_suites_are_enforced() {
     let authority = Authority::new();
     let [certificate, key, authorities] = authority.write(&["localhost"], "one", 2040);
     let builder = || Certificates::builder(&certificate, &key).authorities(&authorities);
+    // Returns whether the server accepts the client's first handshake message.
     let agree = |client: CertificatesBuilder, server: CertificatesBuilder| {
         let mut client = client.load().unwrap().connect("localhost".try_into().unwrap()).unwrap();
         let (mut server, mut hello) = (server.load().unwrap().accept(false).unwrap(), Vec::new());

@@ -1,4 +1,7 @@
-//! Tests of the conversions between transactions and records.
+//! Tests of the conversions between transactions and their protobuf records in the log.
+//!
+//! A *step* is an operation together with its null flag. *Null data* is ZooKeeper's absent data,
+//! which differs from empty data.
 
 use super::*;
 use crate::op::{Acl, Quota};
@@ -51,6 +54,7 @@ fn operations() -> Vec<Op> {
         CreateMode::Ttl(ttl),
         CreateMode::SequentialTtl(ttl),
         CreateMode::Leased(LeaseId::new(9).unwrap()),
+        // The greatest valid lease id.
         CreateMode::SequentialLeased(LeaseId::new((1 << 56) - 1).unwrap()),
     ] {
         for acl in [None, Some(Acl::creator()), Some(Acl::open())] {
@@ -86,6 +90,7 @@ fn nulls() -> Vec<Txn> {
     one.chain([many]).map(Txn::with_body).collect()
 }
 
+/// Returns guards with every relation, on the value and on each field, and some other checks.
 fn guards() -> Vec<Guard> {
     let mut checks = vec![
         Check::Exists(true),
@@ -121,6 +126,7 @@ fn every_transaction_round_trips() {
 /// Values that a later release may add are reported as unknown, and impossible ones as invalid.
 #[test]
 fn unknown_and_invalid_operations_are_distinguished() {
+    // A kind that this release does not know is decoded as `None`.
     let record = |op| proto::TxnRecord { op, ..proto::TxnRecord::default() };
     assert_eq!(txn_from_record(Some(record(None))), Err(CommandError::UnknownKind));
     let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));
@@ -134,14 +140,17 @@ fn unknown_and_invalid_operations_are_distinguished() {
         let refused = txn_from_record(Some(other(Some(step_to_record(&op.into())))));
         assert_eq!(refused, Err(CommandError::Field("op")));
     }
+    // The known modes are 0 to 8.
     let create = proto::CreateRecord { path: "/a".into(), mode: 9, ..Default::default() };
     let later = other(Some(op_record::Kind::Create(create)));
     assert!(txn_from_record(Some(later)).is_err());
+    // The limit is for both branches together. The last argument counts the other branch's steps.
     let step = Step::from(Op::Exists { path: path("/a") });
     let many = vec![step; TXN_OPS_MAX as usize];
     let bytes = steps_to_bytes(&many);
     assert!(steps_from_bytes(bytes.clone(), 0).is_ok());
     assert_eq!(steps_from_bytes(bytes, 1), Err(CommandError::Field("operations")));
+    // A TTL on a persistent znode.
     let ttl = proto::CreateRecord { path: "/a".into(), ttl_ms: 1, ..Default::default() };
     let ttl = record(Some(txn_record::Op::Create(ttl)));
     assert_eq!(txn_from_record(Some(ttl)), Err(CommandError::UnknownKind));
@@ -152,7 +161,8 @@ fn unknown_and_invalid_operations_are_distinguished() {
         let listed = record(Some(txn_record::Op::Create(listed)));
         assert_eq!(txn_from_record(Some(listed)), Err(CommandError::Field("acl")));
     }
-    // An unexpected lease, a missing lease, and an invalid lease id.
+    // An unexpected lease (mode 1 is ephemeral, and 5 has a TTL), and for the leased mode 7, a
+    // missing lease and an invalid lease id.
     for (mode, lease, error) in [
         (1, 7, CommandError::UnknownKind),
         (5, 7, CommandError::UnknownKind),

@@ -1,4 +1,7 @@
 //! Tests of ACLs and quotas for every operation and principal, alone and in a transaction.
+//!
+//! `Fixture::plain` acts as an anonymous client, and `plain_as` with the given identities. In the
+//! table-driven tests, an operation concerns `/p/n`, whose parent is `/p`.
 
 use super::*;
 use crate::op::{
@@ -30,6 +33,7 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
     }
 }
 
+/// Returns the operations for which `needed` names exactly one permission.
 fn operations() -> Vec<Op> {
     let at = || path("/p/n");
     vec![
@@ -107,6 +111,8 @@ fn every_operation_needs_its_permission_alone_and_in_a_transaction() {
                     assert!(snapshot(&fixture.ns) == before, "what is refused changes nothing");
                 }
             };
+            // The last argument is whether the operation is allowed. A superuser needs no
+            // permission.
             expect(&Acl::new([grant(right)]).unwrap(), &own, true);
             expect(&Acl::new([grant(others)]).unwrap(), &own, false);
             expect(&Acl::new([grant(right)]).unwrap(), &other, is_world);
@@ -114,6 +120,7 @@ fn every_operation_needs_its_permission_alone_and_in_a_transaction() {
             expect(&Acl::new([grant(Rights::NONE)]).unwrap(), &[Identity::Super], true);
         }
     }
+    // This guards against a table that has lost its cases.
     assert!(refused > 200, "{refused}");
 }
 
@@ -133,6 +140,9 @@ fn an_error_reveals_no_more_of_a_znode_than_its_caller_may_read() {
     let guard = OpError::GuardFailed { index: 0, path: at("/p/n") };
     let children = |children| OpError::NotEmpty { path: at("/p/n"), children };
     let set_acl = Op::SetAcl { path: at("/p/n"), acl: Acl::open(), version: Some(9) };
+    // Each row has an operation, the error for a caller that may read `/p/n`, and the error for one
+    // that may not. `/p/n` holds 5 bytes and its child 3, of a quota of 9. A caller that may not
+    // read is told the limit plus one instead of the usage.
     let rows = [
         (delete("/p/n", None), children(Some(1)), children(None)),
         (delete("/p/n", Some(7)), version(Some(1)), version(None)),
@@ -171,7 +181,7 @@ fn an_error_reveals_no_more_of_a_znode_than_its_caller_may_read() {
     }
 }
 
-/// Runs the transaction with these identities, both in a session and without one.
+/// Runs the transaction with these identities, outside any session.
 fn run(fixture: &mut Fixture, who: &[Identity], txn: &Txn) -> Reply {
     let who = Identities::new(who.iter().cloned()).unwrap();
     fixture.plain_as(who, txn.clone())
@@ -213,6 +223,7 @@ fn a_deep_subtree_leaves_its_quotas_in_one_step() {
         fixture.plain(create(&at, "12", CreateMode::Persistent)).result.unwrap();
     }
     let quota = Some(Quota::default());
+    // The third quota is 100 levels deep, inside the subtree that is deleted.
     for at in ["/d", "/d/d", &at[..200]] {
         fixture.plain(Op::SetQuota { path: path(at), quota }).result.unwrap();
     }
@@ -224,6 +235,7 @@ fn a_deep_subtree_leaves_its_quotas_in_one_step() {
     let usage = fixture.ns.view().quota(&path("/d")).unwrap().unwrap().1;
     assert_eq!(usage, Usage { nodes: 2, bytes: 4 });
     check_indexes(&restored(&fixture.ns, 1000));
+    // The state before the deletion has the usages again, also that of the deleted quota.
     let then = fixture.ns.past().at(Zxid::new(fixture.ns.zxid().as_u64() - 1)).unwrap();
     let usage = |at: &str| then.quota(&path(at)).unwrap().unwrap().1;
     assert_eq!(usage("/d/d"), Usage { nodes: 999, bytes: 1998 });
@@ -378,6 +390,9 @@ fn an_event_is_delivered_to_callers_that_could_read_the_znode() {
     fixture.plain_as(reader(), set_acl(&none));
     fixture.plain_as(reader(), set("/a", "2", None));
     let restored = restored(&fixture.ns, 50);
+    // Returns the zxids of the events that `who` receives. So far they are the creation (1), an ACL
+    // that lets only `reader` read (2), a write (3), an ACL that lets nobody read (4), and another
+    // write (5).
     let told = |ns: &Namespace, who: &Identities| {
         let changes: Vec<_> = ns.history_after(Zxid::ZERO).unwrap().cloned().collect();
         let learns = |change: &&Change| {
@@ -446,6 +461,7 @@ fn a_quota_bounds_a_subtree_and_warns_before() {
     assert_eq!(fixture.plain(create("/q/a/x", "", CreateMode::Persistent)).result, Err(below));
     fixture.plain(set_quota("/q/a", None)).result.unwrap();
     fixture.plain(create("/q/a/x", "", CreateMode::Persistent)).result.unwrap();
+    // A new quota has to count its subtree, and the whole tree exceeds `subtree_nodes_max`.
     let too_many = OpError::Limit { limit: LimitName::SubtreeNodes, value: 5, max: 4 };
     assert_eq!(fixture.plain(set_quota("/", Some(one))).result, Err(too_many));
     fixture.plain(Op::DeleteTree { path: path("/q") }).result.unwrap();
@@ -483,6 +499,8 @@ fn an_administrator_reads_an_acl_without_the_permission_to_read() {
     }
 }
 
+/// A cached reply has room for a path of 4,096 bytes. For a longer one, the error names the top of
+/// the deleted tree.
 #[test]
 fn a_refused_deletion_of_a_tree_names_no_path_that_exceeds_the_room_for_its_reply() {
     for (bytes, is_named) in [(4_096, true), (4_097, false)] {
@@ -511,6 +529,7 @@ fn watchers_share_the_events_of_a_transaction_only_if_they_may_see_the_same() {
         mode: CreateMode::Persistent,
         acl: Some(only(last)),
     };
+    // A key tells up to 64 distinct ACLs apart. The addresses 200 and 201 match none of them.
     for acl_count in [2, 64, 65] {
         let mut fixture = Fixture::new();
         let zxid = fixture.plain(Txn::all((0..acl_count).map(create_for))).zxid;

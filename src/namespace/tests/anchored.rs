@@ -1,4 +1,9 @@
 //! Tests of the initial state of a cluster with an anchor.
+//!
+//! An *anchor* is an external record that names the one cluster that may serve. The *founding* of
+//! such a cluster (`into_anchored`) starts from an empty tree or from the state of a *survivor*, a
+//! member of the previous cluster. The new cluster is that cluster's *successor*, and has a
+//! *lineage*, an identity of its history, of its own. See docs/design/anchor.md.
 
 use std::time::Duration;
 
@@ -11,10 +16,13 @@ use crate::{
 
 const LINEAGE: Lineage = Lineage::from_bytes([7; 16]);
 
+/// Founds a cluster on the state `ns`, with `zxid` as the starting point that the anchor gives it.
 fn anchored(ns: Namespace, zxid: u64) -> Fixture {
     Fixture { ns: ns.into_anchored(&start_at(zxid)).unwrap(), ..Fixture::new() }
 }
 
+/// Returns the terms of a founding at `zxid`. The downtime runs from 1,000 ms to `zxid` ms, so that
+/// a test can tell which founding has recorded it.
 fn start_at(zxid: u64) -> AnchoredStart {
     let predecessors = [Lineage::from_bytes([6; 16])].into();
     AnchoredStart {
@@ -110,6 +118,7 @@ fn the_setting_for_recovery_limits_new_ttls_while_it_lasts_and_is_part_of_a_snap
     let limits = Parameters { ttl_us_min: longest_us, ttl_us_max: longest_us, ..parameters() };
     let mut fixture = anchored(Namespace::new(limits), 1 << 20);
     let waits = [RecoveryWait::new(RecoveryWait::MIN), Some(RecoveryWait::ENDLESS), None];
+    // A TTL is at most half of the wait, which is at least 20 s, and never above 30 s.
     for (number, (wait, seconds)) in (1..).zip(waits.into_iter().zip([10, 30, 30])) {
         let zxid = fixture.ns.zxid().next();
         fixture.ns.apply(Command::SetRecovery(wait));
@@ -138,6 +147,7 @@ fn the_setting_for_recovery_needs_an_anchor_and_the_rules_of_0_7() {
 #[test]
 fn only_an_empty_tree_gets_the_downtime_before_its_founding() {
     let empty = anchored(Namespace::new(parameters()), 2_000).ns;
+    // The second founding would have recorded "1000 3000".
     let survivor = anchored(empty.into_restored(RestoreKind::Rescue).unwrap(), 3_000).ns;
     assert_eq!(survivor.view().read(&path(reserved::DOWNTIME)).unwrap().0, "1000 2000");
 }
@@ -147,6 +157,7 @@ fn only_an_empty_tree_gets_the_downtime_before_its_founding() {
 fn each_founding_replaces_the_inherited_positions_and_a_restored_backup_has_none() {
     let found = |ns: Namespace, key| {
         let position = crate::config::StoredPosition { key, is_exact: true, data: "x".into() };
+        // The shift keeps each founding ahead of a restore, which adds 2^40 to the zxid.
         let start = AnchoredStart { positions: vec![position.clone()], ..start_at(key << 41) };
         let ns = ns.into_anchored(&start).unwrap();
         assert_eq!(ns.view().inherited_positions(), [(key, position)].into());
@@ -164,6 +175,7 @@ fn the_tree_lists_exactly_the_znodes_with_the_marker_of_a_schedule() {
     let mark = |at| put(at, reserved::SCHEDULE_MARKER);
     let delete = |at| Op::DeleteTree { path: path(at) };
     let mut fixture = Fixture::new();
+    // The third transaction fails at its last operation, and must leave the list as it was.
     for (ops, expected) in [
         (vec![mark("/a"), mark("/b/c"), put("/d", "other")], &["/a", "/b/c"][..]),
         (vec![mark("/d"), put("/a", "")], &["/b/c", "/d"]),

@@ -1,5 +1,8 @@
 //! Tests that the digest covers the whole state and tracks every change (docs/design/divergence.md,
 //! "The digest").
+//!
+//! The *digest* is the hash by which members compare their states. Each change updates it
+//! incrementally, and the decoder of a snapshot computes it from scratch.
 
 use std::time::Duration;
 
@@ -134,5 +137,6 @@ fn the_digest_is_that_of_the_snapshot_after_random_runs() {
     }
 }
 
+/// The pinned digests of `the_digest_is_versioned`: of the empty state, and after its writes.
 const EMPTY: u64 = 18_219_136_678_981_415_136;
 const BUSY: u64 = 10_331_333_735_972_291_764;

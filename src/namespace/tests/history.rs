@@ -1,4 +1,9 @@
 //! Tests of the history: recorded changes, historical reads and size limits.
+//!
+//! The *history* holds the most recent changes, each with the data that it replaced. Its *floor* is
+//! the latest zxid whose changes are gone. After a *large* transaction, one that takes over half of
+//! the history, a member keeps more changes for its watches for some ticks. That extra room is the
+//! *allowance*, and `watch_floor` is the floor with it (see `namespace::overflow`).
 
 use super::*;
 use crate::op::{Acl, Detail, Event, Filter, Grant, Principal, Rights};
@@ -33,6 +38,7 @@ fn an_event_includes_the_old_and_new_contents_on_request() {
     fixture.plain(Op::DeleteTree { path: path("/a") });
     let event = newest(&restored(&fixture.ns, 64), Detail::BeforeAndAfter);
     assert_eq!((data(&event.before), data(&event.after)), (Some((Bytes::new(), 0)), None));
+    // The deletion has zxid 4. Its first event is that of `/a/b`, and the second that of `/a`.
     let changes = fixture.ns.history_after(Zxid::new(3)).unwrap();
     let events: Vec<_> = changes.filter_map(|it| it.event(Detail::BeforeAndAfter)).collect();
     assert_eq!(data(&events[1].before), two);
@@ -77,6 +83,7 @@ fn the_history_is_bounded_by_the_data_that_it_keeps() {
         let changes = ns.history_after(ns.history_floor()).unwrap();
         changes.map(|it| it.before.as_ref().map_or(0, |value| value.data().len())).sum::<usize>()
     };
+    // Each change also has a fixed cost, so only nine of the replaced values fit.
     assert_eq!(kept(&fixture.ns), 90_000);
     assert_eq!(kept(&restored(&fixture.ns, 4096)), 90_000);
     // The new data belongs to the tree, and does not count.
@@ -84,6 +91,7 @@ fn the_history_is_bounded_by_the_data_that_it_keeps() {
     for _ in 0..30 {
         fixture.plain(set("/a", "", None));
     }
+    // One more large value was replaced, and two old ones made room for it and the small changes.
     assert_eq!(kept(&fixture.ns), 90_000 - 2 * 10_000 + 10_000);
 }
 
@@ -157,6 +165,8 @@ fn a_diff_lists_each_znode_once() {
 fn a_znode_is_unchanged_only_since_its_last_event() {
     let mut fixture = Fixture::new();
     let set_acl = Op::SetAcl { path: path("/a"), acl: Acl::open(), version: None };
+    // The flag is whether the znode counts as unchanged since the zxid of that event. A stat has no
+    // zxid for a change of the ACL, so the answer is then a cautious `false`.
     let events = [
         (create("/a", "", CreateMode::Persistent), true),
         (set("/a", "1", None), true),
@@ -187,10 +197,12 @@ fn watches_can_pass_the_largest_recent_transaction_until_it_is_old() {
     assert_eq!(fixture.ns.changes_after(first).unwrap().count(), 105);
     assert_eq!(restored(&fixture.ns, 64).digest(), fixture.ns.digest());
 
-    // Others have the usual room beside it, and leave whole.
+    // Other transactions have the usual room of 10 changes beside it, and are dropped whole.
     (0..3).for_each(|_| _ = write(&mut fixture, 3));
     assert_eq!(kept(&fixture.ns), 110);
     assert!(fixture.ns.changes_after(first).is_none());
+    // The arguments are the current tick and the ticks for which an allowance lasts. The one of 100
+    // changes thus ends at tick 10, and the one of 20 changes, which follows, at tick 15.
     assert!(fixture.ns.expire_overflow(5, 10).is_none());
     write(&mut fixture, 20);
     assert_eq!((fixture.ns.watch_floor(), kept(&fixture.ns)), (large, 29));

@@ -1,4 +1,9 @@
 //! Tests of additional leases: grants, revocation and independent keep-alives.
+//!
+//! Every session has a lease of its own, `id.lease()`, and can be granted *additional* ones with
+//! their own TTLs and ephemeral znodes. By default a TTL is between 2 s and one hour, and a
+//! deadline is one tick later than the TTL alone would make it. The 9 in `due(clock_us, 9)` is a
+//! limit on the results that no test reaches.
 
 use std::time::Duration;
 
@@ -97,6 +102,7 @@ fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
     assert!(fixture.beat(id, Some(lease), 1, 4));
     assert_eq!(fixture.lease_deadline(lease), base_us + 100);
     fixture.ns.begin_entry(100, 0);
+    // A repeated number, an older one, a future epoch, a past epoch, and a foreign session.
     for (session, epoch, number) in [(id, 1, 4), (id, 1, 3), (id, 2, 9), (id, 0, 9), (other, 1, 9)]
     {
         assert!(!fixture.beat(session, Some(lease), epoch, number));
@@ -119,6 +125,7 @@ fn a_lease_expires_on_the_clock_and_its_session_does_not() {
     let mut fixture = Fixture::new();
     let id = fixture.open(secret(1), 100 * SECOND);
     let (first, _) = granted(&fixture.txn(id, Seq::new(1), grant(2 * SECOND)));
+    // The second lease ends one microsecond after the first.
     fixture.ns.begin_entry(1, 0);
     let (second, _) = granted(&fixture.txn(id, Seq::new(2), grant(2 * SECOND)));
     fixture.txn(id, Seq::new(3), create("/a", "", CreateMode::Leased(first))).result.unwrap();
@@ -154,6 +161,7 @@ fn a_lease_expires_on_the_clock_and_its_session_does_not() {
 #[test]
 fn the_end_of_a_session_ends_its_leases_in_the_same_transaction() {
     let mut fixture = Fixture::new();
+    // The session expires long before its leases would.
     let id = fixture.open(secret(1), SHORTEST_TTL);
     let (lease, _) = granted(&fixture.txn(id, Seq::new(1), grant(100 * SECOND)));
     granted(&fixture.txn(id, Seq::new(2), grant(100 * SECOND)));
@@ -268,6 +276,7 @@ fn an_expiry_step_is_bounded_by_the_deleted_znodes() {
     assert_eq!(due(&fixture, 9), ids[2..], "one that owns as many as it may goes");
 }
 
+/// One second in microseconds.
 const SECOND: u64 = 1_000_000;
 
 fn grant(ttl_us: u64) -> Op {
@@ -282,6 +291,8 @@ fn granted(reply: &Reply) -> (LeaseId, Duration) {
 }
 
 impl Fixture {
+    /// Applies the keep-alive with this `number` of the attachment `epoch`, and returns whether it
+    /// was accepted. Without a `lease`, it renews the session.
     fn beat(
         &mut self,
         session: SessionId,
@@ -296,6 +307,7 @@ impl Fixture {
         }
     }
 
+    /// Attaches the session anew, as a client does that moves to another member.
     fn move_to(&mut self, session: SessionId, secret: SecretHash, Epoch(epoch): Epoch) {
         let identities = Identities::none();
         let origin = origin(0);

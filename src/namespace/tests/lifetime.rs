@@ -1,4 +1,9 @@
 //! Tests of reaping containers and TTL znodes.
+//!
+//! To *reap* is to delete a childless znode whose time is over: a container after its *grace
+//! period*, which starts when it loses its last child, or a TTL znode after its TTL. The leader
+//! proposes a `ReapNode` command for each znode that is *due*, and the state machine checks again
+//! when it applies the command. All times are microseconds of the replicated clock.
 
 use std::time::Duration;
 
@@ -102,7 +107,7 @@ fn ttl_znodes_and_containers_have_the_margin_of_a_lease() {
     }
 }
 
-/// A temporary error of a leader's wall clock does not affect the timestamps of later writes.
+/// Members read the grace period from the current limits, and do not store it with the container.
 #[test]
 fn a_new_grace_period_applies_to_a_container_that_is_already_empty() {
     let mut fixture = Fixture::with(Parameters { container_grace_us: 1_000_000, ..quick() });
@@ -130,6 +135,7 @@ fn a_container_that_keeps_a_child_does_not_record_when_it_lost_another() {
     assert_eq!(digests[0], digests[1]);
 }
 
+/// A temporary error of a leader's wall clock does not affect the timestamps of later writes.
 #[test]
 fn a_wrong_date_does_not_outlast_itself() {
     let mut fixture = Fixture::new();
@@ -150,6 +156,7 @@ fn a_time_to_live_is_bounded() {
     let mut fixture = Fixture::new();
     let max = CreateMode::TTL_MAX;
     assert!(fixture.plain(create("/longest", "", CreateMode::Ttl(max))).result.is_ok());
+    // A TTL counts in whole milliseconds, from 1 to 2^40 - 1.
     for (ttl, value) in [
         (Duration::ZERO, 0),
         (Duration::from_micros(999), 0),
@@ -190,10 +197,12 @@ impl Fixture {
         self.ns.begin_entry(us, 0);
     }
 
+    /// Returns the path and `czxid` of each znode that a leader would now propose to reap.
     pub(super) fn due(&self) -> Vec<(Path, Zxid)> {
         self.ns.due_nodes(self.ns.clock_us(), 9)
     }
 
+    /// Applies the command that reaps the znode `at` with this `czxid`. Returns whether it did.
     pub(super) fn reap(&mut self, at: &str, czxid: Zxid) -> bool {
         match self.ns.apply(Command::ReapNode { path: path(at), czxid }) {
             Applied::Reaped { path: it } if it == path(at) => true,
@@ -206,9 +215,13 @@ impl Fixture {
 #[test]
 fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_0_8() {
     use crate::release::Release;
+    // The expected znodes are the root and the remaining containers. Of the six containers, the
+    // rules of 0.8 remove `subtree_nodes_max` at once.
     for (release, expected) in [(Release::V0_7, 1 + 6), (Release::V0_8, 1 + 2)] {
         let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
         fixture.ns.state.release = release;
+        // A grace period that starts at time 0 would read as none, the mark of a transient
+        // container.
         fixture.advance(7);
         let holders = ["/a/b/c/x", "/d/e/f/x"];
         for at in holders {

@@ -1,4 +1,14 @@
-//! Tests of the state machine's guarantees.
+//! Tests of the state machine's guarantees, and the `Fixture` that they share.
+//!
+//! The tests apply commands directly to a `Namespace`, with no node and no log. Time passes only
+//! through `begin_entry(advance_us, wall_ms)`, which advances the replicated clock and sets the
+//! wall clock. Each transaction that changes something takes the next zxid, from 1 on, and so does
+//! the opening of a session.
+//!
+//! The shorthands for operations are in `model::commands`: `create(path, data, mode)`, `put(path,
+//! data)`, `set(path, data, version)` and `delete(path, version)`. In `model::compare`,
+//! `restored(ns, chunk_bytes)` takes a state through a snapshot, and `check_indexes` verifies its
+//! derived data.
 #![cfg_attr(fuzzing, allow(unused, reason = "fuzzers take the model alone"))]
 
 // Fuzzers compile this module without `testkit`, which the modules with `cfg(test)` use.

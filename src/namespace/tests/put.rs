@@ -1,11 +1,15 @@
 //! Tests of `Op::Put`, `Op::DeleteIfPresent` and creates with parents. The permissions of the first
 //! two are tested in `access`.
+//!
+//! Times are microseconds of the replicated clock. `quick`, `advance`, `due` and `reap` are defined
+//! in `lifetime`.
 
 use std::time::Duration;
 
 use super::{lifetime::quick, *};
 use crate::op::{Grant, Lifetime, Principal, Quota, Rights};
 
+/// The time for which a container stays after it has lost its last child.
 const GRACE_US: u64 = 300;
 
 #[test]
@@ -193,6 +197,7 @@ fn world(rights: Rights) -> Acl {
 /// Returns a tree with the empty container `/c`, whose grace period is over.
 fn with_due_container(acl: Acl) -> Fixture {
     let mut fixture = Fixture::with(Parameters { container_grace_us: GRACE_US, ..quick() });
+    // A start at time 0 could not be told from a grace period that has never started.
     fixture.advance(7);
     let ops = [
         create("/c", "", CreateMode::Container),
@@ -234,6 +239,8 @@ fn the_parents_of_a_create_obey_quotas_acls_and_reserved_paths() {
     fixture.plain(Txn::all(setup)).result.unwrap();
     assert!(matches!(fixture.refused(with_parents("/q/a/b/c")), OpError::Quota { .. }));
     assert!(matches!(fixture.refused(with_parents("/r/a/b")), OpError::NoAuth { .. }));
+    // No parent is created for a reserved path, or beyond the bound on the bytes of the parents'
+    // paths. The create then fails as it would without parents.
     assert!(matches!(fixture.refused(with_parents("/quorate/a/b")), OpError::NoNode { .. }));
     assert!(matches!(fixture.refused(with_parents(&"/a".repeat(2_100))), OpError::NoNode { .. }));
     fixture.plain(with_parents("/q/a/b")).result.unwrap();

@@ -1,4 +1,7 @@
 //! Random commands against the naive model, and against other replicas.
+//!
+//! `tight` limits make the commands reach every limit often. `length::pick(short, full)` selects
+//! the length of a run.
 
 use std::collections::BTreeSet;
 
@@ -52,6 +55,8 @@ fn check_against_model(seed: u64) {
     }
     for step in 0..step_count() {
         if random.below(4) == 0 {
+            // An advance of 120 exceeds `advance_us_max`. The wall clock drifts up, but also jumps
+            // back.
             let (advance_us, wall_ms) = (random.below(4) * 40, random.below(1000) + step / 100);
             model.begin_entry(advance_us, wall_ms);
             ns.begin_entry(advance_us, wall_ms);
@@ -76,6 +81,8 @@ fn check_against_model(seed: u64) {
     if !length::is_full() {
         return;
     }
+    // These checks show that the generator still reaches the eight classes of `of_leases`, and that
+    // enough commands succeed, open sessions and trim the history.
     assert_eq!(reached.len(), 8, "{reached:?}");
     assert_eq!(puts.len(), 6, "each case must be both applied and refused: {puts:?}");
     assert!(model.zxid > step_count() / 8, "{}", model.zxid);

@@ -1,8 +1,12 @@
 //! Tests of range deletions and of puts under a lease. The model covers their other cases.
+//!
+//! A put under a lease *moves* a znode that has another owner: it deletes the znode and creates it
+//! again, with a new `czxid`. Sessions last 5 s or less here, but the clock never advances.
 
 use super::*;
 use crate::op::{Acl, Check, ChildRange, Grant, Guard, Principal, Quota, Rights};
 
+/// Returns an operation that leaves everyone exactly `rights` on the znode `at`.
 fn allow(at: &str, rights: Rights) -> Op {
     let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
     Op::SetAcl { path: path(at), acl, version: None }
@@ -31,6 +35,7 @@ fn a_range_is_deleted_in_order_and_each_znode_after_its_descendants() {
 
 #[test]
 fn a_refused_range_reveals_no_name_that_the_caller_could_not_list() {
+    // Each case has a restriction, and the path and permission that the error names.
     let cases = [
         (allow("/", Rights::DELETE), "/", Rights::READ),
         (allow("/", Rights::READ), "/", Rights::DELETE),
@@ -107,6 +112,7 @@ fn the_descent_of_a_range_is_charged_but_does_not_stop_the_first_deletion() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
     fixture.plain(put("/a/b/c/d", "")).result.unwrap();
     fixture.plain(put("/a/b/c/d/e/f", "")).result.unwrap();
+    // The first step descends through five ancestors, which uses up the allowance of 4 znodes.
     let step = Op::DeleteRange(ChildRange::of(Path::root()).limit(1));
     let results = [1, 0].map(|nodes| Outcome::DeletedRange { nodes, more: true }).to_vec();
     let reply = fixture.plain(Txn::all([step.clone(), step]));
@@ -127,6 +133,7 @@ fn a_move_that_adds_nothing_succeeds_above_the_quota() {
 
 #[test]
 fn one_of_several_claims_of_a_version_wins_under_the_rules_of_0_5() {
+    // Under the rules of 0.4, a move resets the version to 0, so all three claims win.
     for (release, expected) in [(Release::V0_4, 3), (Release::V0_5, 1)] {
         let mut fixture = Fixture::new();
         fixture.ns.apply(Command::RaiseRelease { origin: None, release });

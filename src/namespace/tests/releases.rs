@@ -4,6 +4,7 @@
 use super::{tree::created, *};
 use crate::op::{Check, Children, Guard, List, Quota};
 
+/// Returns an empty namespace that follows the rules of `release`.
 fn under(release: Release, parameters: Parameters) -> Fixture {
     let mut fixture = Fixture::with(parameters);
     fixture.ns.apply(Command::RaiseRelease { origin: None, release });
@@ -16,6 +17,7 @@ fn skipped_znodes_are_charged_to_a_transaction_of_several_operations_from_0_5_on
     for (release, ops, is_refused) in
         [(Release::V0_4, 2, false), (Release::V0_5, 1, false), (Release::V0_5, 2, true)]
     {
+        // Each list skips 32 znodes, and 16 skipped znodes are charged as one.
         let mut fixture = under(release, Parameters { subtree_nodes_max: 1, ..parameters() });
         fixture.plain(Txn::all((0..32).map(|name| put(&format!("/{name}"), "")))).result.unwrap();
         let result = fixture.plain(Txn::all(vec![list.clone(); ops])).result;
@@ -32,6 +34,7 @@ fn only_the_reserved_znodes_of_a_superuser_are_exempt_from_quotas_from_0_3_on() 
         (Release::V0_3, "/other", CreateMode::Persistent, false),
     ] {
         let mut fixture = under(release, parameters());
+        // The root alone fills this quota.
         let quota = Some(Quota { nodes_hard: Some(1), ..Quota::default() });
         fixture.plain(Op::SetQuota { path: Path::root(), quota }).result.unwrap();
         let result = fixture.plain_as(Identities::superuser(), create(at, "", mode)).result;

@@ -1,10 +1,16 @@
 //! Tests of the bounds on the snapshots that are kept for scans.
+//!
+//! A *scan* reads a list in several pages, all from one *snapshot*: a view of the tree that the
+//! member keeps in memory. It keeps at most 1,024, each for 60 s after its last page, within 64 MiB
+//! beyond one copy of the tree. A missing snapshot is rebuilt from the history, so most tests limit
+//! the history to one change: reading "old" then proves that the snapshot was kept.
 
 use std::time::Duration;
 
 use super::*;
 use crate::op::{Grant, List, Principal, Rights};
 
+/// The identity of a snapshot, which a client sends with each later page.
 type Snapshot = (Lineage, Zxid);
 
 /// A member with the znodes `/a` to `/c`, whose scans have pages of one znode.
@@ -32,6 +38,7 @@ impl Member {
         self.write(Txn::all(["/a", "/b", "/c"].map(|at| put(at, "new"))));
     }
 
+    /// Starts a scan, and reads its first page, which is `/a`.
     fn begin(&mut self) -> Snapshot {
         let list = List::of(Path::root()).limit(1);
         self.read(&mut PageReader::new(list, None)).unwrap().unwrap().1
@@ -49,11 +56,13 @@ impl Member {
         self.scans.read(&self.fixture.ns, &Identities::none(), reader, 1, self.now)
     }
 
+    /// Advances the clock, and lets `Scans` enforce its bounds.
     fn pass(&mut self, seconds: u64) {
         self.now += Duration::from_secs(seconds);
         self.scans.tick(self.now);
     }
 
+    /// Returns the number of snapshots that were dropped since the last call.
     fn dropped(&mut self) -> usize {
         self.scans.take_dropped().map_or(0, |views| views.len())
     }
@@ -92,7 +101,7 @@ fn the_limit_on_bytes_applies_to_a_whole_page() {
 fn a_last_page_does_not_drop_the_snapshot_of_another_scan() {
     let mut member = Member::new(1);
     let snapshot = member.begin();
-    // It is repeated, or belongs to a scan that has failed over.
+    // The last page, the one after `/b`, is repeated, or belongs to a scan that has failed over.
     member.next(snapshot, "b").unwrap();
     member.next(snapshot, "b").unwrap();
     member.overwrite();
@@ -102,6 +111,8 @@ fn a_last_page_does_not_drop_the_snapshot_of_another_scan() {
 
 #[test]
 fn finished_and_stale_scans_are_evicted_before_a_new_one() {
+    // Scans that stop after `/b` are presumed abandoned after 10 s. Those that read `/c` are
+    // finished.
     for (after, pause) in [("a", 20), ("b", 0)] {
         let mut member = Member::new(1);
         for _ in 0..1_024 {
@@ -127,6 +138,8 @@ fn a_slow_scan_is_not_charged_for_values_that_it_never_held() {
         let snapshot = member.begin();
         member.next(snapshot, "a").unwrap();
         slow.push(snapshot);
+        // Each of these values is held only by a later scan that is abandoned. In all they are 240
+        // MB, far more than snapshots may hold.
         for _ in 0..40 {
             member.write(large("/c"));
             member.begin();
@@ -177,6 +190,7 @@ fn abandoned_scans_are_bounded_in_memory_and_do_not_displace_a_running_one() {
         member.pass(0);
     }
     let dropped = member.dropped();
+    // About 64 MiB are kept.
     assert!((25..40).contains(&dropped), "{dropped} of 100 MB were dropped");
     assert_eq!(member.next(running, "b").unwrap(), "old");
 }
@@ -185,6 +199,7 @@ fn abandoned_scans_are_bounded_in_memory_and_do_not_displace_a_running_one() {
 fn missing_snapshots_are_rebuilt_from_the_history_with_bounded_work_for_each() {
     let mut member = Member::new(100_000);
     let snapshot = member.begin();
+    // Up to 10,000 changes may be undone for a page: 6,000 succeed twice, and 12,000 fail.
     member.write(Txn::all(vec![put("/c", "new"); 6_000]));
     for _ in 0..2 {
         member.scans.clear();
@@ -214,6 +229,7 @@ fn a_snapshot_is_dropped_when_its_last_scan_ends_early() {
 fn scans_that_have_failed_over_keep_their_snapshot_if_one_of_them_ends() {
     let mut member = Member::new(3);
     let snapshot = member.begin();
+    // This member has never seen the scans' first pages, as after a failover.
     member.scans.clear();
     (0..2).for_each(|_| assert_eq!(member.next(snapshot, "a").unwrap(), "old"));
     member.scans.end(snapshot.1);

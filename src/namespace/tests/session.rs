@@ -1,4 +1,9 @@
 //! Sessions: exactly once, keep-alives and the clock (docs/design/sessions.md).
+//!
+//! Each command of a session has a sequence number. The session's *window* caches the replies, so
+//! that a retry gets the same one, until the client's *watermark* (`acked`) passes them. An
+//! *attachment* binds the session to a member, and has an *epoch*, which starts at 1. The default
+//! range of TTLs starts at 2 s, so a request for `SECOND` gets that minimum.
 
 use super::*;
 use crate::{
@@ -68,6 +73,7 @@ fn the_window_is_bounded_by_bytes() {
             break reply.result;
         }
     };
+    // Four cached replies of 192 bytes each, the fifth, and the reserve for a path in it.
     let limit =
         OpError::Limit { limit: LimitName::WindowBytes, value: 4 * 192 + 192 + 4096, max: 5_000 };
     assert_eq!((seq, refused), (5, Err(limit)));
@@ -117,6 +123,7 @@ fn an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
     let id = fixture.open(secret(1), 5 * SECOND);
     assert!(fixture.keep_alive(id, Epoch(1), 9));
     fixture.txn(id, Seq::new(1), create("/a", "", CreateMode::Persistent));
+    // Another node, and another boot of the node that has opened the session.
     let elsewhere = [
         Origin { node: NodeId::new(2).unwrap(), ..origin(1) },
         Origin { boot_nonce: 6, ..origin(1) },
@@ -205,6 +212,7 @@ fn only_the_newest_keep_alive_of_the_attachment_renews() {
     assert!(fixture.keep_alive(id, Epoch(1), 4));
     assert_eq!(fixture.deadline(id), base_us + 100);
     fixture.ns.begin_entry(100, 0);
+    // A repeated number, an older one, a future epoch, and a past epoch.
     for (epoch, number) in [(1, 4), (1, 3), (2, 9), (0, 9)] {
         assert!(!fixture.keep_alive(id, Epoch(epoch), number));
     }
@@ -241,6 +249,8 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
     let mut fixture = Fixture::new();
     let sessions = [fixture.open(secret(1), SECOND), fixture.open(secret(2), 3 * SECOND)];
     let deadline_us = fixture.deadline(sessions[0]);
+    // Asks for the shortest possible TTL for both sessions. Returns their TTLs, and the interval at
+    // which the leader proposes renewals.
     let ask = |fixture: &mut Fixture, number| {
         let short_ttl_us = std::num::NonZeroU64::new(1);
         let item =
@@ -249,6 +259,7 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
         (sessions.map(|id| fixture.ns.session_ttl_us(id).unwrap()), fixture.ns.renewal_us())
     };
     let regular = ([2 * SECOND, 3 * SECOND], SECOND / 2);
+    // Each `AllowShortSessions` comes before the rules of 0.5 apply, and is ignored.
     for (number, release) in [(1, Release::V0_4), (2, Release::V0_5)] {
         fixture.ns.apply(Command::AllowShortSessions);
         fixture.ns.apply(Command::RaiseRelease { origin: None, release });
@@ -368,6 +379,7 @@ fn a_close_keeps_to_the_sequence_but_to_no_window() {
     let id = fixture.open(secret(1), SECOND);
     let close = |seq, epoch| Command::CloseSession { session: id, epoch, seq };
     let reply = fixture.txn(id, Seq::new(1), set("/", "", None));
+    // A gap, a wrong epoch, and a used number, which gets the cached reply of the write.
     for (seq, epoch, expected) in [(3, 1, None), (2, 2, None), (1, 1, Some(&reply))] {
         let Applied::Sequenced { reply, ended, .. } = fixture.ns.apply(close(seq, epoch)) else {
             panic!("a close is sequenced");
@@ -378,9 +390,11 @@ fn a_close_keeps_to_the_sequence_but_to_no_window() {
     assert!(matches!(fixture.ns.apply(close(2, 1)), Applied::Sequenced { ended: true, .. }));
 }
 
+/// One second in microseconds.
 const SECOND: u64 = 1_000_000;
 
 impl Fixture {
+    /// Opens an anonymous session, or returns the refusal. It must not replace an attachment.
     fn open_result(&mut self, secret: SecretHash, ttl_us: u64) -> Result<SessionState, OpError> {
         self.counter += 1;
         let command = Command::OpenSession {

@@ -1,4 +1,11 @@
 //! Tests that snapshots are canonical, and that invalid bytes give a typed error.
+//!
+//! *Canonical* means that a state has exactly one encoding: whatever decodes must encode to the
+//! same bytes again. A snapshot is a sequence of records, each with a `Kind`. In the tables of
+//! impossible states, a row has a part of the expected error text and an edit that is applied to
+//! every record. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and `change`
+//! restrict an edit to records of their kind. 9 and 99 stand for ids, counters and zxids beyond
+//! those of the state.
 
 use std::time::Duration;
 
@@ -68,6 +75,7 @@ fn a_state_that_is_restored_has_no_session_and_no_past() {
         check_indexes(&again);
         check_indexes(&restored(&again, 1000));
     }
+    // A restore is refused if its jump would leave too few zxids (below 2^62) or ids (below 2^56).
     let mut last = Namespace::new(parameters());
     last.state.zxid = Zxid::new((1 << 62) - 2 * CLOCK_JUMP_MAX - RESTORE_JUMP);
     assert!(last.into_restored(RestoreKind::Backup).is_err());
@@ -90,6 +98,7 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
         ns.begin_lineage(crate::StoreId::from_bytes([byte; 16]));
         ns = ns.into_restored(RestoreKind::Backup).unwrap();
     }
+    // The newest 64 are kept.
     let newest_first: Vec<Lineage> = (7..=70).rev().map(lineage).collect();
     assert_eq!(ns.ancestry().predecessors[..], newest_first);
     assert_eq!(restored(&ns, 9).ancestry(), ns.ancestry());
@@ -202,6 +211,7 @@ fn a_later_version_and_another_cluster_are_named() {
     let ns = Namespace::new(parameters());
     let error = decode_records(&ns, |_, kind| {
         if let Kind::Head(head) = kind {
+            // This release reads the versions 1 and 2.
             head.version = 3;
         }
     });
@@ -229,6 +239,7 @@ fn a_later_version_and_another_cluster_are_named() {
 #[test]
 fn a_record_that_is_too_long_is_refused_at_once() {
     let mut decoder = Decoder::new(ClusterId::named("test"));
+    // The lengths are varints: 2^32 - 1, and then one that does not end within five bytes.
     let error = decoder.feed(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f]));
     assert!(matches!(error, Err(SnapshotError::TooLong { record: 0, .. })));
     let mut decoder = Decoder::new(ClusterId::named("test"));
@@ -291,6 +302,8 @@ fn an_impossible_state_is_refused() {
         ("ephemeral", |it| stat(it, "/d", |it| it.owner = 1)),
         ("zxids are", |it| stat(it, "/d", |it| it.mzxid = 1)),
         ("znode's data", |it| stat(it, "/full", |it| it.null = true)),
+        // The kinds of a change are 0 created, 1 data replaced, 2 deleted, 3 ACL replaced and 4
+        // quota set.
         ("change's kind", |it| change(it, |it| it.kind = 5)),
         ("change's path", |it| change(it, |it| it.path = Bytes::new())),
         ("znode is missing", |it| change(it, |it| it.path = "/none".into())),
@@ -336,6 +349,8 @@ fn a_different_history_has_a_different_digest() {
         }
     };
     #[expect(clippy::type_complexity, reason = "a kind, a word and an edit, for one test")]
+    // Each row has the kind of change to edit (1 data replaced, 2 deleted), and a word of the
+    // error.
     let edits: [(u32, &str, fn(&mut proto::ZnodeRecord)); 4] = [
         (1, "digest", |it| it.data = "3".into()),
         (2, "digest", |it| it.data = "3".into()),
@@ -349,7 +364,8 @@ fn a_different_history_has_a_different_digest() {
     }
 }
 
-/// The same, for leases.
+/// Canonically encoded bytes that describe an impossible lease. The sessions have the ids 1 and 2,
+/// and the lease has the id 3 and was granted at zxid 3.
 #[test]
 fn an_impossible_lease_is_refused() {
     let mut fixture = Fixture::new();
@@ -522,6 +538,7 @@ fn an_impossible_znode_is_refused() {
             ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.pzxid = 99)),
             ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.czxid = 0)),
             ("znode's counters", |kind| stat(kind, "/d", |stat| stat.version = COUNTER_MAX)),
+            // The clock is at 10, and a persistent znode has no such time.
             ("znode's lifetime", |kind| znode(kind, "/c", |znode| znode.since_us = 11)),
             ("znode's lifetime", |kind| znode(kind, "/d", |znode| znode.since_us = 1)),
             ("znode's lifetime", |kind| stat(kind, "/e", |stat| stat.lifetime = CONTAINER)),
@@ -552,13 +569,15 @@ fn the_records_must_be_in_order_and_include_the_root() {
     refuses(&rootless, &[("root is missing", |_| {})]);
 }
 
-/// Encoder and decoder hold nothing that grows with the tree beyond the tree.
+/// A member holds one of these for each znode or session, so their growth should be deliberate.
 #[test]
 fn sizes_of_the_most_numerous_types() {
     assert!(size_of::<Znode>() + size_of::<Value>() <= 152, "{}", size_of::<Value>());
     assert!(size_of::<Session>() <= 280, "{}", size_of::<Session>());
 }
 
+/// Returns the state after `steps` random commands. The seed must lead to several sessions and
+/// znodes.
 fn busy(seed: u64, steps: u64) -> Namespace {
     let mut model = Model::new(parameters());
     let mut ns = Namespace::new(parameters());
@@ -577,6 +596,8 @@ fn decode(bytes: &[u8]) -> Result<(Namespace, Bytes, Bytes), SnapshotError> {
     decode_in(bytes, bytes.len().max(1))
 }
 
+/// Decodes a snapshot from chunks of `piece` bytes. Returns the state, and the opaque lists of
+/// members and of removed members.
 fn decode_in(bytes: &[u8], piece: usize) -> Result<(Namespace, Bytes, Bytes), SnapshotError> {
     let mut decoder = Decoder::new(ClusterId::named("test"));
     for piece in bytes.chunks(piece) {
@@ -645,6 +666,8 @@ fn change(kind: &mut Kind, edit: impl FnOnce(&mut proto::ChangeRecord)) {
     }
 }
 
+/// Turns the record into a change of this `kind`, with a previous state that is well-formed but
+/// does not fit the znode.
 fn replaced(record: &mut proto::ChangeRecord, kind: u32) {
     let before = proto::ZnodeRecord {
         stat: Some(proto::StatRecord { czxid: record.zxid, ..Default::default() }),

@@ -1,4 +1,7 @@
 //! Tests of ZooKeeper's znode rules, guards, sequence numbers, listing, limits and the history.
+//!
+//! Zxids start at 1, and the opening of a session takes one too. The history's *floor* is the
+//! latest zxid whose changes are gone.
 
 use super::*;
 use crate::op::{Check, Guard, List};
@@ -47,6 +50,7 @@ fn a_refused_operation_changes_nothing() {
 fn a_number_can_make_a_path_too_long() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/s", "", CreateMode::Persistent));
+    // With `/s/` and ten digits, the path has exactly the greatest length.
     let prefix = format!("/s/{}", "x".repeat(Path::BYTES_MAX - 3 - 10));
     let fits = fixture.plain(create(&prefix, "", CreateMode::PersistentSequential));
     assert!(fits.result.is_ok());
@@ -141,6 +145,7 @@ fn children_come_in_byte_order_and_in_pages() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/d", "", CreateMode::Persistent));
     fixture.plain(create("/d!", "", CreateMode::Persistent));
+    // `a/x` is refused, because `a` does not exist yet. `a/y` and `/d!` must not be listed.
     for name in ["b", "a/x", "a", "a-", "a/y", "c d", "B"] {
         fixture.plain(create(&format!("/d/{name}"), "", CreateMode::Persistent));
     }
@@ -223,12 +228,14 @@ fn the_history_is_trimmed_by_whole_transactions() {
     assert_eq!(fixture.ns.history_floor(), Zxid::new(5));
     // The history is also trimmed by size. Live watches still get changes that are too large to
     // keep.
+    // A single change counts more than 60 bytes.
     let mut fixture = Fixture::with(Parameters { history_bytes_max: 60, ..parameters() });
     fixture.plain(set("/", "", None));
     assert_eq!(fixture.ns.drain_changes().len(), 1);
     assert_eq!(fixture.ns.history_floor(), Zxid::new(1));
 }
 
+/// Returns the path of the znode that a successful create has made.
 pub(super) fn created(reply: &Reply) -> String {
     match &reply.result {
         Ok(Outcome::Created { path, .. }) => path.to_string(),

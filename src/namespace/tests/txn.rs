@@ -1,4 +1,8 @@
 //! Tests that transactions are atomic, run in order and have one zxid.
+//!
+//! `Txn::new` has a single operation, and `Txn::all` a list of them. Zxids start at 1, and the
+//! opening of a session takes one too. The results of a transaction may take half of a session's
+//! *window* (`window_bytes_max`), in which replies are cached for retries.
 
 use std::time::Duration;
 
@@ -64,6 +68,7 @@ fn a_failed_transaction_changes_nothing_and_names_the_operation() {
     fixture.plain(create("/a/x", "", CreateMode::Persistent));
     fixture.ns.drain_changes();
     let before = snapshot(&fixture.ns);
+    // These six operations succeed, and must be undone when the seventh fails.
     let busy = [
         set("/a", "x", None),
         delete("/e", None),
@@ -141,6 +146,8 @@ fn operations_before_a_failure_are_rolled_back() {
         .unwrap();
     fixture.ns.begin_entry(100, 5);
     fixture.ns.drain_changes();
+    // `execute` is called directly, because a session would cache each refusal and so change the
+    // state. Every prefix of the operations is followed by one that fails.
     let actor = Actor { session: Some(id), who: Identities::superuser() };
     let (before, digest) = (snapshot(&fixture.ns), fixture.ns.digest());
     for count in 1..=done(lease).len() {
@@ -268,6 +275,7 @@ fn every_bound_of_a_transaction_is_refused_with_its_name_and_value() {
     let before = snapshot(&fixture.ns);
     let ops = |count: usize, data: &'static str| vec![set("/a", data, None); count];
     let value = Check::Value { is: Relation::Equal, to: "1234".into() };
+    // A name at which to resume a list is limited like a path.
     let after = "x".repeat(Path::BYTES_MAX + 1);
     for (txn, limit, value, max) in [
         (Txn::all(ops(4, "")), LimitName::Operations, 4, 3),
@@ -290,6 +298,7 @@ fn every_bound_of_a_transaction_is_refused_with_its_name_and_value() {
     let before = snapshot(&fixture.ns);
     let get = || Op::Get { path: path("/big") };
     assert!(fixture.plain(get()).result.is_ok());
+    // Two values of 20,000 bytes, and 192 bytes for each of the three results.
     let (limit, value, max) = (LimitName::ResultBytes, 40_576, 1 << 15);
     let refused = Err(OpError::Limit { limit, value, max });
     assert_eq!(fixture.plain(Txn::all([set("/", "x", None), get(), get()])).result, refused);
@@ -355,6 +364,7 @@ fn a_page_is_limited_by_count_and_bytes_and_has_a_continuation() {
     let only = list().only(Children::Ephemeral).limit(1);
     assert_eq!(names(&only), ("b0".into(), Some("b0".into())));
     assert_eq!(names(&list().only(Children::Persistent)), ("a0 a1 a2 a3 a4".into(), None));
+    // A third value of 400,000 bytes would exceed `List::BYTES_MAX`.
     assert_eq!(names(&list().with_data()), ("a0 a1".into(), Some("a1".into())));
     let page = view.list(&list().with_data().with_stat().after("a3").limit(1)).unwrap();
     let child = &page.children[0];
@@ -449,7 +459,7 @@ fn names_made_by_hand_do_not_end_a_sequence() {
     assert_eq!(made.as_str(), "/q/n-0000000200");
 }
 
-/// Every write counts in each quota above it.
+/// Every write counts in each quota above it, so at most eight quotas may lie on one path.
 #[test]
 fn few_quotas_lie_above_each_other() {
     let mut fixture = Fixture::new();

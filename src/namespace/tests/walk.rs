@@ -1,4 +1,7 @@
 //! Tests that a traversal visits every znode once, however the child names are split into runs.
+//!
+//! A znode keeps the sorted names of its children in *runs* of at most 960 bytes. That is room for
+//! 192 of the four-digit names below.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +16,7 @@ fn a_walk_meets_every_node_below_once_parents_first_in_byte_order() {
         paths.insert(format!("/w{wide}"));
         paths.extend((0..wide).map(|n| format!("/w{wide}/{n:04}")));
     }
+    // A wide znode inside another, after which the walk has to resume in the middle of the names.
     paths.extend((0..300).map(|n| format!("/w600/0255/{n}")));
     let mut fixture = Fixture::new();
     for path in &paths {

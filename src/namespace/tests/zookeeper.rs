@@ -1,12 +1,17 @@
 //! Tests of behaviour specific to ZooKeeper clients: null data and 32-bit counters.
+//!
+//! ZooKeeper distinguishes *null* data, which is absent, from empty data. Its versions and sequence
+//! numbers are signed 32-bit numbers that wrap, whereas the tree stores 64 bits.
 
 use super::*;
 use crate::op::{Acl, Body, Check, Guard, OpError, Step};
 
+/// Returns a transaction whose create or set writes null data.
 fn null(op: Op) -> Txn {
     Txn::with_body(Body::One(Step { op, null: true }))
 }
 
+/// Returns a transaction of a ZooKeeper client, which sees only the low 32 bits of a counter.
 fn narrow(op: Op) -> Txn {
     Txn::new(op).for_zookeeper()
 }
@@ -63,6 +68,8 @@ fn a_number_wraps_for_zookeeper_alone() {
             other => panic!("{other:?}"),
         }
     };
+    // The counter, the suffix that a ZooKeeper client gets, and the suffix that a native client
+    // gets next.
     for (sequence, theirs, ours) in [
         (0x7fff_ffff, "2147483647", "2147483648"),
         (0x8000_0000, "-2147483648", "2147483649"),
@@ -96,6 +103,7 @@ fn versions_beyond_32_bits_are_compared_as_zookeeper_sees_them() {
     const WIDE: u64 = (1 << 32) + 5;
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "", CreateMode::Persistent));
+    // A znode has a place for its ACL version only once its ACL was set.
     fixture.plain(Op::SetAcl { path: path("/a"), acl: Acl::creator(), version: None });
     fixture.plain(Op::SetAcl { path: path("/a"), acl: Acl::open(), version: None });
     fixture.ns.state.tree.change("/a", |znode| {
@@ -107,6 +115,7 @@ fn versions_beyond_32_bits_are_compared_as_zookeeper_sees_them() {
     let check = |version| Op::Check(Guard { path: path("/a"), check: Check::Version(version) });
     let set_acl =
         |version| Op::SetAcl { path: path("/a"), acl: Acl::open(), version: Some(version) };
+    // The set increments the version, so the delete expects the next one.
     let ops = |low: u64| {
         [check(low), set("/a", "", Some(low)), set_acl(low), delete("/a", Some(low + 1))]
     };

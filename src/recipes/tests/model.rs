@@ -1,4 +1,6 @@
 //! A small model of the namespace, with clients whose responses can fail, be stale or be delayed.
+//!
+//! Each change has a zxid of its own and exactly one event, so a count of events is also a zxid.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,6 +26,7 @@ pub(super) fn random_id(rng: &mut XorShift) -> [u8; 16] {
 pub(super) struct Znode {
     pub(super) data: Bytes,
     pub(super) stat: Stat,
+    /// The number that its next sequential child gets.
     next: u64,
 }
 
@@ -44,6 +47,7 @@ impl Model {
         model
     }
 
+    /// Records the event and the resulting tree of a change, whose zxid the caller has taken.
     fn commit(&mut self, kind: EventKind, path: &str, czxid: Zxid) {
         self.events.push(Event {
             zxid: Zxid::new(self.zxid),
@@ -58,6 +62,7 @@ impl Model {
         self.history.push(self.nodes.clone());
     }
 
+    /// Applies a transaction of one of the shapes that the recipes submit.
     pub(super) fn apply(&mut self, session: SessionId, txn: &Txn) -> Result<Outcome, OpError> {
         // In kazoo's layout, both branches end with the same create.
         if let [Guard { path, check: Check::Exists(false) }] = txn.guards() {
@@ -163,9 +168,13 @@ impl Model {
 /// The session of one recipe, and its requests and responses in flight.
 pub(super) struct Client {
     pub(super) session: SessionId,
+    /// The request that awaits its response.
     pub(super) out: Option<Action>,
+    /// Each watch, with the zxid up to which it has had its events.
     pub(super) watches: Vec<(Filter, u64)>,
+    /// The responses and events that the recipe has not handled yet.
     pub(super) inputs: VecDeque<Input>,
+    /// The zxid that this client's member has applied, and up to which events are delivered.
     pub(super) events_seen: usize,
     /// The error of the session's writes, from its end until the client learns of it.
     pub(super) over: Option<OpError>,
@@ -183,6 +192,8 @@ impl Client {
         }
     }
 
+    /// Accepts an action of the recipe. A watch takes effect at once, and a request awaits
+    /// `answer`.
     pub(super) fn take(&mut self, action: Action) {
         match action {
             Action::Watch { filter, from } => self.watches.push((filter, from.as_u64())),
@@ -199,7 +210,9 @@ impl Client {
         let Some(action) = self.out.take() else {
             return;
         };
-        // The values 0 to 2 select a failure, and the others a normal response.
+        // The values 0 to 2 select a failure, and the others a normal response. A write is then
+        // known not to be applied (0), or has an unknown outcome and is not applied (1) or applied
+        // (2).
         let fault = if faults == Faults::On { rng.below(8) } else { 7 };
         let input = match action {
             Action::Submit(txn) => {

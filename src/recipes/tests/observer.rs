@@ -1,4 +1,8 @@
 //! An observer whose listing takes several pages, while the tree changes between any two.
+//!
+//! An *observer* follows the leader of an election without being a candidate. The leader is the
+//! candidate with the oldest znode, and its *token* is the `czxid` of that znode. The bound of 30
+//! requests is far above what a few listings take, and only stops an endless loop.
 
 use bytes::Bytes;
 use testkit::random::XorShift;
@@ -80,6 +84,8 @@ impl BusyElection {
         true
     }
 
+    /// Passes the queued inputs to the observer, checks each leader that it reports, and takes its
+    /// actions.
     fn deliver(&mut self) {
         while let Some(input) = self.client.inputs.pop_front() {
             if let Some(leadership) = self.observer.handle(input) {
@@ -111,6 +117,7 @@ fn an_observer_finds_the_leader_whatever_changes_between_two_pages() {
     const STEPS: u32 = 5;
 
     for has_watch in [false, true] {
+        // Each digit of `case`, in base 3, selects the change before one step.
         for case in 0..CHANGES.len().pow(STEPS) {
             println!("has_watch: {has_watch}, case: {case}");
             let mut election = BusyElection::new();

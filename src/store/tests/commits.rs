@@ -1,4 +1,8 @@
 //! Tests of the size of commits, of crashes between them, and of stores with locks.
+//!
+//! A *commit* is one atomic batch of changes to a `Store`. One write of the node can take several,
+//! so the contents after each commit are a state that a crash can leave. The parent module explains
+//! the helpers.
 
 use std::sync::{Condvar, Mutex};
 
@@ -47,6 +51,7 @@ impl Store for Limited {
     fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
         let changes: Vec<Change> = batch.collect();
         assert!(changes.iter().all(|change| size(change) <= self.record_bytes_max));
+        // A key counts 8 bytes.
         let bytes: usize = changes.iter().map(|change| 8 + size(change)).sum();
         assert!(bytes <= self.commit_bytes_max, "a commit of {bytes} bytes");
         self.store.commit(Batch::new(changes))?;
@@ -76,6 +81,7 @@ fn recover(records: &Records) -> Restored {
     restored
 }
 
+/// Returns a write that installs a snapshot of so many chunks, and compacts the log up to it.
 fn snapshot(index: u64, chunks: u64) -> Write {
     let snapshot = [stage(index, chunks), vec![install(index, false)]].concat();
     Write { snapshot, compact_to: Some(index), ..Write::default() }
@@ -88,6 +94,8 @@ fn compaction_removes_few_records_per_commit_and_survives_a_crash_after_each() {
     log.persist(&entries(1..=600, 1, 10)).unwrap();
     log.persist(&snapshot(1, 100)).unwrap();
     let mut count = store.take_states().last().unwrap().len();
+    // This makes 599 entries and 100 chunks obsolete. The small writes that follow remove them, a
+    // few with each commit.
     log.persist(&snapshot(600, 1)).unwrap();
     for index in 601..=700 {
         log.persist(&entries(index..=index, 1, 10)).unwrap();
@@ -150,6 +158,7 @@ fn commits_are_bounded_although_the_store_declares_no_limit() {
     let store = Limited::new(usize::MAX, usize::MAX);
     let (mut log, _) = store.open().unwrap();
     store.take_states();
+    // A commit has at most 8 MiB, so these 20 MB take three.
     log.persist(&entries(1..=20, 1, 1_000_000)).unwrap();
     assert_eq!(store.take_states().len(), 3);
 }
@@ -163,6 +172,7 @@ fn a_store_whose_limits_are_too_small_fails_at_open() {
         let config = Config::founding(cluster, id, [id]).limits(limits).build().unwrap();
         Node::open(config, store.open().unwrap().1).map(drop)
     };
+    // A record must have room for `pending_bytes_max`, and for 1,024 bytes of overhead.
     let needed = (64 << 20) + 1_024;
     let refusal = Err(OpenError::StoreLimit { max: 4 << 20, needed });
     assert_eq!(open_node(Limited::new(4 << 20, usize::MAX), 64 << 20), refusal);
@@ -210,6 +220,7 @@ impl Drop for Locked {
 #[test]
 #[ignore = "slow"]
 fn the_check_accepts_a_lock_that_fails_panics_or_waits() {
+    // What the store does if it is opened while locked. With `Ok`, it goes on to wait for the lock.
     let reactions: [fn() -> Result<(), BoxError>; 3] =
         [|| Err("locked".into()), || panic!("locked"), || Ok(())];
     for react in reactions {

@@ -1,4 +1,11 @@
 //! Tests of the replay, and of the conformance check against broken stores.
+//!
+//! A `StoreLog` keeps a member's log as records in an application's key-value `Store`, and the
+//! *replay* rebuilds the state from them. The *conformance check* is the public test for a `Store`.
+//!
+//! The helpers come from that check: `entries(indexes, term, bytes_each)` is a write of entries,
+//! `stage(index, chunks)` writes a snapshot, and `install(index, reset_log)` makes it the current
+//! one. The *local record* is a member's own unreplicated data.
 
 mod commits;
 
@@ -16,6 +23,7 @@ use crate::{
     wal::{MemoryFs, Wal},
 };
 
+/// Returns the cluster and the member to which the test stores belong.
 fn owner() -> (ClusterId, NodeId) {
     (ClusterId::named("store"), NodeId::new(1).unwrap())
 }
@@ -24,7 +32,7 @@ fn open(store: &MemoryStore) -> Result<(StoreLog, Restored), StoreError> {
     StoreLog::open(store.clone(), owner().0, owner().1)
 }
 
-/// Returns a store with a snapshot, entries, a hard state and a local record.
+/// Returns a store with a snapshot at index 2, the entries 3 to 5, a hard state and a local record.
 fn filled() -> MemoryStore {
     let store = MemoryStore::new();
     let (mut log, _) = open(&store).unwrap();
@@ -66,9 +74,11 @@ fn compaction_and_snapshots_free_their_records() {
         let snapshot = [stage(last, 3), vec![install(last, false)]].concat();
         log.persist(&Write { snapshot, compact_to: Some(last - 1), ..Write::default() }).unwrap();
     }
+    // Only an idle log removes records here, and the first call still counts the writes above.
     (0..2).for_each(|_| log.remove_obsolete());
     let records = store.records();
     assert_eq!(records.len(), 6, "the header, the local record, three chunks and one entry");
+    // The first record is the header, which is not counted.
     let stored: usize = records.values().skip(1).map(Bytes::len).sum();
     assert_eq!(log.disk_use().log_bytes + log.disk_use().snapshot_bytes, stored as u64);
 }
@@ -117,6 +127,9 @@ fn an_invalid_write_changes_nothing_and_poisons_the_log() {
     let snapshot = |snapshot| Write { snapshot, ..Write::default() };
     let mut unfinished = stage(4, 1);
     unfinished.pop();
+    // In order: a gap, an entry that the snapshot covers, an index out of range, a compaction
+    // beyond the snapshot, the installation of a missing and of an unfinished snapshot, a wrong
+    // checksum, and a snapshot beyond the log that does not reset it.
     let invalid = [
         entries(7..=7, 1, 1),
         entries(2..=3, 1, 1),
@@ -137,6 +150,7 @@ fn an_invalid_write_changes_nothing_and_poisons_the_log() {
     }
 }
 
+/// A mistake that an implementation of `Store` could make. A *page* is 1,000 records.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Bug {
     None,
@@ -155,6 +169,7 @@ enum Bug {
     RefusesLargestRecord,
 }
 
+/// A store in memory with one `Bug`.
 struct Broken {
     bug: Bug,
     store: MemoryStore,
@@ -205,6 +220,7 @@ fn size(change: &Change) -> usize {
 }
 
 impl Broken {
+    /// Returns the change as the buggy store applies it, or `None` if the store drops it.
     fn distort(&self, change: Change) -> Option<Change> {
         Some(match (self.bug, change) {
             (Bug::IgnoresRemovals, Change::Remove { .. }) => return None,

@@ -1,4 +1,7 @@
-//! The scheduling of maintenance tasks.
+//! Tests of the scheduling of chores: scrubs, reading back a new snapshot, and preparing spares.
+//!
+//! The test takes each chore from the log, runs it and reports it with `chore_done`, so it can put
+//! writes between those steps. The parent module defines the terms.
 
 use super::*;
 use crate::wal::{Fault, recover::segment_name};
@@ -31,6 +34,7 @@ fn a_scrub_reaches_the_end_of_a_segment_that_takes_several_tasks() {
         wal.persist(&write).expect("a sound disk");
     }
     let segment = fs.open(&dir().join(segment_name(1))).expect("it is there");
+    // This is inside the second entry, which only the second task reads.
     segment.write_at(b"rot", 4_400 << 10).expect("a sound disk");
 
     let failures = [(); 2].map(|()| {
@@ -48,6 +52,7 @@ fn a_snapshot_that_is_dropped_while_it_is_read_back_is_no_error() {
     run_chores(&mut wal);
     wal.persist(&installed(At { index: 1, term: 1 }, b"first", Log::Kept)).expect("a sound disk");
     let verification = wal.chore().expect("the snapshot is new");
+    // The log keeps few snapshots, so these displace the first before its chore has run.
     for index in 2..=5 {
         wal.persist(&installed(At { index, term: 1 }, b"later", Log::Kept)).expect("a sound disk");
     }
@@ -63,6 +68,7 @@ fn a_refused_spare_segment_is_retried_after_a_removal_and_then_forgotten() {
     fs.set_capacity(1 << 30);
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=1, 1)).expect("there is space");
+    // A discarded snapshot leaves a file to remove.
     let mut snapshot = staged(1, 1, b"discarded");
     snapshot.push(SnapshotWrite::Discard);
     wal.persist(&Write { snapshot, ..Write::default() }).expect("there is space");
@@ -76,6 +82,7 @@ fn a_refused_spare_segment_is_retried_after_a_removal_and_then_forgotten() {
     let status = wal.status();
     assert_eq!((status.spares, status.free_bytes), (1, fs.free_bytes(dir()).expect("known")));
 
+    // These fill the first segment, and take the spare. The earlier refusal must not reappear.
     for index in 2..=20 {
         wal.persist(&entries(index..=index, 1)).expect("there is space");
     }

@@ -1,4 +1,8 @@
 //! Tests that acknowledged writes survive a power failure at every disk operation.
+//!
+//! Each test runs a random `script` of writes until a fault, and then requires the reopened log to
+//! hold one of the states that the model allows. The lower bounds on the number of operations only
+//! check that a script is long enough to prove something. The parent module explains `MemoryFs`.
 
 use testkit::length;
 
@@ -53,6 +57,7 @@ pub(super) fn check(fs: &MemoryFs, states: &[Model], what: &str) -> Model {
     };
     // The log must accept further writes.
     let mut model = found.clone();
+    // Term 99 is above all terms of the scripts.
     let next = super::entries(model.last_index() + 1..=model.last_index() + 2, 99);
     wal.persist(&next).expect("the disk is sound again");
     model.batch(&next);
@@ -64,6 +69,7 @@ pub(super) fn check(fs: &MemoryFs, states: &[Model], what: &str) -> Model {
     found.clone()
 }
 
+/// Returns the variants of what a crash keeps of the unsynced data. `cut` seeds the random ones.
 fn keeps(cut: u64) -> [Keep; 4] {
     [Keep::Nothing, Keep::Everything, Keep::Random { seed: cut }, Keep::Random { seed: !cut }]
 }
@@ -135,6 +141,8 @@ fn any_prefix_of_unsynced_data_can_be_kept() {
     assert!(fs.recorded().is_empty());
     let unsynced = fs.unsynced();
     assert_eq!((unsynced.sectors, unsynced.names), (3, 1));
+    // The number of unsynced sectors that survive, in the order of writing, and the resulting file
+    // as runs of a byte and its count.
     for (sectors, runs) in [
         (0, &[(1, 600)][..]),
         (1, &[(1, 512), (2, 512)]),
@@ -238,5 +246,6 @@ fn a_disk_that_lies_about_syncs_is_noticed_by_the_test() {
         let intact = open_small(&fs).is_ok_and(|(_, restored)| model.is(&restored));
         lost += u32::from(!intact);
     }
+    // Each of the 25 lies must cause a loss.
     assert_eq!(lost, 25);
 }

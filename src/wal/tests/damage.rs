@@ -1,5 +1,10 @@
 //! Tests that flipped bits, truncated files and arbitrary bytes give a typed error or a safe prefix
 //! of the log.
+//!
+//! A batch is *torn* if a crash has left one of its sectors unwritten. It was never acknowledged,
+//! and is dropped silently. A last batch that is damaged in any other way may have been
+//! acknowledged: it is *cut*, and `tail_cut` reports that until the node has *noted* it by writing
+//! a local record. Damage to anything else is an error. The parent module defines the other terms.
 
 use testkit::length;
 
@@ -36,6 +41,7 @@ fn small_store() -> (MemoryFs, [Model; 2]) {
     (fs, [model, after])
 }
 
+/// Opens the disk of `small_store`, with the same segment size.
 fn reopen(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     let options = options(4096);
     Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options)
@@ -70,6 +76,7 @@ fn check_damaged(fs: &MemoryFs, path: &Path, [before, after]: &[Model; 2], what:
     }
 }
 
+/// Returns the files whose contents matter: the manifest, the segments and the snapshots.
 fn files(fs: &MemoryFs) -> Vec<std::path::PathBuf> {
     let names = fs.list(dir()).expect("a sound disk");
     let counts =
@@ -153,6 +160,7 @@ fn zeros_are_the_end_only_if_nothing_follows() {
 
 /// Returns the offset of a segment's last batch, or the length of any other file.
 fn last_batch(bytes: &[u8]) -> usize {
+    // A batch starts at a sector, with a stamp of 8 bytes and then this magic number.
     let magic = |at: &usize| bytes.get(at + 8..at + 12) == Some(b"QRB1");
     let mut places = (0..bytes.len()).step_by(512).filter(magic);
     places.next_back().unwrap_or(bytes.len())
@@ -168,6 +176,7 @@ fn a_torn_batch_is_cut_without_suspicion() {
         let (mut wal, restored) = reopen(&fork).expect("a sound disk");
         assert!(after.is(&restored));
         let last = Write { entries: vec![entry(10, 2, &[1; 900])], ..Write::default() };
+        // The write fails before its batch is durable, by a failed sync or by a power cut.
         fork.arm(&[Fault::FailSync(1)]);
         if seed % 2 == 0 {
             fork.arm(&[Fault::PowerCut(2)]);
@@ -287,8 +296,10 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     let mut bytes = vec![0; 8192];
     file.read_at(&mut bytes, 0).expect("it can be read");
     let at = last_batch(&bytes);
+    // The second sector of the last batch was never written.
     file.write_at(&[0; 512], at as u64 + 512).expect("torn");
-    // A torn batch was never synced, so the watermark does not include it.
+    // A torn batch was never synced, so the watermark, the record of the last synced batch in the
+    // lock file, would not include it.
     fs.remove(&path.join("LOCK")).expect("it is there");
     let (wal, restored) = open_in(Arc::clone(&fs), &path).expect("a torn tail");
     assert_eq!(restored.entries.len(), 32);
@@ -296,6 +307,7 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     assert!(!restored.tail_cut);
     assert_eq!(snapshot_bytes(&restored), Some((5, 1, vec![5; 5000])));
     drop(wal);
+    // Now flip a bit in the batch before the one that was torn.
     bytes.truncate(at);
     let before = last_batch(&bytes) + 90;
     let flipped = [bytes[before] ^ 1];
@@ -312,6 +324,8 @@ fn renumber(fs: &MemoryFs, change: impl FnOnce(&mut SnapshotFile)) -> SnapshotFi
     let mut file = snapshot::peek(fs, &old, store).expect("sound").expect("it is finished");
     let mut bytes = fs.contents(&old).expect("it is there");
     change(&mut file);
+    // The offsets are those of docs/design/storage.md, "Snapshot files". The serial number tells
+    // snapshots of the same index apart.
     bytes[32..40].copy_from_slice(&file.index.to_le_bytes());
     bytes[56..64].copy_from_slice(&file.serial.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..508]);
@@ -323,6 +337,7 @@ fn renumber(fs: &MemoryFs, change: impl FnOnce(&mut SnapshotFile)) -> SnapshotFi
 
 #[test]
 fn a_snapshot_that_nothing_can_follow_is_refused() {
+    // The numbers in a manifest must be below 2^62.
     for (index, serial) in [(u64::MAX, 1), (2, u64::MAX), (1 << 62, 1)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");

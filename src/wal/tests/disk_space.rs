@@ -1,4 +1,9 @@
 //! Tests that a temporary lack of space or file descriptors neither stops the log nor loses data.
+//!
+//! Such an error is transient (`is_passing`), and the caller retries the same write. The log leaves
+//! 1 MiB of the disk free for others. On a disk with a capacity it also keeps `MANIFEST.tmp`, the
+//! *reserved manifest*, so that it can replace the manifest when the disk is full. A capacity of 1
+//! GiB is never reached, and only turns that on. The parent module defines the other terms.
 
 use testkit::length;
 
@@ -15,7 +20,7 @@ use crate::{
 };
 
 /// Persists `write`. If a resource is exhausted, tests a crash at that point, ends the shortage and
-/// retries.
+/// retries. Returns the number of failed attempts. `states` are those that a crash may leave.
 fn persist_with_retry(
     fs: &MemoryFs,
     wal: &mut Wal,
@@ -66,6 +71,7 @@ fn exhaustion_at_every_open_and_write_stops_no_log_and_loses_nothing() {
             fs.crash(Keep::Nothing);
             check(&fs, &[model], &what);
             met += lacks;
+            // The fault is now beyond the last operation of the script.
             if lacks == 0 && nth > 300 {
                 break;
             }
@@ -121,6 +127,7 @@ fn a_snapshot_without_space_is_abandoned_and_the_disk_is_never_filled() {
     assert_eq!((status.synced_index, status.snapshot_index), (12, 0));
     assert!(status.no_space && status.room_bytes > 0, "{status:?}");
     fs.set_capacity(20 << 20);
+    // Asking for a scrub makes the log look at the free space again.
     drop(wal.scrub());
     assert!(!wal.status().no_space, "it has seen that there is room");
     wal.persist(&installed(At { index: 5, term: 1 }, &vec![5; 5 << 20], Log::Kept))
@@ -177,6 +184,7 @@ fn a_log_is_as_large_as_it_has_to_be() {
         assert!(bytes(&fs) <= 5 * written + (4 << 20), "{} for {written}", bytes(&fs));
         most = most.max(bytes(&fs) - written);
     }
+    // The excess is about four segments of the default size, 32 MiB.
     assert!(most <= 136 << 20, "{most} bytes more than what was written");
 }
 
@@ -244,6 +252,7 @@ fn a_disk_recovers_from_full_even_if_the_refused_segment_is_no_longer_needed() {
     }
     fs.set_capacity(1 << 30);
     let used = (1 << 30) - fs.free_bytes(dir()).expect("known");
+    // Beyond the 1 MiB that stays free, there is room for the small snapshot but for no segment.
     fs.set_capacity(used + (1 << 20) + 4096);
     let mut write = installed(At { index: 150, term: 1 }, b"state", Log::Kept);
     write.compact_to = Some(150);
@@ -293,6 +302,7 @@ fn an_open_that_shortens_the_log_keeps_the_vote() {
             let state = |fs: &MemoryFs| open_small(fs).expect("it opens").1.hard_state;
             let first = state(&moment);
             assert_eq!(state(&moment), first, "opened twice, in term {term}");
+            // At most the write in progress is lost, and with it one term.
             assert!(term == 2 || first.is_some_and(|it| it.term + 1 >= term), "{first:?}");
             moments += 1;
         }

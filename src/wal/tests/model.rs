@@ -1,4 +1,8 @@
 //! A model of the log's contents, and a script of writes that a node could make.
+//!
+//! A write has two parts: the steps of a snapshot, and then a *batch* with the entries, the hard
+//! state and the local record. A crash can fall between any two steps, but keeps a batch whole or
+//! not at all.
 
 use bytes::Bytes;
 
@@ -14,11 +18,14 @@ pub(super) struct Model {
     pub(super) entries: Vec<LogEntry>,
     pub(super) hard_state: Option<HardState>,
     pub(super) local: Option<Bytes>,
+    /// The index, the term and the data of the installed snapshot.
     pub(super) snapshot: Option<(u64, u64, Vec<u8>)>,
+    /// The same for the snapshot that is being written, which a restart does not restore.
     staged: Option<(u64, u64, Vec<u8>)>,
 }
 
 impl Model {
+    /// Applies one step of a snapshot.
     pub(super) fn step(&mut self, step: &SnapshotWrite) {
         match step {
             SnapshotWrite::Begin { index, term } => {
@@ -40,6 +47,7 @@ impl Model {
         }
     }
 
+    /// Applies the batch of `write`. Its entries replace all from their first index on.
     pub(super) fn batch(&mut self, write: &Write) {
         if let Some(local) = &write.local {
             self.local = Some(local.clone());
@@ -108,8 +116,10 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
     while writes.len() < count {
         let mut write = Write::default();
         let last = model.last_index();
+        // Entries up to here are committed, and must not be replaced.
         let floor = model.snapshot_index().max(commit);
         match draw(&mut random, 12) {
+            // An append.
             0..=4 => {
                 let many = 1 + draw(&mut random, 6);
                 write = entries(last + 1..=last + many, term);
@@ -118,12 +128,14 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                     write.hard_state = Some(HardState::new(term, 1, commit));
                 }
             }
+            // A new leader replaces the uncommitted entries from some index on.
             5 => {
                 term += 1;
                 let from = floor + 1 + draw(&mut random, last - floor + 1);
                 write = entries(from..=from + draw(&mut random, 3), term);
                 write.hard_state = Some(HardState::new(term, 2, commit));
             }
+            // Only a commit index and a vote.
             6 => {
                 commit = floor + draw(&mut random, last - floor + 1);
                 write.hard_state = Some(HardState::new(term, draw(&mut random, 4), commit));
@@ -132,6 +144,7 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 let length = draw(&mut random, 900) as usize;
                 write.local = Some(vec![random as u8; length].into());
             }
+            // The member's own snapshot, at the commit index.
             8 if last > 0 => {
                 commit = floor;
                 let index = floor.max(1);
@@ -139,6 +152,7 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 write.hard_state = Some(HardState::new(term, 1, commit.max(index)));
                 commit = commit.max(index);
             }
+            // A leader's snapshot, beyond the end of the log.
             9 if draw(&mut random, 4) == 0 => {
                 let index = last + 1 + draw(&mut random, 20);
                 write = entries(index + 1..=index + draw(&mut random, 3), term);
@@ -151,6 +165,7 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 let below = draw(&mut random, 3).min(index);
                 write.compact_to = Some(index - below);
             }
+            // A snapshot that is written and then abandoned.
             11 => {
                 write.snapshot = staged(last + 5, term, &[3; 1000]);
                 write.snapshot.push(SnapshotWrite::Discard);

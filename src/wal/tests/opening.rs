@@ -1,4 +1,9 @@
 //! The checks of `open` on files whose checksums are valid, and what it does with leftover files.
+//!
+//! Batches are numbered from 1 by their log sequence number (LSN). In these stores, the segment's
+//! header and each batch take one sector, so the second batch starts at byte 1024. The *watermark*
+//! records the last synced batch in the lock file. An *ambiguous truncation* (`tail_cut`) removes a
+//! damaged last batch that may have been acknowledged. The parent module defines the other terms.
 
 use std::path::PathBuf;
 
@@ -33,6 +38,7 @@ fn assert_corrupt(fs: &MemoryFs, expected: &str) {
 
 #[test]
 fn a_segment_size_out_of_range_is_refused() {
+    // A size is a multiple of 512, from 4,096 to 2^40.
     for bytes in [0, 3584, 4097, (1 << 40) + 512] {
         let fs = Arc::new(MemoryFs::new());
         let opened = Wal::open_with(fs, dir(), cluster(), node(1), options(bytes));
@@ -61,6 +67,8 @@ fn the_failure_of_any_operation_is_reported_as_an_io_error() {
 #[test]
 fn a_manifest_with_another_layout_is_corrupt() {
     type Change = fn(&mut Vec<u8>);
+    // The magic number ends at byte 7, a listed snapshot takes 40 bytes, their count is at 136, and
+    // a manifest has at most 1 MiB.
     let changes: [(Change, &str); 4] = [
         (|bytes| bytes[7] = b'2', "magic"),
         (|bytes| bytes.extend([0; 40]), "snapshot count"),
@@ -72,6 +80,7 @@ fn a_manifest_with_another_layout_is_corrupt() {
         let path = dir().join("MANIFEST");
         let mut bytes = fs.contents(&path).expect("it is there");
         change(&mut bytes);
+        // The checksum is computed with its own field set to zero.
         bytes[12..16].fill(0);
         let crc = crc32c::crc32c(&bytes).to_le_bytes();
         bytes[12..16].copy_from_slice(&crc);
@@ -115,6 +124,7 @@ fn a_log_that_does_not_reach_its_snapshot_or_its_commit_index_is_corrupt() {
     let uninstalled = Write { snapshot: staged(4, 1, b"four"), ..Write::default() };
     let fs = store_of(&[entries(1..=3, 1), uninstalled]);
     let mut manifest = manifest_of(&fs);
+    // The name has the index, the term and the serial number of the snapshot.
     let path = dir().join("snap-0000000000000004-0000000000000001-1.snap");
     manifest.snapshots.extend(snapshot::peek(&fs, &path, manifest.store).expect("it is there"));
     manifest.write(&fs, dir()).expect("a sound disk");
@@ -127,6 +137,7 @@ fn an_older_copy_of_the_manifest_is_corrupt() {
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=1, 1)).expect("a sound disk");
     let older = manifest_of(&fs);
+    // These start a second segment, of which the older manifest knows nothing.
     for index in 2..=20 {
         wal.persist(&entries(index..=index, 1)).expect("a sound disk");
     }
@@ -225,6 +236,7 @@ fn a_write_of_any_size_can_follow_a_crash_at_the_start_of_a_segment() {
 #[test]
 fn a_spare_segment_is_reused_if_it_has_the_right_size_and_removed_otherwise() {
     let fs = store_of(&[]);
+    // A spare is named after the boot that has created it, and these are the boots 2 and 3.
     for (segment_bytes, expected) in [(8192, "spare-1-1.log"), (4096, "spare-3-1.log")] {
         let options = options(segment_bytes);
         let opened = Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options);
@@ -240,6 +252,7 @@ fn a_store_on_a_full_disk_gives_up_its_spare_segment_to_open() {
     wal.persist(&entries(1..=3, 1)).expect("a sound disk");
     run_chores(&mut wal);
     drop(wal);
+    // Shrinks the disk to exactly what is in use.
     fs.set_capacity(1 << 30);
     fs.set_capacity((1 << 30) - fs.free_bytes(dir()).expect("known"));
     assert_eq!(open_small(&fs).expect("there is room for a manifest").1.entries.len(), 3);

@@ -1,4 +1,8 @@
 //! Tests of the storage rules (docs/design/storage.md, "Rules").
+//!
+//! A file is *at rest* if the log no longer writes to it: a full segment or a snapshot. Each scrub
+//! reads at most 4 MiB of such files, so a loop of 20 covers them all. *Rot* is a bit that changes
+//! on the disk. The parent module defines the other terms, and explains `MemoryFs`.
 
 use std::sync::Arc;
 
@@ -218,6 +222,7 @@ fn a_scrub_finds_rot_in_full_segments() {
 /// Storage rule S12.
 #[test]
 fn a_scrub_finds_rot_in_the_snapshots_that_are_kept() {
+    // The older and the newer snapshot, and a byte that only a later scrub of the file reaches.
     for (rotten, byte) in [(0, 700), (1, 700), (1, 9 << 20)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -289,6 +294,7 @@ fn the_identity_of_a_store_is_checked() {
     assert!(matches!(error, WalError::OtherCluster { .. }), "{error}");
     let path = dir().join("MANIFEST");
     let mut bytes = fs.contents(&path).expect("it is there");
+    // The format version is at byte 8. The checksum at 12 is computed with its own field zero.
     bytes[8] = 9;
     bytes[12..16].fill(0);
     let crc = crc32c::crc32c(&bytes).to_le_bytes();
@@ -360,6 +366,7 @@ fn lack_of_space_for_a_spare_shows_before_a_write_fails() {
     assert!(wal.status().no_space);
     fs.arm(&[]);
     wal.persist(&entries(2..=2, 1)).expect("there is room left");
+    // The next request for a scrub retries the spare first.
     let chore = wal.scrub().expect("it tries again");
     wal.chore_done(chore.run()).expect("there is space");
     assert!(!wal.status().no_space);
@@ -438,6 +445,7 @@ fn real_segments_hold_all_batches_when_they_are_used_again() {
     let open = || open_in(Arc::new(crate::wal::OsFs), temp.path()).expect("it opens");
     let (mut wal, mut kept) = (open().0, Vec::new());
     for index in 1..=150 {
+        // The sizes vary from one sector to several, so that batches end all over a block.
         let next = entry(index, 1, &vec![index as u8; index as usize * 997 % 3_000]);
         wal.persist(&Write { entries: vec![next.clone()], ..Write::default() }).expect("room");
         kept.push(next);
@@ -450,6 +458,7 @@ fn real_segments_hold_all_batches_when_they_are_used_again() {
             kept.clear();
         }
         run_chores(&mut wal);
+        // 7 is coprime to 20, so the reopenings fall at varying distances from a snapshot.
         if index % 7 == 0 {
             drop(wal);
             let restored;

@@ -1,10 +1,15 @@
-//! A store in a directory that it shares with other programs and users.
+//! Tests of a store in a directory that it shares with other programs and users.
+//!
+//! The log must leave foreign files alone, and must not report a lack of permission, a lock or a
+//! newer format as *damage* (`is_damage`), because a member replaces a damaged store. The parent
+//! module defines the other terms.
 
 use std::io;
 
 use super::*;
 use crate::wal::{FsFile, OsFs, is_store_file};
 
+/// Names that the log does not generate, although most resemble its own.
 const FOREIGN: [&str; 11] = [
     "lost+found",
     "myid",
@@ -114,6 +119,7 @@ fn files_that_are_only_read_need_no_write_access() {
         wal.chore_done(chore.run()).expect("a scrub only reads");
     }
     drop(wal);
+    // The 40 batches of `populate` end in the third segment.
     let protected = Protected(fs, ["MANIFEST", "wal-0000000000000003.log"]);
     let error = open_in(Arc::new(protected), dir()).expect_err("the active segment is written");
     assert!(matches!(error, WalError::Io { .. }) && !error.is_damage(), "{error}");
@@ -153,6 +159,7 @@ fn a_newer_manifest_of_another_length_is_not_damage() {
     for length in [64, 4096, 1 << 20] {
         let mut bytes = fs.contents(&path).expect("the manifest");
         bytes.resize(length, 0);
+        // The format version is at byte 8. The checksum at 12 is computed with its own field zero.
         bytes[8] = 2;
         bytes[12..16].fill(0);
         let crc = crc32c::crc32c(&bytes).to_le_bytes();

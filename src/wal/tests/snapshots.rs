@@ -1,4 +1,8 @@
 //! Snapshot files: their layout, their staging, and those that no manifest lists.
+//!
+//! A file is named `snap-INDEX-TERM-SERIAL.snap`, where the serial number tells snapshots of the
+//! same index apart. The last three arguments of `SnapshotWriter::begin` are these numbers. The
+//! parent module defines the other terms.
 
 use std::path::PathBuf;
 
@@ -18,6 +22,7 @@ fn snapshot_files(fs: &MemoryFs) -> Vec<PathBuf> {
     names.iter().filter(|name| name.ends_with(".snap")).map(|name| dir().join(name)).collect()
 }
 
+/// Returns a write that completes a snapshot file of term 1, but does not install it.
 fn uninstalled(index: u64, data: &[u8]) -> Write {
     Write { snapshot: staged(index, 1, data), ..Write::default() }
 }
@@ -29,6 +34,8 @@ fn a_snapshot_file_has_the_documented_layout() {
     let (mut wal, restored) = open_small(&fs).expect("a new store");
     wal.persist(&installed(At { index: 7, term: 2 }, b"state", Log::Reset)).expect("a sound disk");
 
+    // The magic number and format version, the store, then the index, term, length and serial
+    // number, and the checksum of the data. The header ends with its own checksum, at 512 bytes.
     let mut expected = b"QRSNAPS1\x01\0\0\0\0\0\0\0".to_vec();
     expected.extend(restored.store.as_bytes());
     expected.extend([7, 2, 5, 1].into_iter().flat_map(u64::to_le_bytes));
@@ -49,6 +56,7 @@ fn a_snapshot_file_has_the_documented_layout() {
 #[test]
 fn steps_that_do_not_match_the_staged_data_are_refused() {
     let crc = crc32c::crc32c(b"state");
+    // The five bytes of "state" are staged: an overlap, a gap, a wrong length and a wrong checksum.
     for wrong in [
         SnapshotWrite::Chunk { offset: 4, bytes: "more".into() },
         SnapshotWrite::Chunk { offset: 6, bytes: "more".into() },
@@ -85,6 +93,7 @@ fn a_snapshot_cannot_be_finished_after_its_sync_has_failed() {
 #[expect(clippy::disallowed_methods, reason = "`Fs` cannot truncate a file")]
 fn a_snapshot_that_is_truncated_while_it_is_read_is_corrupt() {
     let home = tempfile::tempdir().expect("a directory");
+    // The file is read in pieces of 256 KiB, so this takes two.
     let data = Bytes::from(vec![7; 300 << 10]);
     let mut staging =
         SnapshotWriter::begin(&OsFs, home.path(), STORE, 7, 2, 1).expect("a sound disk");

@@ -1,4 +1,9 @@
 //! Acknowledged batches at the end of the log that are replaced by zeros, on a real disk.
+//!
+//! Zeros look like a batch that was never written. Only the *watermark*, the record of the last
+//! synced batch in the file `LOCK`, tells them apart, and `MemoryFs` does not keep it. An
+//! *ambiguous truncation* (`tail_cut`) removes a damaged last batch that may have been
+//! acknowledged.
 
 use tempfile::TempDir;
 
@@ -62,6 +67,7 @@ fn a_watermark_from_another_store_is_ignored() {
             OsFs.remove(&store.0.path().join(name)).expect("it is removed");
         }
     }
+    // Other entropy gives the new store another id.
     let options = WalOptions { entropy: Some([8; 32]), ..options(8192) };
     for _ in 0..2 {
         let opened =
@@ -80,5 +86,6 @@ fn a_zeroed_last_block_is_not_detected_if_the_watermark_is_lost_too() {
     store.zero("LOCK", 0, 512);
     let (_, restored) = store.open().expect("the log looks complete");
     assert!(!restored.tail_cut);
+    // The first block holds the segment's header and seven batches.
     assert_eq!(restored.entries.len(), 7);
 }

@@ -1,4 +1,11 @@
 //! More notifications than fit into a turn. Times are counted in turns.
+//!
+//! A *turn* is one iteration of the listener's loop. A connection that gets many notifications in a
+//! busy turn *lags*: its later notifications and responses wait in the *backlog*, and other
+//! connections pass them. A writer whose changes fill the backlog is *held*: its next write waits.
+//!
+//! Each client's id is its index: see `WATCHERS`, `WRITERS` and `BYSTANDER`. In requests, a version
+//! of -1 matches any, and the create flags are 0 for persistent and 1 for ephemeral.
 
 use std::ops::Range;
 
@@ -23,6 +30,7 @@ struct Crowd {
 }
 
 impl Crowd {
+    /// Connects all clients to one of three members, with a backlog of at most `bytes_max`.
     fn new(bytes_max: usize) -> Self {
         let mut world = World::of(3, crate::Limits::default());
         world.backlog = Backlog::new(bytes_max).busy_at(BUSY);
@@ -43,6 +51,7 @@ impl Crowd {
         }
         assert_eq!(crowd.world.ask(BYSTANDER, &create("/config", 0)), 0);
         for id in WATCHERS {
+            // Mode 1 is a persistent recursive watch.
             crowd.world.send(id, &Request::AddWatch(WatchRequest { path: "/services", kind: 1 }));
         }
         crowd.run(1);
@@ -56,11 +65,13 @@ impl Crowd {
         drop(self.world.others[0].client().txn(Txn::all(self.paths.iter().map(put))));
     }
 
+    /// Lets the client `id` change all znodes in one multi.
     fn write(&mut self, id: usize) {
         let parts = self.paths.iter().map(|path| set(path, -1)).collect();
         self.world.send(id, &Request::Multi(parts));
     }
 
+    /// Runs so many turns, with a ping from each client to keep its session alive.
     fn run(&mut self, turns: usize) {
         for _ in 0..turns {
             for id in 0..=BYSTANDER {
@@ -75,6 +86,8 @@ impl Crowd {
         while let Some(packet) = self.world.clients[id].packet() {
             let xid = i32::from_be_bytes(*packet.0.first_chunk().unwrap());
             let number = |at: usize| i32::from_be_bytes(*packet.0[at..].first_chunk().unwrap());
+            // The xid -1 marks a notification, and -2 the response to a ping. A header has the xid,
+            // the zxid at byte 4, and the error code at byte 12.
             if xid == -1 {
                 let Ok((_, Response::Event(event))) = Response::decode(None, &packet.0) else {
                     panic!("{packet:?} is no event");
@@ -97,6 +110,7 @@ impl Crowd {
         assert_eq!(header.err, 0);
     }
 
+    /// Commits so many transactions on another member, which must leave a backlog.
     fn lag_behind(&mut self, transactions: usize) {
         (0..transactions).for_each(|_| self.write_on_another_member());
         self.run(COMMIT_TURNS);
@@ -214,6 +228,7 @@ fn a_lagging_client_is_notified_before_it_can_read_a_change() {
     crowd.catch_up();
     let changed = (EventType::NodeDataChanged.number(), "/config".to_owned());
     assert_eq!(crowd.notified[0][10 * ZNODES..], [changed.clone(), changed]);
+    // The read's response came after the first notification for `/config`, and before the second.
     assert_eq!(crowd.responses[0][1].0, 10 * ZNODES + 1);
 }
 
@@ -247,10 +262,13 @@ fn a_write_is_held_for_at_most_a_third_of_the_session_timeout() {
         crowd.run(1);
     }
     let waited = (crowd.world.now - began).as_millis();
+    // A third of the timeout is 2 s.
     assert!((1_500..2_500).contains(&waited), "{waited} ms");
     assert!(!crowd.world.backlog.is_empty());
 }
 
+/// Only a few listings run at a time, each in one *place*. A lagging client's listing waits in the
+/// backlog, where it would block the listings of others.
 #[test]
 fn the_listings_of_lagging_clients_take_no_places() {
     let mut crowd = Crowd::new(usize::MAX);
@@ -286,9 +304,15 @@ fn a_backlog_above_its_limit_closes_only_the_lagging_clients() {
     }
 }
 
+/// The clients with a recursive watch on `/services`.
 const WATCHERS: Range<usize> = 0..16;
+/// The clients that write in some tests, and have no watch at first.
 const WRITERS: Range<usize> = 16..24;
+/// The client that must not be delayed by the others.
 const BYSTANDER: usize = 24;
+/// The number of znodes below `/services`.
 const ZNODES: usize = 150;
+/// The number of notifications that make a turn busy.
 const BUSY: usize = 512;
+/// The turns within which a write commits and is answered.
 const COMMIT_TURNS: usize = 5;

@@ -1,4 +1,9 @@
 //! The budget of a turn and the holding of writers, on a backlog that the test feeds by hand.
+//!
+//! A *turn* is one iteration of the listener's loop. A connection that gets many notifications in a
+//! busy turn *lags*: its later notifications and responses wait in the backlog's queue. All others
+//! are *current*. A writer is *charged* with the queued notifications that it has caused, and above
+//! `BUSY` of them it is *held*: its next write waits. The test plays the member.
 
 use std::time::Duration;
 
@@ -45,6 +50,7 @@ impl Port {
             now: Duration::ZERO,
             zxid: 0,
         };
+        // Mode 0 is a persistent watch that is not recursive.
         port.send(WATCHER, &Request::AddWatch(WatchRequest { path: "/a", kind: 0 }));
         port.end_turn();
         port
@@ -105,7 +111,8 @@ impl Port {
         self.connections.0[WRITER].pending() == 0
     }
 
-    /// Returns the number of packets that the watcher has received since the last call.
+    /// Lets the backlog deliver a turn's share. Returns the number of packets that the watcher has
+    /// received since the last call.
     fn end_turn(&mut self) -> usize {
         self.backlog.catch_up(&mut self.connections, &mut self.watches, self.now, || true);
         take_packets(&mut self.connections.0[WATCHER]).len()
@@ -136,6 +143,7 @@ fn a_connection_lags_only_after_many_notifications_within_one_busy_turn() {
 #[test]
 fn a_connection_with_a_few_one_shot_watches_never_lags() {
     let mut port = Port::new(usize::MAX);
+    // Type 3 removes the watches of any kind.
     port.send(WATCHER, &Request::RemoveWatches(WatchRequest { path: "/a", kind: 3 }));
     for _ in 0..BUSY + FEW {
         let path = Path::new("/a").unwrap();
@@ -172,6 +180,7 @@ fn a_turn_without_time_ends_after_a_listing_and_renewals_do_not_wait_for_it() {
     port.answer(WATCHER, GatewayAnswer::Renewed(until));
     assert_eq!(port.connections.0[WATCHER].session().unwrap().until, until);
 
+    // The closure says that the turn has no time left. Both notifications and one listing get out.
     port.backlog.catch_up(&mut port.connections, &mut port.watches, port.now, || false);
     assert_eq!(take_packets(&mut port.connections.0[WATCHER]).len(), 2 + 1);
     assert_eq!(port.end_turn(), 2);
@@ -207,6 +216,7 @@ fn a_writer_is_held_while_the_queue_has_too_many_of_its_notifications() {
 fn a_held_writer_is_released_after_a_third_of_its_timeout() {
     let mut port = Port::lagging();
     port.write(9 * BUSY);
+    // The session's timeout is 6 s.
     for (ms, is_held) in [(1_999, true), (2_000, false)] {
         port.now = Duration::from_millis(ms);
         port.end_turn();
@@ -236,6 +246,7 @@ fn the_queue_and_its_charges_are_dropped_when_the_last_lagging_connection_leaves
 
 const WATCHER: usize = 0;
 const WRITER: usize = 1;
+/// The number of notifications that make a turn busy.
 const BUSY: usize = 16;
 /// The number of notifications in a busy turn at which a connection begins to lag.
 const FEW: usize = 32;

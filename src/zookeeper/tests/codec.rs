@@ -1,4 +1,8 @@
 //! Round trips of every record, comparisons with literal bytes, and malformed input.
+//!
+//! ZooKeeper's encoding is called Jute, and its numbers are big-endian. The *xid* matches a
+//! response with its request, and is arbitrary here, except that -1 marks a notification. A *multi*
+//! is a transaction, whose operations are its *parts*.
 
 use crate::zookeeper::{
     record::*,
@@ -15,6 +19,7 @@ fn every_request_comes_back_as_it_was() {
         assert_eq!(Request::decode(&packet), Ok((17, request.clone())));
         seen.push(request.op());
     }
+    // Clients never send these, and every other operation must have a sample.
     let between_servers = [OpCode::DeleteContainer, OpCode::CreateSession, OpCode::Error];
     for op in OpCode::ALL {
         assert_ne!(seen.contains(op), between_servers.contains(op), "{op:?}");
@@ -28,6 +33,7 @@ fn every_response_comes_back_as_it_was() {
         response.encode(&header, &mut packet);
         assert_eq!(Response::decode(Some(op), &packet), Ok((header, response)));
     }
+    // A response with an error, here -101 (no node), has no body.
     let (mut packet, header) = (Vec::new(), ReplyHeader { xid: 3, zxid: 4, err: -101 });
     Response::Empty.encode(&header, &mut packet);
     let refused = Response::decode(Some(OpCode::GetData), &packet);
@@ -49,6 +55,7 @@ fn a_multi_has_no_more_parts_than_any_transaction() {
     }
 }
 
+/// The last byte is the read-only flag, which old clients omit.
 #[test]
 fn connects_with_and_without_the_last_byte() {
     for read_only in [None, Some(true), Some(false)] {
@@ -113,8 +120,7 @@ fn the_answer_to_a_multi_has_the_bytes_of_other_servers() {
     assert_eq!(out, expected);
 }
 
-/// What is cut off anywhere, or has any byte wrong, is refused or is something else; nothing
-/// panics.
+/// A packet that is cut off anywhere is refused, and one with any wrong byte causes no panic.
 #[test]
 fn hostile_packets_are_refused() {
     for request in requests() {
@@ -138,6 +144,7 @@ fn hostile_packets_are_refused() {
             assert!(Response::decode(Some(op), &packet[..length]).is_err());
         }
     }
+    // Operation 14 is a multi, which may not contain another. No operation has the number 99.
     let nested = [&[0u8, 0, 0, 1, 0, 0, 0, 14][..], &[0, 0, 0, 14, 0, 0, 0, 0, 0]].concat();
     assert_eq!(Request::decode(&nested), Err(JuteError::Operation(14)));
     let unknown = [0u8, 0, 0, 1, 0, 0, 0, 99];

@@ -1,4 +1,13 @@
-//! Requests, responses and events of a connection.
+//! Tests of the requests, responses and events of a connection, in a `World`.
+//!
+//! `world.ask(client, request)` returns ZooKeeper's error code: 0 success, -2 not attempted (in a
+//! multi), -5 marshalling error, -6 unimplemented, -8 bad arguments, -101 no node, -102 no
+//! permission, -103 bad version, -114 invalid ACL, -115 authentication failed, -121 no watcher.
+//!
+//! The flags of `create` are 0 persistent, 1 ephemeral and 3 ephemeral sequential. The types of
+//! events are 1 created, 2 deleted, 3 data changed and 4 children changed. A version of -1 matches
+//! any, and `perms: 31` grants everything. Sessions have a timeout of 6 s, and the password of the
+//! session of client `id` is `[id + 7; 16]`.
 
 use std::time::Duration;
 
@@ -36,7 +45,7 @@ fn pipelined_requests_are_answered_in_order_each_seeing_those_before_it() {
     assert_eq!(errors, [0, 0, 0, 0, 0, 0, 0, -101, -101, -8, -101]);
 }
 
-/// What the node does not take is refused at once: also that comes in its turn.
+/// The member refuses the oversized multi at once, but its response must keep its place in order.
 #[test]
 fn a_refusal_waits_for_the_answers_before_it() {
     let mut world = World::of(1, Limits { txn_ops_max: 128, ..Limits::default() });
@@ -84,7 +93,7 @@ fn an_event_comes_once_and_before_the_answer_that_shows_it() {
     world.run(6);
     world.send(id, &get("/w", false));
     world.run(6);
-    // Whichever of the two shows it, the event was there first.
+    // The event, whose xid is -1, must precede whichever of the two reads first shows the write.
     let mut seen = false;
     while let Some(packet) = world.clients[id].packet() {
         if i32::from_be_bytes(packet.0[..4].try_into().expect("4 bytes")) == -1 {
@@ -101,7 +110,7 @@ fn an_event_comes_once_and_before_the_answer_that_shows_it() {
     world.clients[other].answer();
     assert_eq!(world.ask(other, &set("/w", -1)), 0);
     assert!(world.events(id).is_empty(), "it fires once");
-    // One event for the node that two watches look at.
+    // The watch on the data and the one on the children get a single event for the deletion.
     assert_eq!(world.ask(id, &get("/w", true)), 0);
     assert_eq!(world.ask(other, &delete("/w")), 0);
     assert_eq!(world.events(id), [(2, "/w".to_string())]);
@@ -111,6 +120,7 @@ fn an_event_comes_once_and_before_the_answer_that_shows_it() {
 fn watches_that_stay_and_recursive_ones_tell_what_zookeepers_do() {
     let mut world = World::new();
     let ((id, _), (other, _)) = (world.connect(), world.connect());
+    // The modes are 0 persistent and 1 persistent recursive.
     let add = |path, kind| Request::AddWatch(WatchRequest { path, kind });
     assert_eq!(world.ask(id, &add("/p", 0)), 0);
     assert_eq!(world.ask(id, &add("/r", 1)), 0);
@@ -123,6 +133,7 @@ fn watches_that_stay_and_recursive_ones_tell_what_zookeepers_do() {
         list.iter().map(|it| (it.0, it.1.to_string())).collect()
     };
     assert_eq!(world.events(id), told(&[(1, "/p"), (4, "/p"), (3, "/p"), (1, "/r"), (1, "/r/c")]));
+    // These requests have other numbers: 3 any watch, 4 persistent and 5 persistent recursive.
     let removed = |path, kind| Request::RemoveWatches(WatchRequest { path, kind });
     let has = |path, kind| Request::CheckWatches(WatchRequest { path, kind });
     assert_eq!(world.ask(id, &has("/p", 4)), 0);
@@ -150,6 +161,7 @@ fn watches_of_an_earlier_connection_tell_what_was_missed() {
     for request in [set("/set", -1), delete("/gone"), create("/kids/x", 0), create("/new", 0)] {
         assert_eq!(world.ask(id, &request), 0);
     }
+    // A client sends this after a reconnect, with the last zxid that it has seen.
     let again = Request::SetWatches(SetWatchesRequest {
         relative_zxid: zxid,
         data: vec!["/same", "/set", "/gone"],
@@ -209,7 +221,7 @@ fn a_multi_is_all_or_none_and_says_which_part_failed() {
     assert_eq!(world.ask(id, &check("/m", 1)), 0);
     assert_eq!(world.ask(id, &check("/m", 0)), -103);
     assert_eq!(world.ask(id, &check("/none", 0)), -101);
-    // A check of a version is two operations: that it is there, and that it has it.
+    // A check of a version takes two operations, for existence and version, so 64 fill the limit.
     for (parts, error) in [(64, 0), (65, -8), (4_096, -8), (4_097, -8)] {
         let multi = Request::Multi(vec![check("/m", 1); parts]);
         assert_eq!(world.ask(id, &multi), error, "{parts} parts");
@@ -234,6 +246,7 @@ fn rights_are_those_of_who_has_proved_who_it_is() {
     assert_eq!(world.ask(other, &get("/mine", false)), -102);
     assert_eq!(world.ask(other, &set("/mine", -1)), -102);
     assert_eq!(world.ask(id, &get("/mine", true)), 0, "a watch outlives the next proof");
+    // This is the password of the `World`'s superuser.
     assert_eq!(world.ask(other, &auth("digest", b"super:test")), 0);
     assert_eq!(world.ask(other, &set("/mine", -1)), 0);
     assert_eq!(world.events(id), [(3, "/mine".to_string())]);
@@ -260,6 +273,7 @@ fn a_session_is_had_back_with_its_password_alone() {
         let response = ConnectResponse::decode(&packet.0).expect("valid");
         (id, response.session, response.timeout)
     };
+    // A refused handshake is answered with session 0 and timeout 0, which means "expired".
     let (wrong, none, timeout) = connected(&mut world, session, &[0; 16]);
     assert_eq!((none, timeout), (0, 0), "told at once");
     assert!(world.clients[wrong].connection.is_over());
@@ -336,7 +350,7 @@ fn a_handshake_that_arrives_with_its_end_leaves_the_session_where_it_is() {
     assert_eq!(world.ask(id, &create("/a", 0)), 0);
 }
 
-/// It may have seen on another member what this one does not have yet.
+/// The client may have seen a state on another member that this one has not reached yet.
 #[test]
 fn a_client_that_has_seen_more_than_the_member_is_not_served() {
     let mut world = World::new();
@@ -372,6 +386,7 @@ fn packets_that_wait_are_bounded_by_their_bytes() {
         fed += 1;
         assert!(fed < 20, "{} bytes", connection.held_bytes());
     }
+    // The fifth packet exceeds the 4 MiB at which the connection stops processing requests.
     assert!(connection.pending() == 5 && connection.held_bytes() > 5_000_000, "{connection:?}");
     for _ in 0..fed {
         world.clients[id].waits.push_back((5, OpCode::Sync));
@@ -399,11 +414,14 @@ fn a_silent_client_is_let_go_and_its_session_ends_later() {
     assert_eq!(world.ask(other, &get("/e", false)), -101);
 }
 
+/// A request that cannot be decoded gets an error. An unknown operation or an impossible packet
+/// length closes the connection.
 #[test]
 fn what_is_no_packet_ends_the_connection_and_what_cannot_be_read_is_answered() {
     let mut world = World::new();
     let (id, _) = world.connect();
     world.clients[id].waits.push_back((7, OpCode::Create));
+    // Xid 7 and operation 1, a create, with a path that claims 9 bytes and has none.
     world.feed(id, &[0, 0, 0, 7, 0, 0, 0, 1, 0, 0, 0, 9]);
     world.run(2);
     assert_eq!(world.clients[id].answer().0.err, -5);
@@ -418,10 +436,12 @@ fn what_is_no_packet_ends_the_connection_and_what_cannot_be_read_is_answered() {
     let (header, packet) = world.clients[id].answer();
     assert_eq!((header.err, &packet.0[16..]), (0, &[0xff; 4][..]), "no token: there is no SASL");
     world.clients[id].waits.push_back((8, OpCode::Create));
+    // Xid 8 and the unknown operation 99.
     world.feed(id, &[0, 0, 0, 8, 0, 0, 0, 99]);
     world.run(2);
     assert_eq!(world.clients[id].answer().0.err, -6);
     assert!(world.clients[id].connection.is_over(), "as the server does");
+    // A huge length, a negative one, and 1 MiB, which is just above the limit.
     for length in [[0x7f, 0xff, 0xff, 0xff], [0xff; 4], [0, 0x10, 0, 0]] {
         let (id, _) = world.connect();
         let World { clients, watches, now, .. } = &mut world;

@@ -1,4 +1,10 @@
-//! The listener, over real sockets.
+//! Tests of the listener over real sockets, and the helpers of all such tests.
+//!
+//! The member is a single voter with its log in memory. A packet on the wire has a 4-byte length,
+//! then an *xid* that matches the response with its request, and then the operation. The xid is 5
+//! here for no special reason, and `[255, 255, 255, 254, 0, 0, 0, 11]` is a ping (xid -2, operation
+//! 11), whose response is a bare header of 16 bytes. A *word* is a four-letter command such as
+//! `ruok`, sent in place of a handshake. `perms: 31` grants everything.
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
@@ -31,11 +37,12 @@ pub(super) fn patient() -> ListenerOptions {
     options
 }
 
+/// Starts a cluster of one member on its own thread.
 pub(super) fn driver() -> Driver {
     member(&MemoryNetwork::new(), only_member())
 }
 
-/// A member that others on the switchboard reach.
+/// Starts a member on the in-memory network `switchboard`.
 pub(super) fn member(switchboard: &MemoryNetwork, config: Config) -> Driver {
     Driver::spawn(host(switchboard, config)).expect("there are threads")
 }
@@ -54,7 +61,8 @@ pub(super) fn host_on(transport: impl Transport + 'static, inbox: Inbox, config:
     Host::new(config, Log::Memory, restored, transport, inbox).expect("it opens")
 }
 
-/// Returns a listener whose member never responds, and whose handshakes outlast the test.
+/// Returns a listener whose member never responds, because nothing runs its host, and whose
+/// handshakes outlast the test.
 pub(super) fn stalled(mut options: ListenerOptions) -> (Host, Listener) {
     options.connection.handshake_max = Duration::from_secs(3_600);
     let host = host(&MemoryNetwork::new(), only_member());
@@ -89,12 +97,13 @@ pub(super) fn ends_in_time(socket: &mut TcpStream) -> bool {
     !matches!(last, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut))
 }
 
+/// Starts a listener for `driver` on a free local port.
 pub(super) fn listener(driver: &Driver, options: ListenerOptions) -> Listener {
     let address = "127.0.0.1:0".parse().expect("an address");
     Listener::spawn(driver.client(), address, options).expect("a free port")
 }
 
-/// Waits until there are a leader, and the nodes that are always there.
+/// Waits until there is a leader, and a listener has created the system znodes below `/zookeeper`.
 pub(super) fn settle(driver: &Driver) {
     let path = "/zookeeper/config".parse().expect("valid");
     wait::until("the system znodes", || {
@@ -108,11 +117,13 @@ pub(super) fn dial(address: SocketAddr) -> TcpStream {
     socket
 }
 
+/// Writes `packet`, preceded by its length.
 pub(super) fn send(socket: &mut impl Write, packet: &[u8]) {
     let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
     socket.write_all(&[&length[..], packet].concat()).expect("it is open");
 }
 
+/// Reads one packet, and returns it without its length.
 pub(super) fn receive(socket: &mut impl Read) -> Vec<u8> {
     let mut length = [0; 4];
     socket.read_exact(&mut length).expect("it is answered");
@@ -121,7 +132,7 @@ pub(super) fn receive(socket: &mut impl Read) -> Vec<u8> {
     packet
 }
 
-/// Whether the other side has closed it, and said nothing more.
+/// Returns whether the other side closes the connection without sending anything more.
 pub(super) fn is_closed(socket: &mut impl Read) -> bool {
     match socket.read(&mut [0; 1]) {
         Ok(count) => count == 0,
@@ -129,6 +140,7 @@ pub(super) fn is_closed(socket: &mut impl Read) -> bool {
     }
 }
 
+/// Opens a session, and returns its id, which is 0 if it was refused.
 pub(super) fn connect(socket: &mut (impl Read + Write)) -> i64 {
     socket.write_all(&handshake(NEVER)).expect("it is open");
     ConnectResponse::decode(&receive(socket)).expect("valid").session
@@ -165,6 +177,7 @@ fn handshake(timeout: Duration) -> Vec<u8> {
     bytes
 }
 
+/// Sends `request`, requires its success, and returns the response, which borrows from `into`.
 pub(super) fn ask<'a>(
     socket: &mut (impl Read + Write),
     request: &Request<'_>,
@@ -185,6 +198,7 @@ fn handles_and_clients_share_one_tree_and_bad_ones_harm_nobody() {
     let listener = listener(&driver, patient());
     let mut socket = dial(listener.local_addr());
     assert_ne!(connect(&mut socket), 0);
+    // A negative length, a truncated handshake, an unknown word, and another protocol.
     for bad in [&[0xff, 0xff, 0xff, 0xff][..], &[0, 0, 0, 2, 1, 2], b"nope", b"GET / HTTP/1.1"] {
         let mut socket = dial(listener.local_addr());
         socket.write_all(bad).expect("it is open");
@@ -225,6 +239,7 @@ fn connections_are_bounded_and_those_that_say_nothing_are_closed() {
     let listener = listener(&driver, options);
     let mut silent = dial(listener.local_addr());
     let mut further = dial(listener.local_addr());
+    // One is beyond the limit, and the other misses the deadline of its handshake.
     assert!(is_closed(&mut further) && is_closed(&mut silent));
     let mut next = open_session(listener.local_addr(), NEVER);
     drop(driver);
@@ -241,6 +256,7 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     let mut first = [dial(at), dial(at)];
     first.iter_mut().for_each(|socket| assert_ne!(connect(socket), 0));
     let mut third = dial(at);
+    // This has the length of a handshake, so it is no word.
     send(&mut third, &[0; 44]);
     assert!(is_closed(&mut third), "a third one");
     // macOS has only one loopback address.
@@ -264,6 +280,8 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     open_session(at, NEVER);
 }
 
+/// The client shuts down right after a ping, and the listener must notice that although no further
+/// readiness event follows. The rounds vary the timing.
 #[test]
 fn an_end_that_comes_with_the_last_request_is_seen() {
     let driver = driver();
@@ -295,6 +313,7 @@ fn a_listener_stops_although_its_host_never_had_a_turn() {
 #[test]
 fn an_abandoned_resume_is_discarded_although_its_input_is_not_read_to_the_end() {
     let mut options = patient();
+    // The 200 pings exceed this, so the listener stops reading before it reaches their end.
     options.connection.packet_bytes_max = 1 << 10;
     let (_host, listener) = stalled(options);
     let mut socket = dial(listener.local_addr());
@@ -307,6 +326,8 @@ fn an_abandoned_resume_is_discarded_although_its_input_is_not_read_to_the_end() 
     assert!(ends_in_time(&mut socket));
 }
 
+/// Closing a socket with unread input resets it, which could discard responses that the client has
+/// not read yet.
 #[test]
 fn what_comes_behind_the_end_of_a_session_takes_no_answer_back() {
     let driver = driver();
@@ -327,6 +348,7 @@ fn what_comes_behind_the_end_of_a_session_takes_no_answer_back() {
     asked.extend([0, 0, 0, 8, 255, 255, 255, 254, 0, 0, 0, 11].repeat(400_000));
     let mut writer = socket.try_clone().expect("it is open");
     let writes = std::thread::spawn(move || writer.write_all(&asked));
+    // The client reads only after the server has had time to close the session.
     std::thread::sleep(Duration::from_millis(300));
     for (xid, length) in [(1, 100_000), (2, 100_000), (3, 0)] {
         let packet = receive(&mut socket);
@@ -334,11 +356,11 @@ fn what_comes_behind_the_end_of_a_session_takes_no_answer_back() {
         assert!(packet.len() > length);
     }
     assert_eq!(socket.read(&mut [0]).expect("the end comes in order"), 0);
-    // It may be told that nobody reads.
+    // The writer may fail, because the server has stopped reading.
     let _ = writes.join().expect("it ends");
 }
 
-/// Creates below `/`, without an end.
+/// Returns the bytes of a request that creates a sequential znode, which can be sent repeatedly.
 fn writes(path: &str) -> Vec<u8> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     let create = CreateRequest { path, data: Some(&[7; 1000]), acl, flags: 2 };
@@ -357,7 +379,7 @@ fn clients_that_take_their_time_are_closed_and_hold_little_until_then() {
     let listener = listener(&driver, options);
     settle(&driver);
     let mut other = open_session(listener.local_addr(), NEVER);
-    // A byte now and then, of the first packet and of a later one.
+    // One client sends its handshake a byte at a time, and the other a later packet.
     let mut early = dial(listener.local_addr());
     let mut late = open_session(listener.local_addr(), Duration::from_millis(600));
     let mut open = [true, true];
@@ -432,7 +454,7 @@ fn those_that_hold_most_are_closed_when_all_hold_too_much() {
         .map(|share| {
             let mut socket = dial(listener.local_addr());
             connect(&mut socket);
-            // A packet that is said to be long, and never complete.
+            // An incomplete packet. The four clients send 1.5 MB in all, which exceeds the limit.
             let said: u32 = 1_000_000;
             socket.write_all(&said.to_be_bytes()).expect("it is open");
             // It may be closed before all of that is there.
@@ -471,6 +493,7 @@ fn who_watches_most_is_closed_when_all_hold_too_much() {
     receive(&mut modest);
     let mut greedy = dial(listener.local_addr());
     connect(&mut greedy);
+    // These paths take 2 MB, which exceeds the limit.
     for number in 0..500 {
         // It may be closed before it has all of them.
         if watch(&mut greedy, number).is_err() {
@@ -483,6 +506,7 @@ fn who_watches_most_is_closed_when_all_hold_too_much() {
     assert_eq!(receive(&mut modest).len(), 16);
 }
 
+/// A *drain* is the orderly stop of a listener. Clients write without a pause while it happens.
 #[test]
 fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
     let driver = driver();
@@ -503,7 +527,7 @@ fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
         .map(|mut socket| {
             let mut reader = socket.try_clone().expect("it is open");
             let request = request.clone();
-            // It goes on sending until it is told that nobody listens.
+            // The client keeps sending until the socket fails.
             let writer = std::thread::spawn(move || while socket.write_all(&request).is_ok() {});
             std::thread::spawn(move || {
                 let mut all = Vec::new();
@@ -531,8 +555,8 @@ fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
             rest = &more[packet.len()..];
         }
     }
-    // What is there was answered: a write that nobody was told of would be one more.
-    // The root and ZooKeeper's own nodes are there from the start.
+    // Every applied write must have been answered. The four other znodes are the root and the
+    // system znodes.
     let znodes = driver.client().status().wait().expect("it runs").znodes;
     assert_eq!(answered, znodes - 4);
     assert!(answered > clients);

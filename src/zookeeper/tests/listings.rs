@@ -1,4 +1,7 @@
-//! The turns in which connections start their listings.
+//! Tests of the order in which connections start their listings.
+//!
+//! A *listing* is a read that may visit many znodes, such as `GetChildren`. Its response can take
+//! long to build, so a connection needs one of eight *places* to have listings in flight.
 
 use super::world::{World, create};
 use crate::zookeeper::{listings::Listings, record::*, *};
@@ -32,6 +35,8 @@ fn start_listings(world: &mut World) -> Vec<u64> {
 #[test]
 fn listings_behind_writes_take_only_half_of_the_eight_places() {
     let mut world = world(11);
+    // The listings of the clients 0 to 5 have to wait for a write, and hold their places for
+    // longer.
     (0..6).for_each(|id| _ = world.send(id, &create("/a", 0)));
     assert_eq!(start_listings(&mut world), [0, 1, 2, 3, 6, 7, 8, 9]);
 }

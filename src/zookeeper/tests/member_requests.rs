@@ -1,4 +1,9 @@
 //! The requests that a connection passes to its member, and when it does so.
+//!
+//! The test plays the member through `Scripted`: `asks` returns the connection's requests, and
+//! `answer` gives it a response. The session has a timeout of 6 s. A *view* is a copy of the tree
+//! from which the connection builds a response, and a *listing* is a read of one that may visit
+//! many znodes. In `set`, the version -1 matches any.
 
 use std::time::Duration;
 
@@ -31,6 +36,7 @@ fn only_a_read_behind_a_pending_sync_is_linearizable() {
     for request in [get("/", false), SYNC, get("/", false), LIST] {
         client.send(&request);
     }
+    // The second of the four requests is the sync itself.
     let is_linearizable = |ask| matches!(ask, GatewayRequest::Read(_, Consistency::Linearizable));
     let linearizable: Vec<bool> = client.asks().into_iter().map(is_linearizable).collect();
     assert_eq!(linearizable, [false, true, true, true]);
@@ -62,6 +68,7 @@ fn a_new_attachment_confirms_the_keep_alives_before_it() {
     let mut client = Scripted::new();
     client.now = Duration::from_secs(1);
     client.send(&Request::Ping);
+    // Authentication attaches the session anew, at 1 s, so its lease now lasts until 7 s.
     client.send(&auth(b"ann:pw"));
     client.attach();
     client.connection.tick(Duration::from_millis(6_500));

@@ -1,5 +1,13 @@
 //! ZooKeeper-specific znode behavior: null data, 32-bit counters, quota znodes, and ACL checks for
 //! child events.
+//!
+//! `world.ask(client, request)` returns ZooKeeper's error code: 0 success, -8 bad arguments, -101
+//! no node, -102 no permission, -103 bad version, -110 node exists, -125 quota exceeded. The flags
+//! of a create are 0 persistent, 1 ephemeral, 2 sequential, 4 container and 5 with a TTL. `create`
+//! writes one byte of data. Event type 4 is a change of children, and `perms: 31` grants
+//! everything.
+//!
+//! A client sets the quota of `/a` by writing the znode `LIMITS`, and reads its usage from `STATS`.
 
 use std::time::Duration;
 
@@ -14,7 +22,7 @@ use crate::{
 };
 
 impl World {
-    /// A response without an error.
+    /// Sends `request`, requires its success, and returns what `read` makes of the response.
     pub(super) fn response<T>(
         &mut self,
         id: usize,
@@ -29,7 +37,8 @@ impl World {
         read(response)
     }
 
-    /// A node's data, as getData and multiRead tell it.
+    /// Returns the data of a znode, or `None` if it is null. `getData`, `multiRead` and `exists`
+    /// must agree on it.
     fn data(&mut self, id: usize, path: &str) -> Option<String> {
         let text = |node: &GetDataResponse<'_>| {
             assert_eq!(node.stat.data_length, node.data.map_or(0, <[u8]>::len) as i32);
@@ -58,10 +67,12 @@ impl World {
     }
 }
 
+/// Returns a create of a persistent znode. `None` is null data.
 fn made<'a>(path: &'a str, data: Option<&'a [u8]>) -> Request<'a> {
     Request::Create(OpCode::Create, CreateRequest { path, data, acl: open(), flags: 0 })
 }
 
+/// Returns a write of any version. `None` is null data.
 fn changed<'a>(path: &'a str, data: Option<&'a [u8]>) -> Request<'a> {
     Request::SetData(SetDataRequest { path, data, version: -1 })
 }
@@ -89,7 +100,7 @@ fn counters_wrap_where_clients_see_them() {
     (stat.version, stat.cversion, stat.aversion) = ((1 << 32) + 5, 1 << 31, (1 << 32) - 7);
     let seen = stat_of(&stat);
     assert_eq!((seen.version, seen.cversion, seen.aversion), (5, i32::MIN, -7));
-    // What a client has seen is what it asks for, but for -1, which is any.
+    // A client passes back the version that it has seen. Only -1 is special, and matches any.
     assert_eq!(version_of(seen.aversion), Some(stat.aversion));
     assert_eq!(version_of(-1), None);
 }
@@ -98,6 +109,7 @@ fn counters_wrap_where_clients_see_them() {
 fn a_number_that_is_taken_is_refused() {
     let mut world = World::new();
     let (id, _) = world.connect();
+    // This child advances the counter to 1, which is the number in its own name.
     assert_eq!(world.ask(id, &create("/n0000000001", 0)), 0);
     assert_eq!(world.ask(id, &create("/n", 2)), -110);
     assert_eq!(
@@ -145,6 +157,7 @@ fn a_ttl_out_of_range_fails_its_part_of_a_multi() {
     for ttl in [-1, 0, 1 << 40] {
         let limited = CreateTtlRequest { path: "/ttl", data: None, acl: open(), flags: 5, ttl };
         let multi = Request::Multi(vec![create("/a", 0), Request::CreateTtl(limited)]);
+        // In a failed multi, the parts before the failure have the code 0.
         let parts = Response::Multi(vec![PartResponse::Failed(0), PartResponse::Failed(-8)]);
         world.response(id, &multi, |response| assert_eq!(response, parts, "{ttl}"));
     }
@@ -167,11 +180,11 @@ fn a_quota_is_set_told_and_taken_away_by_its_nodes() {
     assert_eq!(world.ask(id, &made(STATS, Some(b"count=0,bytes=0"))), 0);
     assert_eq!(world.data(id, STATS), Some("count=1,bytes=1".into()));
     assert_eq!(world.data(id, LIMITS).as_ref(), Some(&two));
-    // The soft bound refuses nothing.
+    // The soft limit, `count=1`, refuses nothing. `/a` itself counts towards the hard one.
     assert_eq!(world.ask(id, &create("/a/b", 0)), 0);
     assert_eq!(world.ask(id, &create("/a/c", 0)), -125);
     assert_eq!(world.data(id, STATS), Some("count=2,bytes=2".into()));
-    // What is refused takes its bounds along.
+    // A refused write of the limits does not change the quota.
     assert_eq!(world.ask(id, &made(LIMITS, Some(three.as_bytes()))), -110);
     let wrong = SetDataRequest { path: LIMITS, data: Some(three.as_bytes()), version: 7 };
     assert_eq!(world.ask(id, &Request::SetData(wrong)), -103);
@@ -223,7 +236,7 @@ fn a_quota_ends_with_its_node_and_is_set_by_who_administers_the_one_above() {
     assert_eq!(world.ask(id, &delete("/a/b")), 0);
     assert_eq!(world.ask(id, &delete("/a")), 0);
     assert_eq!(world.ask(id, &delete(LIMITS)), 0, "though its node is gone");
-    // Below a node that is somebody's.
+    // Below a znode that only ann administers. Others may read and create there (permissions 5).
     let own = vec![
         AclEntry { perms: 31, id: Id { scheme: "auth", id: "" } },
         AclEntry { perms: 5, id: Id { scheme: "world", id: "anyone" } },
@@ -264,11 +277,11 @@ fn a_list_of_children_is_told_of_to_those_who_may_read_it() {
     assert_eq!(world.ask(ann, &create("/p/open", 0)), 0);
     assert_eq!(world.events(id), [(4, "/p".to_string())]);
     assert!(world.events(other).is_empty());
-    // The watch that stays tells on when it may; the other one has fired.
+    // The persistent watch reports again once its client may read. The one-shot watch is used up.
     assert_eq!(world.ask(ann, &listed("world", "anyone")), 0);
     assert_eq!(world.ask(ann, &delete("/p/open")), 0);
     assert_eq!(world.events(other), [(4, "/p".to_string())]);
-    // Parent and child go at once: the list is the parent's last one.
+    // If a parent and its child are deleted together, the parent's last ACL decides.
     assert_eq!(world.ask(ann, &create("/p/open", 0)), 0);
     assert_eq!(world.events(other), [(4, "/p".to_string())]);
     for client in [id, other] {
@@ -281,7 +294,7 @@ fn a_list_of_children_is_told_of_to_those_who_may_read_it() {
     assert!(world.events(other).is_empty());
 }
 
-/// What has an owner is ephemeral for a client, and goes with a session.
+/// A client takes any znode with an owner for an ephemeral one, which ends with a session.
 #[test]
 fn containers_and_nodes_with_a_time_to_live_belong_to_nobody() {
     let mut world = World::new();
@@ -291,7 +304,7 @@ fn containers_and_nodes_with_a_time_to_live_belong_to_nobody() {
     let ttl = CreateTtlRequest { path: "/ttl", data, acl, flags: 5, ttl: 60_000 };
     let minute = Lifetime::Ttl(Duration::from_secs(60));
     for (path, request, lifetime, owner) in [
-        // Whatever its flags say: the operation is that of a container.
+        // The operation makes it a container, whatever the flags say.
         (
             "/c0",
             Request::Create(OpCode::CreateContainer, request("/c0", 0)),

@@ -1,4 +1,10 @@
 //! Adding, promoting and removing members with `reconfig`.
+//!
+//! A server is described as `server.ID=HOST:PEER_PORT:ELECTION_PORT[:ROLE];[HOST:]CLIENT_PORT`. A
+//! `participant`, the default, is a voter, and an `observer` is a learner. The members talk over an
+//! in-memory network, so these addresses are never dialled. A `config_id` of -1 matches any version
+//! of the configuration. The error codes are -8 bad arguments, -13 no quorum for the new
+//! configuration, -102 no permission and -103 bad version.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{net::TcpStream, thread, time::Duration};
@@ -21,6 +27,8 @@ fn id(id: u64) -> NodeId {
     NodeId::new(id).expect("not 0")
 }
 
+/// Returns options with the superuser `super:test`, under which a change times out after
+/// `change_max`.
 fn options(change_max: Duration) -> ListenerOptions {
     let mut options = ListenerOptions::default();
     options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
@@ -29,7 +37,7 @@ fn options(change_max: Duration) -> ListenerOptions {
     options
 }
 
-/// A member alone, its listener, and a client that may do everything.
+/// Starts member 1 as a cluster of its own. Returns it, its listener, and a superuser's connection.
 fn alone(switchboard: &MemoryNetwork, change_max: Duration) -> (Driver, Listener, TcpStream) {
     let config = Config::founding(ClusterId::named("zk"), id(1), [id(1)]);
     let config = config.found_at_once(true).build().expect("valid");
@@ -45,12 +53,14 @@ fn alone(switchboard: &MemoryNetwork, change_max: Duration) -> (Driver, Listener
     (driver, listener, socket)
 }
 
+/// Authenticates the connection as the superuser.
 pub(super) fn prove(socket: &mut TcpStream) {
     let auth = AuthPacket { kind: 0, scheme: "digest", auth: Some(b"super:test") };
     assert_eq!(answer(socket, &Request::Auth(auth)), Ok(String::new()));
 }
 
-/// What the members are said to be then, or the error.
+/// Sends `request`. Returns the data in the response as text, which is empty if it has none, or the
+/// error code.
 pub(super) fn answer(socket: &mut TcpStream, request: &Request<'_>) -> Result<String, i32> {
     let mut packet = Vec::new();
     request.encode(5, &mut packet);
@@ -69,16 +79,19 @@ pub(super) fn answer(socket: &mut TcpStream, request: &Request<'_>) -> Result<St
     }
 }
 
+/// Adds the servers in `joining`, and removes the ids in `leaving`. Returns the new configuration.
 fn reconfig(socket: &mut TcpStream, joining: &str, leaving: &str) -> Result<String, i32> {
     let (members, config_id) = ("", -1);
     answer(socket, &Request::Reconfig(ReconfigRequest { joining, leaving, members, config_id }))
 }
 
+/// Returns the configuration, as the text of `/zookeeper/config`.
 fn read(socket: &mut TcpStream) -> String {
     let config = WatchedRequest { path: "/zookeeper/config", watch: false };
     answer(socket, &Request::GetData(config)).expect("all may read it")
 }
 
+/// Returns the id of each member, and whether it is a voter.
 fn members(driver: &Driver) -> Vec<(u64, bool)> {
     let status = driver.client().status().wait().expect("it runs");
     let told = |(id, member): (&NodeId, &MemberEntry)| (id.as_u64(), member.voter);
@@ -96,11 +109,11 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
     assert!(text.contains(&format!("{line}\nversion=")), "{text}");
     assert_eq!(members(&first), [(1, true), (2, true)]);
     assert_eq!(read(&mut socket), text);
-    // Whoever runs the server learns whom the transport has to reach.
+    // The listener reports the address, so that the application can tell its transport.
     wait::until("the new address", || {
         at.servers().get(&id(2)).is_some_and(|server| server.peer == "b:11")
     });
-    // All at once, by the version that the change is to be made from.
+    // A request with the whole membership, which must name the current version.
     let third = member(&switchboard, joins(3));
     let all = "server.1=a:1:0;a:3\nserver.2=b:11:12;b:13,server.3=c:21:22:observer;23";
     let version = text.rsplit_once('=').expect("it ends with it").1;
@@ -112,7 +125,7 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
         let listed = "server.3=c:21:22:observer;0.0.0.0:23\n";
         assert!(said.is_err() || said.is_ok_and(|it| it.contains(listed)));
     }
-    // It leads, and is the one that is asked.
+    // Member 1 is the leader, and also the server that gets the request.
     let text = reconfig(&mut socket, "", "1").expect("another one leads then");
     assert!(!text.contains("server.1=") && text.contains("server.2=b:11:12:participant"), "{text}");
     wait::until("both know of the removal", || {
@@ -200,6 +213,8 @@ fn the_leader_is_removed_whichever_other_voter_is_down() {
 fn a_reconfig_that_cannot_be_changes_nothing() {
     let (driver, at, mut socket) = alone(&MemoryNetwork::new(), Duration::from_secs(2));
     let observer = "server.9=b:1:2:observer;3";
+    // In order: no server line, no client port, no election port, the peer address of member 1, the
+    // demotion of the only voter, a repeated id, an invalid id, and the removal of the only voter.
     for (joining, leaving) in [
         ("some thing", ""),
         ("server.9=b:1:2:observer", ""),
@@ -217,13 +232,13 @@ fn a_reconfig_that_cannot_be_changes_nothing() {
     assert_eq!(reconfig(&mut stranger, observer, ""), Err(-102));
     assert_eq!(reconfig(&mut stranger, "some thing", ""), Err(-8), "it is read first");
     assert_eq!(members(&driver), [(1, true)]);
-    // Nobody hears of it: it stays a learner.
+    // No member 9 runs, so it never catches up, and stays a learner.
     assert_eq!(reconfig(&mut socket, "server.9=b:1:2;3", ""), Err(-13));
     assert_eq!(members(&driver), [(1, true), (9, false)]);
     let text = reconfig(&mut socket, "", "9,77").expect("who is not there is no mistake");
     assert!(text.starts_with("server.1=a:1:0:participant;a:3\nversion="), "{text}");
     assert_eq!(reconfig(&mut socket, observer, ""), Err(-8), "ids are never used again");
-    // With the right to write the node, it need not be the superuser.
+    // A client with write permission on the configuration znode need not be the superuser.
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     let open = SetAclRequest { path: "/zookeeper/config", acl, version: -1 };
     assert_eq!(answer(&mut socket, &Request::SetAcl(open)), Ok(String::new()));
@@ -249,6 +264,7 @@ fn only_a_server_that_does_not_run_gets_another_address() {
         assert_eq!(reconfig(&mut socket, line, ""), Err(-8), "{line}");
     }
     assert_eq!(read(&mut socket), before);
+    // Only the election port changes, on which a member does not listen.
     reconfig(&mut socket, "server.1=a:1:7;3", "").expect("it listens there");
     for line in ["server.2=typo:1:2:observer;b:3", "server.2=b:5:2:observer;b:6"] {
         assert!(reconfig(&mut socket, line, "").expect("it has never run").contains(line));
@@ -283,6 +299,7 @@ fn servers_on_different_hosts_may_have_the_same_client_port() {
     for client in ["2181", "[::]:2181", "127.0.0.1:2181", "localhost:2181"] {
         assert_eq!([add(client), add(client)], [Ok(()); 2], "{client}");
     }
+    // This address names a host, and is that of member 1.
     assert_eq!(add("a:3"), Err(ErrorCode::BadArguments.number()));
 }
 

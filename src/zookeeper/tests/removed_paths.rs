@@ -1,4 +1,8 @@
 //! A client's create below the path of a lock that a release has just removed.
+//!
+//! A `Service` creates the parents of a lock as transient containers, which go with their last
+//! child. A ZooKeeper client creates parents step by step, and does not expect one that it has just
+//! seen to vanish. So its connection remembers such a path for a short time, and creates it again.
 
 use super::world::{World, create, open};
 use crate::{

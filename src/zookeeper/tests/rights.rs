@@ -1,9 +1,17 @@
 //! ACL enforcement for single operations and within a multi.
+//!
+//! `world.ask(client, request)` returns ZooKeeper's error code: 0 success, -8 bad arguments, -101
+//! no node, -102 no permission, -103 bad version, -110 node exists, -114 invalid ACL. In a failed
+//! multi, the parts before the failure have the code 0, and those after it -2.
+//!
+//! `perms: 31` grants everything, and the scheme `auth` stands for the identities with which the
+//! setter of the ACL has authenticated. The flags of a create are 0 persistent, 1 ephemeral, 2
+//! sequential, 4 container and 5 with a TTL.
 
 use super::world::{World, create, delete, get, open};
 use crate::zookeeper::{record::*, *};
 
-/// Every operation that changes something, and a check, on nodes that others may not even read.
+/// Returns each kind of write, and a check, on znodes that only their owner may access.
 fn denied() -> Vec<Request<'static>> {
     let (path, data) = ("/own/new", Some(&b"x"[..]));
     let make = |flags| CreateRequest { path, data, acl: open(), flags };
@@ -47,7 +55,7 @@ fn what_is_not_allowed_alone_is_not_allowed_inside_a_multi() {
         assert_eq!(world.ask(other, &request), -102, "{op:?}");
         assert_eq!(stat(&mut world), before, "{op:?}");
         if op == OpCode::SetAcl {
-            // No multi has it.
+            // A multi cannot contain this operation.
             continue;
         }
         let parts = vec![create("/before", 0), request, create("/after", 0)];
@@ -65,7 +73,7 @@ fn what_is_not_allowed_alone_is_not_allowed_inside_a_multi() {
     }
 }
 
-/// It is not asked for any right instead, not even on the root.
+/// An invalid part fails with its own error. No permission is checked first, not even on the root.
 #[test]
 fn a_part_that_cannot_be_says_why_to_those_who_may_do_nothing() {
     let mut world = World::new();
@@ -116,7 +124,7 @@ fn an_id_of_an_acl_is_validated_and_returned_in_its_shortest_form() {
     }
 }
 
-/// A list that grants its setter, who is nobody, is looked at before any node is.
+/// An `auth` entry from a client that has not authenticated is refused before any znode is checked.
 #[test]
 fn a_list_that_cannot_be_is_refused_whatever_else_is_wrong() {
     let mut world = World::new();

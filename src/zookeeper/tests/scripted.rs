@@ -1,4 +1,7 @@
 //! A test fixture: a connection for which the test plays both the client and the member.
+//!
+//! As the client, the test calls `send` and reads `responses`. As the member, it reads `asks` and
+//! calls `answer`. Time passes only when it sets `now`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -111,6 +114,7 @@ pub(super) fn bytes_of(request: &Request<'_>) -> Vec<u8> {
     framed(&packet)
 }
 
+/// Returns `packet`, preceded by its length.
 fn framed(packet: &[u8]) -> Vec<u8> {
     [&u32::try_from(packet.len()).unwrap().to_be_bytes(), packet].concat()
 }

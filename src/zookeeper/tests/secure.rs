@@ -1,4 +1,8 @@
-//! The TLS port.
+//! Tests of the TLS port, over real sockets.
+//!
+//! `Certificates::sample(authority, dns_names, subject, last_year)` issues a certificate, so 2040
+//! gives a valid one and 2021 an expired one. A *record* is TLS's unit of encryption, and a
+//! *packet* is one message of ZooKeeper's protocol. The helpers are those of `listener`.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{
@@ -23,6 +27,7 @@ fn dial_secure(
     StreamOwned::new(certificates.connect(name).expect("sound"), dial(address))
 }
 
+/// Returns options with a TLS port beside the plaintext one.
 fn options(certificates: Certificates) -> ListenerOptions {
     let address: SocketAddr = "127.0.0.1:0".parse().expect("an address");
     let secure = Some(SecurePort::new([address], certificates));
@@ -73,6 +78,8 @@ fn a_clients_certificate_is_who_it_is() {
     assert!(is_closed(&mut ann));
 }
 
+/// The client has abandoned its handshake by closing TLS, though not the socket. The member never
+/// responds, so only that close can end the connection.
 #[test]
 fn a_resume_is_discarded_if_close_notify_arrives_with_it() {
     let authority = Authority::new();
@@ -100,6 +107,7 @@ fn each_port_takes_its_own_and_no_bad_certificate() {
     settle(&driver);
     let address = listener.secure_addrs()[0];
     let mut plain = dial(address);
+    // The start of a plaintext handshake, on the TLS port. Then follows TLS on the plaintext port.
     plain.write_all(&[0, 0, 0, 45, 0, 0, 0, 0]).expect("it is open");
     let mut answer = Vec::new();
     let _ = plain.read_to_end(&mut answer);
@@ -175,6 +183,7 @@ fn each_packet_ends_a_record() {
     let mut packet = Vec::new();
     let mut packets = 0;
     while packets < 60 {
+        // A record's header has five bytes, of which the last two are its length.
         let mut record = vec![0; 5];
         sock.read_exact(&mut record).unwrap();
         record.resize(5 + usize::from(u16::from_be_bytes([record[3], record[4]])), 0);
@@ -206,6 +215,7 @@ fn a_shared_port_takes_both_kinds_of_client_and_no_bad_certificate() {
     let listener = listener(&driver, options);
     settle(&driver);
     let address = listener.local_addr();
+    // This client sends nothing until another is served, so its protocol is unknown for a while.
     let mut late = dial_secure(address, &certificates);
     assert_ne!(connect(&mut dial(address)), 0);
     assert_ne!(connect(&mut late), 0);

@@ -1,4 +1,8 @@
 //! The option `skips_acls`, and the log record for SASL.
+//!
+//! Like ZooKeeper's `skipACL`, the option lets clients ignore ACLs. It must not open the znodes on
+//! which quorate itself relies: those below `/quorate`, and `/zookeeper/config`. SASL is not
+//! supported, and an attempt at it is logged.
 
 use testkit::{log::LogCapture, wait};
 
@@ -23,6 +27,7 @@ fn set(path: &str) -> Request<'_> {
     Request::SetData(SetDataRequest { path, data: Some(b"new"), version: -1 })
 }
 
+/// Returns a request that grants everyone all permissions on `path`.
 fn open(path: &str) -> Request<'_> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     Request::SetAcl(SetAclRequest { path, acl, version: -1 })
@@ -38,6 +43,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
     let driver = driver();
     let mut options = patient();
     options.connection.skips_acls = true;
+    // The digest of `super:test`, with which `prove` authenticates.
     options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
     let listener = listener(&driver, options);
     settle(&driver);
@@ -55,6 +61,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
     };
     make("/quorate", &Acl::open());
     make("/quorate/private", &private);
+    // This name only begins like the protected path.
     make("/quorate-private", &private);
 
     let mut socket = dial(listener.local_addr());
@@ -84,6 +91,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
         assert_eq!(answer(&mut socket, &request).map(drop), expected, "{request:?}");
     }
 
+    // Mode 1 is a recursive watch. Its first event must be the second creation.
     let watch = Request::AddWatch(WatchRequest { path: "/", kind: 1 });
     answer(&mut socket, &watch).unwrap();
     make("/quorate/private/hidden", &private);

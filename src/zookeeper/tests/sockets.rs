@@ -1,4 +1,7 @@
 //! The listener's sockets: its addresses, its limits, and the orderly end of a connection.
+//!
+//! A *word* is a four-letter command such as `ruok`, which a client sends in place of a handshake.
+//! A *drain* is the orderly stop of a listener. The helpers are those of `listener`.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{
@@ -58,6 +61,7 @@ fn an_address_that_opens_all_it_can_leaves_room_for_others() {
     settle(&driver);
     let address = listener.local_addr();
     let leaked: Vec<_> = std::iter::from_fn(|| try_session(address, NEVER)).collect();
+    // The last two places are kept for other addresses.
     assert_eq!(leaked.len(), 30);
     let mut others = [2, 3].map(|host| testkit::ports::connect_from([127, 0, 0, host], address));
     for other in &mut others {
@@ -106,6 +110,7 @@ fn a_drain_closes_the_port_at_once_and_does_not_wait_for_an_abandoned_resume() {
 #[test]
 fn a_response_beyond_the_memory_for_words_closes_its_connection() {
     let driver = driver();
+    // `conf` reports the directory, and unsent responses to words may take 64 MiB in all.
     let data_dir = Some("x".repeat(64 << 20).into());
     let listener = listener(&driver, ListenerOptions { data_dir, ..patient() });
     wait::until("it is ready", || word(listener.local_addr(), "isro") == "rw");

@@ -1,4 +1,9 @@
 //! Loss of quorum, exhausted capacity and oversized responses.
+//!
+//! Sessions have a timeout of 6 s, and 20 turns of a `World` are about a second.
+//! `world.others.clear()` cuts the clients' member off from the two others. `world.ask` returns
+//! ZooKeeper's error code: 0 success, -5 marshalling error, -101 no node. The flags of `create` are
+//! 0 persistent and 1 ephemeral, and a version of -1 matches any.
 
 use std::time::Duration;
 
@@ -8,7 +13,8 @@ use crate::{
     zookeeper::{record::*, *},
 };
 
-/// Whoever holds a lock by its session must not go on believing so at a member that nobody hears.
+/// A client believes that it holds its locks while it is connected, so a member without a quorum
+/// must disconnect it before its session can expire.
 #[test]
 fn a_member_that_is_cut_off_lets_its_clients_go_before_their_sessions_end() {
     let mut world = World::of(3, Limits::default());
@@ -28,7 +34,8 @@ fn a_member_that_is_cut_off_lets_its_clients_go_before_their_sessions_end() {
     assert!(world.now - cut > Duration::from_secs(3), "a short outage cuts nobody off");
 }
 
-/// Else it would take its nodes for deleted, which may live on for the session's time-out.
+/// Otherwise the client would take its ephemeral znodes for deleted, although they may last until
+/// the session times out.
 #[test]
 fn the_end_of_a_session_is_answered_only_when_it_has_ended() {
     let mut world = World::of(3, Limits::default());
@@ -80,6 +87,7 @@ fn writes_under_way_are_bounded_by_their_bytes() {
         sent += 1;
         assert!(sent < 20, "{:?}", world.clients[id].connection);
     }
+    // The connection stops processing requests at 4 MiB of pending ones.
     assert!(world.clients[id].connection.held_bytes() >= 4_000_000, "and they count");
 }
 
@@ -92,6 +100,7 @@ fn an_answer_has_a_greatest_length() {
     let acl = open();
     let large = CreateRequest { path: "/large", data: Some(&data), acl, flags: 0 };
     assert_eq!(world.ask(id, &Request::Create(OpCode::Create, large)), 0);
+    // A response may have 64 MiB.
     assert_eq!(world.ask(id, &Request::MultiRead(vec![get("/large", false); 60])), 0);
     assert_eq!(world.ask(id, &Request::MultiRead(vec![get("/large", false); 70])), -5);
     assert_eq!(world.ask(id, &get("/large", false)), 0, "and it goes on");
@@ -123,7 +132,8 @@ fn pings_are_heard_while_answers_wait() {
     }
 }
 
-/// Then its pings wait outside, and what it takes shows that it lives.
+/// When the connection no longer reads, the pings stay in the socket. That the client consumes
+/// responses then shows that it is alive.
 #[test]
 fn a_client_that_is_not_read_lives_as_long_as_it_takes_answers() {
     let mut world = World::new();
@@ -147,11 +157,12 @@ fn a_client_that_is_not_read_lives_as_long_as_it_takes_answers() {
         took(&mut world);
         assert!(!world.clients[id].connection.is_over(), "in second {second}");
     }
+    // Seven seconds, which is more than the timeout.
     world.run(140);
     assert!(world.clients[id].connection.is_over(), "now it takes nothing");
 }
 
-/// The C client says the end of its session and closes the socket.
+/// The C client sends the close of its session, and closes the socket without waiting.
 #[test]
 fn what_came_before_the_end_of_a_connection_is_done() {
     let mut world = World::new();
@@ -166,13 +177,16 @@ fn what_came_before_the_end_of_a_connection_is_done() {
     world.run(40);
     assert!(world.clients[id].connection.is_over());
     assert_eq!(world.ask(other, &get("/lock", false)), -101);
+    // The version shows that all 1,500 writes were applied.
     assert_eq!(world.ask(other, &set("/n", 1_500)), 0);
 }
 
-/// A lock that is given on while its holder lives is held twice.
+/// A session that expired early would hand its lock to another client while the holder still counts
+/// on it.
 #[test]
 #[ignore = "slow"]
 fn a_session_lives_for_its_time_out_after_the_last_word_though_its_member_crashes() {
+    // The crash comes at each phase of the interval between keep-alives.
     for turns in 20..40 {
         let mut world = World::of(3, Limits::default());
         let (id, _) = world.connect();
@@ -193,7 +207,7 @@ fn a_session_lives_for_its_time_out_after_the_last_word_though_its_member_crashe
     }
 }
 
-/// Who waits here for a session loses the time that his own has left.
+/// A client that waited here would use up the time in which it can resume its session elsewhere.
 #[test]
 fn a_member_without_a_leader_sends_clients_away_at_once() {
     let mut world = World::of(3, Limits::default());
@@ -203,13 +217,15 @@ fn a_member_without_a_leader_sends_clients_away_at_once() {
     world.run(50);
     assert!(world.clients[waits].connection.is_over(), "the leader was lost meanwhile");
     for session in [0, session] {
+        // The password is that of the first client's session.
         let late = world.dial(session, Some(&[7; 16]));
         assert!(world.clients[late].connection.is_over());
         assert!(world.clients[late].packet().is_none(), "its session may live on");
     }
 }
 
-/// Apache has no bound for any of them but the length of a packet.
+/// Apache ZooKeeper limits the operations of a multi, the znodes of a session and the length of a
+/// path only by the length of a packet.
 #[test]
 #[ignore = "slow"]
 fn a_packet_may_have_thousands_of_operations_and_a_session_as_many_nodes() {
@@ -229,7 +245,7 @@ fn a_packet_may_have_thousands_of_operations_and_a_session_as_many_nodes() {
     assert_eq!(world.ask(next, &get("/n11999", false)), -101);
 }
 
-/// Whoever feeds a connection hands in the time.
+/// The caller supplies the time, so no value of it may cause an overflow.
 #[test]
 fn a_clock_at_its_end_ends_no_more_than_a_session() {
     let mut world = World::new();

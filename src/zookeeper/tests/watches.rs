@@ -1,4 +1,9 @@
 //! The counting of watches, and their limits.
+//!
+//! A client may have `WATCHES_MAX` watches. `world.ask` returns ZooKeeper's error code: 0 success,
+//! or -101 no node, with which `exists` still sets its watch. The modes of `AddWatch` are 0
+//! persistent and 1 recursive. The types of events are 1 created, 3 data changed and 4 children
+//! changed.
 
 use super::world::{WATCHES_MAX, World, create, get, set};
 use crate::zookeeper::{record::*, *};
@@ -13,7 +18,8 @@ fn children(path: &str) -> Request<'_> {
     Request::GetChildren(WatchedRequest { path, watch: true })
 }
 
-/// What a client sends that had these watches at an earlier connection.
+/// Returns the request by which a client sets the watches of its previous connection again. It
+/// claims to have seen every zxid, so it has missed no event.
 fn again<'a>(exist: &'a [String], persistent: &'a [String]) -> Request<'a> {
     Request::SetWatches2(SetWatches2Request {
         relative_zxid: i64::MAX,
@@ -30,6 +36,7 @@ fn a_client_has_so_many_watches_and_no_more() {
     let mut world = World::new();
     let ((id, _), (other, _)) = (world.connect(), world.connect());
     assert_eq!(world.ask(id, &create("/a", 0)), 0);
+    // With the three watches on `/a`, these reach the limit.
     let paths: Vec<String> = (3..WATCHES_MAX).map(|it| format!("/none-{it}")).collect();
     assert_eq!(world.ask(id, &get("/a", true)), 0);
     assert_eq!(world.ask(id, &children("/a")), 0);
@@ -85,7 +92,7 @@ fn as_many_as_a_client_may_have_are_armed_anew_after_a_reconnect() {
     }
     let told = world.events(id);
     assert_eq!(told, paths.iter().map(|path| (1, path.clone())).collect::<Vec<_>>());
-    // Clients do not look at what this is answered with.
+    // Clients ignore an error in the response to this request, so the connection is closed instead.
     let (id, _) = world.connect();
     world.send(id, &again(&["/one-more".to_string()], &paths));
     world.run(4);

@@ -1,4 +1,9 @@
 //! Four-letter words, as monitoring tools use them.
+//!
+//! A client sends a *word*, such as `ruok`, in place of a handshake. The server answers with text
+//! and closes the connection. Tools parse that text, so the expected strings are in ZooKeeper's
+//! formats. A tree starts with four znodes: the root, `/zookeeper`, and its `config` and `quota`.
+//! The helpers are those of `listener`.
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
@@ -20,7 +25,7 @@ use crate::{
     zookeeper::{record::*, *},
 };
 
-/// What a word is answered.
+/// Sends `word` on a new connection, and returns the response.
 pub(super) fn word(address: SocketAddr, word: &str) -> String {
     let mut socket = dial(address);
     socket.write_all(word.as_bytes()).expect("it is open");
@@ -29,7 +34,7 @@ pub(super) fn word(address: SocketAddr, word: &str) -> String {
     text
 }
 
-/// A line of `mntr`.
+/// Returns the value of `key` in a response to `mntr`.
 fn value(text: &str, key: &str) -> String {
     let line = text.lines().find_map(|line| line.strip_prefix(&format!("zk_{key}\t")));
     line.unwrap_or_else(|| panic!("no {key} in {text}")).to_owned()
@@ -39,7 +44,8 @@ fn watched(path: &str) -> Request<'_> {
     Request::GetData(WatchedRequest { path, watch: true })
 }
 
-/// A client that owns `/a/eph` and watches `/a` in every way; gives its session.
+/// Returns a client and its session. It creates `/a` and the ephemeral `/a/eph`, and watches the
+/// data, the children and the subtree of `/a`. With the handshake, that makes six packets.
 fn busy_client(at: SocketAddr) -> (TcpStream, i64) {
     let mut socket = dial(at);
     let session = connect(&mut socket);
@@ -79,6 +85,7 @@ fn words_tell_of_the_server_its_sessions_and_their_watches() {
         assert_eq!(word(at, asked), expected, "{asked}");
     }
     let whole = word(at, "srvr");
+    // The second connection is the one that asks.
     for line in ["Outstanding: 0", "Mode: standalone", "Node count: 6", "Connections: 2"] {
         assert!(whole.lines().any(|it| it == line), "{line} in {whole}");
     }
@@ -117,9 +124,11 @@ fn what_monitors_read_is_in_zookeepers_names_and_units() {
         ("server_state", "standalone".to_owned()),
         ("znode_count", "6".to_owned()),
         ("ephemerals_count", "1".to_owned()),
-        // The one that stays is among those of data and those of children, as the others are.
+        // ZooKeeper counts a connection and path once for data watches, and once for child watches.
+        // The recursive watch is in both tables, and adds nothing.
         ("watch_count", "2".to_owned()),
         ("global_sessions", "1".to_owned()),
+        // The paths `/a` and `/a/eph`, and five bytes of data in each.
         ("approximate_data_size", (bytes + 2 + 6 + 10).to_string()),
         ("cnt_updatelatency", "3".to_owned()),
     ] {
@@ -173,7 +182,7 @@ fn what_is_counted_is_set_back_where_it_is_asked_for() {
     let count = |key| value(&word(at, "mntr"), key).parse::<u64>().expect("a number");
     assert!(count("packets_received") > 2 && count("cnt_readlatency") == 1);
     assert_eq!(word(at, "srst"), "Server stats reset.\n");
-    // Its own answer, and the one that is asked.
+    // The one packet since the reset is the `mntr` that asks.
     assert_eq!((count("packets_received"), count("cnt_readlatency")), (1, 0));
     assert!(word(at, "cons").contains("(queued=0,recved=2,sent=2,sid="), "that is not set back");
     assert_eq!(word(at, "crst"), "Connection stats reset.\n");
@@ -187,6 +196,7 @@ fn what_is_counted_is_set_back_where_it_is_asked_for() {
 #[test]
 fn without_a_leader_only_those_are_answered_that_ask_nobody() {
     let id = |n| NodeId::new(n).expect("not 0");
+    // The second founder never starts, so there is no leader.
     let config = Config::founding(ClusterId::named("zk"), id(1), [id(1), id(2)]).build();
     let driver = member(&MemoryNetwork::new(), config.expect("valid"));
     let listener = listener(&driver, ListenerOptions::default());
@@ -238,7 +248,7 @@ fn a_word_is_answered_however_it_is_sent_and_many_at_once() {
         .map(|n| {
             let mut socket = dial(at);
             socket.write_all(if n % 2 == 0 { b"srvr" } else { b"mntr" }).expect("it is open");
-            // Who asks with a pipe has no more to say, or says more than the word.
+            // A client in a shell pipeline closes its side at once, or sends more than the word.
             match n % 3 {
                 0 => socket.shutdown(Shutdown::Write).expect("it is open"),
                 1 => socket.write_all(&[b'\n'; 3000]).expect("it is open"),
@@ -278,6 +288,7 @@ fn the_config_follows_the_members_and_tells_who_watches() {
     let mut socket = dial(listener.local_addr());
     connect(&mut socket);
     let mut packet = Vec::new();
+    // Waits until the configuration lists exactly the servers in `what`, and returns its version.
     let until = |socket: &mut _, packet: &mut _, what: &str| {
         testkit::wait::until_ok("the configuration", || {
             let config =
@@ -300,7 +311,7 @@ fn the_config_follows_the_members_and_tells_who_watches() {
     let mut watcher = dial(listener.local_addr());
     connect(&mut watcher);
     ask(&mut watcher, &watched("/zookeeper/config"), &mut packet);
-    // The second one's own listener says where it is: the first one does not know.
+    // Only the second member's own listener knows its address, and has to publish it.
     let second = member(&switchboard, Config::joining(cluster, id(2)).build().expect("valid"));
     first.client().add_learner(id(2)).wait().expect("it leads");
     options.servers = [(id(2), ServerAddress::new("[::1]:2889"))].into();
@@ -313,7 +324,8 @@ fn the_config_follows_the_members_and_tells_who_watches() {
         panic!("an event");
     };
     assert_eq!((header.xid, event.path), (-1, "/zookeeper/config"));
-    // The listeners have come to rest: what follows is no late look at the members.
+    // The listeners check the membership every second. After this pause, the next update cannot be
+    // a late effect of the earlier change.
     std::thread::sleep(Duration::from_millis(2_500));
     testkit::wait::until_ok("the promotion", || first.client().promote(id(2)).wait());
     let both = both.replace("observer", "participant");
@@ -326,7 +338,7 @@ fn the_config_follows_the_members_and_tells_who_watches() {
     assert!(word(other.local_addr(), "dump").contains("\nGlobal Sessions(2):\n0x"));
 }
 
-/// A connection without a node, whose client has sent this.
+/// Returns a connection without a member, which has received the bytes `sent`.
 fn opened(options: ConnectionOptions, sent: &[u8]) -> Connection {
     let (peer, secret) = ([127, 0, 0, 1].into(), Secret::from_bytes([1; 16]));
     let mut connection = Connection::new(Arc::new(options), (2, peer), secret, Duration::ZERO);
@@ -346,7 +358,7 @@ fn a_negative_length_ends_a_connection_without_a_bound_for_packets() {
 fn who_takes_a_long_answer_slowly_gets_all_of_it() {
     let mut connection = opened(ConnectionOptions::default(), b"cons");
     assert_eq!(connection.take_word(), Some(*b"cons"));
-    // The time-out is 4 s, and to ask the node may take longer.
+    // The timeout is 4 s, but does not run while the member prepares the response.
     connection.tick(Duration::from_secs(5));
     connection.answer_word(vec![b'x'; 30].into());
     let traffic = connection.take_traffic();
@@ -356,6 +368,7 @@ fn who_takes_a_long_answer_slowly_gets_all_of_it() {
         assert!(!connection.is_over(), "after {second} s");
         connection.sent(1, &mut Watches::default(), Duration::from_secs(second));
     }
+    // The client last read at 11 s.
     connection.tick(Duration::from_secs(15));
     assert!(!connection.is_over());
     connection.tick(Duration::from_secs(16));

@@ -1,4 +1,12 @@
-//! A test fixture: a single member and socketless connections, on virtual time.
+//! A test fixture: one or more members and socketless connections, on virtual time.
+//!
+//! The `World` does a listener's work by hand. All connections go to member 1, and a client is
+//! known by its index. A *turn* is one iteration of each member's loop, and usually takes one tick
+//! of 50 ms. Sessions have a timeout of 6 s. The password of the session of client `id` is `[id +
+//! 7; 16]`, and the superuser authenticates as `super:test`.
+//!
+//! Numbers are ZooKeeper's own: see `ErrorCode`, `EventType` and `code::flag`. The *xid* of a
+//! packet matches a response with its request.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
@@ -15,13 +23,14 @@ use crate::{
     },
 };
 
-/// A node of its own, and the connections to it.
+/// A cluster, and the connections to its first member.
 pub(super) struct World {
     pub(super) host: Host,
     /// The other members, as long as they can be reached.
     pub(super) others: Vec<Host>,
-    /// Whether the member of the clients has crashed.
+    /// Whether the member of the clients has crashed. It has no turns while this is set.
     pub(super) crashed: bool,
+    /// The channel between the connections and the member.
     gateway: Gateway,
     pub(super) now: Duration,
     pub(super) watches: Watches,
@@ -29,20 +38,23 @@ pub(super) struct World {
     /// The limit on the watches of each later connection.
     pub(super) watches_max: usize,
     pub(super) clients: Vec<Client>,
+    /// A buffer for the events of the gateway.
     told: Vec<GatewayEvent>,
 }
 
 /// A client's side: what it has received, and what it waits for.
 pub(super) struct Client {
     pub(super) connection: Connection,
-    /// Whether it takes what there is for it.
+    /// Whether it reads the connection's output. Otherwise the output piles up.
     pub(super) reads: bool,
     received: Vec<u8>,
+    /// The xid and the operation of each request that awaits its response, oldest first.
     pub(super) waits: VecDeque<(i32, OpCode)>,
+    /// The number of requests so far, from which the next xid follows.
     sent: i32,
 }
 
-/// A packet of the server, by the number of its request; -1 for an event.
+/// A packet from the server, without its length. It starts with the xid, which is -1 for an event.
 #[derive(Debug)]
 pub(super) struct Packet(pub(super) Vec<u8>);
 
@@ -51,7 +63,7 @@ impl World {
         Self::of(1, Limits::default())
     }
 
-    /// With so many members.
+    /// Returns a cluster with this number of voters, which has elected a leader.
     pub(super) fn of(members: u64, limits: Limits) -> Self {
         let board = MemoryNetwork::new();
         let ids: Vec<NodeId> = (1..=members).filter_map(NodeId::new).collect();
@@ -90,11 +102,12 @@ impl World {
             clients,
             told,
         };
+        // Two seconds, which is enough for an election.
         world.run(40);
         world
     }
 
-    /// So many turns of the node, one a tick, with all that they lead to.
+    /// Runs so many turns, and passes the requests, responses and events of each.
     pub(super) fn run(&mut self, turns: usize) {
         for _ in 0..turns {
             let mut asks = Vec::new();
@@ -146,11 +159,13 @@ impl World {
         }
     }
 
-    /// A client that has sent its first packet.
+    /// Adds a client, sends its handshake and leaves time for the response. Returns the client's
+    /// index. A `session` of 0 asks for a new one.
     pub(super) fn dial(&mut self, session: i64, password: Option<&[u8]>) -> usize {
         self.dial_having_seen(0, session, password)
     }
 
+    /// Like `dial`, for a client that claims to have seen `last_zxid_seen`.
     pub(super) fn dial_having_seen(
         &mut self,
         last_zxid_seen: i64,
@@ -190,7 +205,7 @@ impl World {
         id
     }
 
-    /// A client with a session of its own; gives its number.
+    /// Adds a client with a new session. Returns its index and the id of the session.
     pub(super) fn connect(&mut self) -> (usize, i64) {
         let id = self.dial(0, Some(&[0; 16]));
         let packet = self.clients[id].packet().expect("it is answered");
@@ -199,6 +214,7 @@ impl World {
         (id, response.session)
     }
 
+    /// Passes `packet` to the client's connection, preceded by its length.
     pub(super) fn feed(&mut self, id: usize, packet: &[u8]) {
         let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
         let client = &mut self.clients[id];
@@ -208,9 +224,11 @@ impl World {
         }
     }
 
+    /// Sends a request without running a turn, and returns its xid.
     pub(super) fn send(&mut self, id: usize, request: &Request<'_>) -> i32 {
         let client = &mut self.clients[id];
         client.sent += 1;
+        // The protocol fixes the xids of pings and of authentication.
         let xid = match request {
             Request::Ping => -2,
             Request::Auth(_) => -4,
@@ -223,7 +241,7 @@ impl World {
         xid
     }
 
-    /// Sends a request, and gives the error that it is answered with.
+    /// Sends a request, runs enough turns for a commit, and returns the error code, 0 for success.
     pub(super) fn ask(&mut self, id: usize, request: &Request<'_>) -> i32 {
         let xid = self.send(id, request);
         self.run(6);
@@ -232,6 +250,8 @@ impl World {
         header.err
     }
 
+    /// Runs a few turns, and takes the client's packets, which must all be events. Returns their
+    /// types and paths.
     pub(super) fn events(&mut self, id: usize) -> Vec<(i32, String)> {
         self.run(4);
         let mut events = Vec::new();
@@ -255,6 +275,7 @@ impl Connections for ById<'_> {
 }
 
 impl Client {
+    /// Takes the next packet, if a whole one has arrived.
     pub(super) fn packet(&mut self) -> Option<Packet> {
         let length = u32::from_be_bytes(self.received.get(..4)?.try_into().ok()?) as usize;
         let packet = self.received.get(4..4 + length)?.to_vec();
@@ -262,7 +283,7 @@ impl Client {
         Some(Packet(packet))
     }
 
-    /// The next answer, which must be that of the oldest request.
+    /// Takes the next packet, which must be the response to the oldest request.
     pub(super) fn answer(&mut self) -> (ReplyHeader, Packet) {
         let (xid, op) = self.waits.pop_front().expect("something was asked");
         let packet = self.packet().expect("it is answered");
@@ -272,13 +293,16 @@ impl Client {
     }
 }
 
-/// Of each client.
+/// The default limit on the watches of each client.
 pub(super) const WATCHES_MAX: usize = 8;
 
+/// Returns the ACL that grants everyone all five permissions.
 pub(super) fn open() -> Vec<AclEntry<'static>> {
     vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }]
 }
 
+/// Returns a create with one byte of data. `flags` is 0 for persistent, 1 for ephemeral, 2 for
+/// persistent sequential, and 3 for ephemeral sequential.
 pub(super) fn create<'a>(path: &'a str, flags: i32) -> Request<'a> {
     let request = CreateRequest { path, data: Some(b"x"), acl: open(), flags };
     Request::Create(OpCode::Create, request)
@@ -292,6 +316,7 @@ pub(super) fn get(path: &str, watch: bool) -> Request<'_> {
     Request::GetData(WatchedRequest { path, watch })
 }
 
+/// Returns a write that expects `version`. The version -1 matches any.
 pub(super) fn set(path: &str, version: i32) -> Request<'_> {
     Request::SetData(SetDataRequest { path, data: Some(b"new"), version })
 }

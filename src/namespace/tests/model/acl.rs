@@ -1,4 +1,7 @@
 //! The model's ACLs, quotas and redaction of errors.
+//!
+//! `who` is the caller's identities, and `done` collects the changes of the current transaction.
+//! `before(path)` is the parent of a path.
 
 use super::{Change, Model, before};
 use crate::{
@@ -72,6 +75,8 @@ impl Model {
         Ok(Outcome::AclSet { stat: self.stat(path.as_str()).unwrap() })
     }
 
+    /// Sets or removes a quota, which needs the admin permission on the parent. Removing the quota
+    /// of a missing znode succeeds.
     pub(super) fn set_quota(
         &mut self,
         path: &Path,
@@ -90,6 +95,7 @@ impl Model {
         let known = self.nodes[path.as_str()].quota.is_some();
         let count = self.subtree(path.as_str()).len() as u64;
         let max = self.parameters.subtree_nodes_max;
+        // A new quota counts its subtree, which is charged to the transaction.
         if quota.is_some() && !known {
             if count > self.nodes_left {
                 let (limit, value) = (LimitName::SubtreeNodes, max + 1);
@@ -121,6 +127,8 @@ impl Model {
                     if let Some(max) = max.filter(|max| value > *max && more > 0) {
                         let (path, shown) =
                             (top.parse().unwrap(), self.if_readable(top, who, value));
+                        // A caller that may not read the znode learns only that the limit is
+                        // exceeded.
                         let value = shown.unwrap_or(max + 1);
                         return Err(OpError::Quota { path, limit, value, max });
                     }
@@ -131,6 +139,7 @@ impl Model {
         Ok(())
     }
 
+    /// Returns the znodes and the bytes of data in the subtree at `top`, including `top`.
     pub(in crate::namespace) fn usage(&self, top: &str) -> Usage {
         let paths = self.subtree(top);
         let bytes = paths.iter().map(|path| self.nodes[path].data.len() as u64).sum();

@@ -1,4 +1,7 @@
 //! Generates random commands, most of which are valid in the model's state.
+//!
+//! The weights are arbitrary, except that they keep most commands valid and still reach each error.
+//! The file ends with the shorthands for operations that all tests of the namespace use.
 
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ impl Random {
         Self { seed, input: Vec::new() }
     }
 
+    /// Returns a generator whose choices are the bytes of a fuzzer's `input`, in order.
     pub(in crate::namespace) fn of(input: &[u8]) -> Self {
         Self { seed: 0, input: input.iter().rev().copied().collect() }
     }
@@ -46,6 +50,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
+    /// Returns a number in `0..end`. Input supplies one byte for it, or two if `end` exceeds 256.
     pub(in crate::namespace) fn below(&mut self, end: u64) -> u64 {
         match (self.input.pop(), end) {
             (None, _) => self.next() % end,
@@ -61,7 +66,8 @@ impl Random {
         self.below(n) == 0
     }
 
-    /// Returns one of two boots of a node.
+    /// Returns the origin of an `OpenSession`, from one of two boots of a node. A repeated open is
+    /// thus sometimes a retry, and sometimes a new attachment.
     fn opener(&mut self) -> Origin {
         let origin = origin(self.below(100));
         Origin { boot_nonce: origin.counter % 2, ..origin }
@@ -69,6 +75,7 @@ impl Random {
 
     pub(in crate::namespace) fn command(&mut self, model: &Model) -> Command {
         let ids: Vec<_> = model.sessions.keys().copied().collect();
+        // Usually a live session, and sometimes an id that may not exist.
         let session = match ids.len() as u64 {
             0 => SessionId::new(1 + self.below(5)).unwrap(),
             len if self.one_in(50) => SessionId::new(1 + self.below(len * 9)).unwrap(),
@@ -80,6 +87,7 @@ impl Random {
             epoch = self.below(epoch + 3);
         }
         let last_seq = lease.map_or(0, |it| it.last_seq);
+        // A gap, a retry, or the next number.
         let seq = match self.below(12) {
             0 => last_seq + 2 + self.below(3),
             1 | 2 => last_seq.saturating_sub(self.below(6)),
@@ -93,6 +101,7 @@ impl Random {
         match self.below(40) {
             0 | 1 => Command::OpenSession {
                 origin: self.opener(),
+                // A known secret repeats the opening of that session.
                 secret: match lease {
                     Some(lease) if self.one_in(4) => lease.secret,
                     _ => secret(self.next()),
@@ -115,6 +124,7 @@ impl Random {
             6 => Command::Expire { lease: self.lease(model, session) },
             7 => {
                 let at = self.node(model);
+                // A wrong `czxid` stands for an earlier znode of the same name.
                 let czxid = model.stat(&at).unwrap_or_default().czxid.as_u64();
                 let czxid = Zxid::new(czxid + u64::from(self.one_in(9)));
                 Command::ReapNode { path: path(&at), czxid }
@@ -128,6 +138,8 @@ impl Random {
         }
     }
 
+    /// Returns up to three keep-alives of various sessions and leases. About a third repeat a
+    /// number.
     fn keep_alives(
         &mut self,
         model: &Model,
@@ -175,6 +187,7 @@ impl Random {
         (0..self.below(5)).map(|_| self.step(model, session, 6)).collect()
     }
 
+    /// Returns a step whose data is shorter than `bytes`, which is at most 18.
     fn step(&mut self, model: &Model, session: SessionId, bytes: u64) -> Step {
         let op = self.op(model, session, bytes);
         let empty =
@@ -186,6 +199,7 @@ impl Random {
         let version = |random: &mut Self| random.one_in(4).then(|| random.below(3));
         let data = "0123456789abcdefg"[..self.below(bytes) as usize].to_string();
         let at = self.node(model);
+        // Kinds from 10 on are creations, which stop while the tree is large.
         let crowded = model.nodes.len() > 60;
         match self.below(if crowded { 10 } else { 22 }) {
             0 | 1 if self.one_in(4) => Op::PutLeased {
@@ -238,6 +252,7 @@ impl Random {
                     return set("/", &data, None);
                 }
                 let acl = self.one_in(5).then(|| self.acl());
+                // A sequential prefix may end in a slash.
                 let at = match mode.is_sequential() && self.one_in(3) {
                     true => &at[..at.len() - name.len()],
                     false => &at,
@@ -274,6 +289,7 @@ impl Random {
         leases.get(self.below(4) as usize).copied().unwrap_or(session.lease())
     }
 
+    /// Returns an operation on the ACL or the quota of `at`.
     fn access(&mut self, at: &str) -> Op {
         let path = path(at);
         let some = |random: &mut Self, max| random.one_in(3).then(|| random.below(max));
@@ -301,6 +317,7 @@ impl Random {
                 3 => Principal::Auth,
                 user => Principal::Digest(user_id(user)),
             },
+            // Two draws make each of the five permissions likely to be granted.
             rights: Rights::from_bits(self.below(32) as u8 | self.below(32) as u8).unwrap(),
         });
         Acl::new(grants.collect::<Vec<_>>()).unwrap()
@@ -341,6 +358,7 @@ impl Random {
             6 => Check::Value { is, to: "012"[..self.below(4) as usize].to_string().into() },
             _ => {
                 let (field, value) = fields[self.below(8) as usize];
+                // One below the actual value, equal to it, or one above.
                 Check::Compare { field, is, to: (value + self.below(3)).saturating_sub(1) }
             }
         };
@@ -380,6 +398,7 @@ impl Random {
         }
     }
 
+    /// Returns an optional bound for a range of names.
     fn bound(&mut self) -> Option<Box<str>> {
         self.one_in(4).then(|| NAMES[self.below(NAMES.len() as u64) as usize].into())
     }
@@ -395,6 +414,7 @@ impl Random {
     }
 }
 
+/// Returns the user 4 or 5. The numbers are the draws in `Random::acl` that select a user.
 fn user_id(user: u64) -> DigestId {
     DigestId::new(["ann", "bob"][user as usize - 4], "hash").unwrap()
 }
@@ -409,8 +429,11 @@ pub(in crate::namespace) fn tight() -> Parameters {
         ttl_us_max: 2_000,
         payload_bytes_max: 150,
         window_count_max: 5,
+        // Five cached replies of 192 bytes, the reserve for a path, and a little for their paths.
         window_bytes_max: 4096 + 5 * 192 + 20,
         history_count_max: 30,
+        // About as much as 30 changes take, so that either limit of the history can be reached
+        // first.
         history_bytes_max: 30 * 275,
         sessions_max: 6,
         txn_ops_max: 6,
@@ -427,6 +450,7 @@ pub(in crate::namespace) fn tight() -> Parameters {
 /// Includes bytes that sort before `/`, and a name that collides with sequential names.
 const NAMES: [&str; 6] = ["a", "b", "a-", "a b", "b.x", "a-0000000003"];
 
+/// Returns the origin of request number `counter` of node 1, always in the same boot.
 pub(in crate::namespace) fn origin(counter: u64) -> Origin {
     Origin { node: NodeId::new(1).unwrap(), boot_nonce: 5, counter }
 }
@@ -457,6 +481,7 @@ pub(in crate::namespace) fn delete_if_present(at: &str) -> Op {
     Op::DeleteIfPresent { path: path(at) }
 }
 
+/// Returns the hash of a session's secret, which differs for each `number`.
 pub(in crate::namespace) fn secret(number: u64) -> SecretHash {
     Secret::from_bytes(u128::from(number).to_le_bytes()).hash()
 }

@@ -1,4 +1,7 @@
 //! Compares all observable state of the state machine with the model.
+//!
+//! It also has the helpers that take a state through a snapshot. In the model, `sessions` holds
+//! each session as a `Lease`, and `granted` holds the additional leases.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,6 +51,7 @@ fn compare_tree(view: &View, model: &Model, random: &mut Random) {
         let theirs = view.clone().seen_by(who.clone());
         let expected = model.right(text, &who, Rights::READ);
         assert_eq!(theirs.list(&list), expected.map(|()| model.list(&list, &who)));
+        // One of the five permissions.
         let right = Rights::from_bits(1 << random.below(5)).unwrap();
         assert_eq!(theirs.allows(&path, right), model.right(text, &who, right).is_ok());
         let quota = model.quota(text).map(|quota| (quota, model.usage(text)));
@@ -77,6 +81,7 @@ fn compare_scans(ns: &Namespace, model: &Model, random: &mut Random) {
         let who = random.identities();
         let expected = model.right(text, &who, Rights::READ).map(|()| model.list(&list, &who));
         let mut reader = PageReader::new(list, None);
+        // Each call examines only `looks` znodes, and returns nothing until the page is complete.
         let scanned = (0..=model.nodes.len()).find_map(|_| {
             let looks = 1 + random.below(3) as usize;
             scans.read(ns, &who, &mut reader, looks, Duration::ZERO).transpose()
@@ -142,6 +147,7 @@ pub(in crate::namespace) fn apply_to_both(
     expected
 }
 
+/// Asserts that the tree, its past, the sessions, the deadlines and the history match the model.
 pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut Random) {
     compare_tree(&ns.view(), model, random);
     compare_past(ns, model, random);
@@ -161,11 +167,13 @@ pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut 
     assert_eq!(ns.has_deadlines(), !model.sessions.is_empty() || !due.is_empty());
     due.retain(|it| it.0 + model.parameters.tick_us <= model.clock_us);
     due.sort();
+    // A small limit, so that the order and the cut-off are checked too.
     due.truncate(3);
     let czxid = |path: &String| model.stat(path).unwrap().czxid;
     let due: Vec<_> = due.iter().map(|it| (path(&it.1), czxid(&it.1))).collect();
     assert_eq!(ns.due_nodes(model.clock_us, 3), due);
     assert_eq!(ns.history_floor(), model.floor);
+    // The history after the newest zxid and after two older ones, which may be below the floor.
     for back in 0..3 {
         let zxid = Zxid::new(model.zxid.saturating_sub(back * 9));
         let told = |it: &Change| it.event(Detail::BeforeAndAfter);
@@ -178,6 +186,7 @@ pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut 
     check_indexes(ns);
 }
 
+/// Asserts that the additional leases, the pages of all leases and the due ones match the model.
 fn compare_leases(ns: &Namespace, model: &Model) {
     for (id, granted) in &model.granted {
         check_lease(ns, model, *id, (granted.session, granted.ttl_us, granted.deadline_us));
@@ -197,6 +206,7 @@ fn compare_leases(ns: &Namespace, model: &Model) {
     }
     let others = ns.view().seen_by(Identities::none()).leases(None);
     assert!(matches!(others, Err(OpError::NoAuth { .. })));
+    // Of the first two due leases, the second is left out if together they own too many znodes.
     due.truncate(2);
     let owned = |id: LeaseId| match SessionId::new(id.as_u64()) {
         Some(session) if model.sessions.contains_key(&session) => model.owned(session).len(),
@@ -210,6 +220,8 @@ fn compare_leases(ns: &Namespace, model: &Model) {
     assert_eq!(ns.due(model.clock_us, 2), due);
 }
 
+/// Asserts what a view reports of the lease `id`. `lease` is its session, TTL and deadline, with
+/// times in microseconds.
 fn check_lease(ns: &Namespace, model: &Model, id: LeaseId, lease: (SessionId, u64, u64)) {
     let view = ns.view();
     let owned: Vec<_> = model.ephemerals(id).iter().map(|it| path(it)).collect();
@@ -220,6 +232,8 @@ fn check_lease(ns: &Namespace, model: &Model, id: LeaseId, lease: (SessionId, u6
     assert_eq!(view.owned(id, None), Ok(Owned { paths: owned, resume: None }));
 }
 
+/// Returns an encoder of a snapshot. The lists of members and of removed members are opaque to the
+/// namespace, so any bytes serve.
 pub(in crate::namespace) fn encoder(ns: &Namespace) -> Encoder {
     let (members, removed) = (Bytes::from_static(b"members"), Bytes::from_static(b"gone"));
     Encoder::new(ns.freeze(), ClusterId::named("test"), members, removed)
@@ -272,6 +286,7 @@ pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
     owned.sort();
     assert_eq!(state.sessions.indexes(), (deadlines, secrets));
     assert_eq!(state.sessions.leases(), leases);
+    // The walk leaves out the root, which is counted here.
     let (mut count, mut owners, mut due) = (1, Vec::new(), Vec::new());
     let mut usages = BTreeMap::new();
     for path in state.tree.quotas.keys() {

@@ -1,4 +1,7 @@
 //! The model's additional leases and their ephemeral znodes.
+//!
+//! `actor` is the session that runs the transaction, and `done` collects its changes. `granted`
+//! holds the additional leases, which are those other than a session's own.
 
 use std::time::Duration;
 
@@ -9,6 +12,8 @@ use crate::{
 };
 
 impl Model {
+    /// Returns the lease that will own a new ephemeral znode of `actor`: `lease`, or else the
+    /// session's own. Fails for a foreign lease, or if the session may own no more znodes.
     pub(super) fn check_owner(
         &self,
         actor: SessionId,
@@ -35,6 +40,7 @@ impl Model {
         if !self.leases(actor).contains(&lease) {
             return Err(OpError::NoLease { lease });
         }
+        // A revocation takes a zxid even if the lease owns no znode.
         self.quiet = true;
         let changes = self.end_lease(lease);
         let nodes = changes.len() as u64;
@@ -58,8 +64,10 @@ impl Model {
         }
         let (min, max) = (self.parameters.ttl_us_min, self.parameters.ttl_us_max);
         let ttl_us = (ttl.as_micros() as u64).clamp(min, max);
+        // Sessions and leases take their ids from one sequence.
         let lease = LeaseId::new(self.next_session).unwrap();
         self.next_session += 1;
+        // Every deadline has a margin of one tick.
         let deadline_us = self.clock_us + self.parameters.tick_us + ttl_us;
         let heard = (self.sessions[&session].epoch, 0);
         self.granted.insert(lease, Granted { session, ttl_us, deadline_us, heard });
@@ -80,6 +88,7 @@ impl Model {
         all
     }
 
+    /// Removes an additional lease and its znodes. Returns the deletions, for the caller to commit.
     pub(in crate::namespace) fn end_lease(&mut self, id: LeaseId) -> Vec<Change> {
         self.granted.remove(&id);
         let owned = self.ephemerals(id);

@@ -1,4 +1,9 @@
 //! A simple reference model of the state machine, built on sorted maps.
+//!
+//! The model implements the same rules with no indexes and no undo log. `commands` generates
+//! commands for both, and `compare` checks that they agree, down to which of several errors is
+//! reported. Sizes that the replicated limits count are repeated here as literals, so that a change
+//! of the real ones fails a test.
 
 mod acl;
 pub(in crate::namespace) mod commands;
@@ -39,6 +44,7 @@ pub(crate) fn run(input: &[u8]) {
     let (mut model, mut ns) = (Model::new(parameters), Namespace::new(parameters));
     let mut random = Random::of(input);
     while !random.is_spent() {
+        // Several commands share an entry. An advance of 120 exceeds `advance_us_max`.
         if random.below(4) == 0 {
             let (advance_us, wall_ms) = (random.below(4) * 40, random.below(1000));
             model.begin_entry(advance_us, wall_ms);
@@ -56,9 +62,11 @@ pub(crate) fn run(input: &[u8]) {
     compare(&ns, &model, &mut random);
 }
 
+/// The whole state, and the scratch values of the current transaction.
 #[derive(Clone)]
 pub(in crate::namespace) struct Model {
     pub(in crate::namespace) parameters: Parameters,
+    /// The release whose rules the cluster follows.
     release: Release,
     pub(in crate::namespace) zxid: u64,
     pub(in crate::namespace) clock_us: u64,
@@ -75,9 +83,12 @@ pub(in crate::namespace) struct Model {
     creates_parents: bool,
     /// The number of znodes that the current transaction may still delete recursively or count.
     pub(in crate::namespace) nodes_left: u64,
+    /// The next id of a session or of an additional lease.
     pub(in crate::namespace) next_session: u64,
     pub(in crate::namespace) history: Vec<Change>,
+    /// The latest zxid whose changes have left the history.
     pub(in crate::namespace) floor: Zxid,
+    /// The events since `apply_to_both` last took them.
     pub(in crate::namespace) changes: Vec<Event>,
     /// A full copy of the znodes after each transaction since the history floor.
     pub(in crate::namespace) states: BTreeMap<u64, Rc<BTreeMap<String, Node>>>,
@@ -94,11 +105,13 @@ pub(in crate::namespace) struct Change {
     after: Option<(Content, Option<Acl>)>,
 }
 
+/// A znode.
 #[derive(Clone, Default)]
 pub(in crate::namespace) struct Node {
     pub(in crate::namespace) data: Vec<u8>,
     /// Without `data_length` and `children`.
     stat: Stat,
+    /// The number that its next sequential child gets.
     sequence: u64,
     /// The replicated clock when the data was replaced.
     touched_us: u64,
@@ -109,20 +122,25 @@ pub(in crate::namespace) struct Node {
     quota: Option<Quota>,
 }
 
+/// A session.
 #[derive(Clone)]
 pub(in crate::namespace) struct Lease {
     pub(in crate::namespace) secret: SecretHash,
     pub(in crate::namespace) ttl_us: u64,
     pub(in crate::namespace) deadline_us: u64,
     pub(in crate::namespace) epoch: u64,
+    /// The node and the boot that opened the session. `None` after an `AttachSession`.
     opener: Option<(NodeId, u64)>,
     pub(in crate::namespace) last_seq: u64,
+    /// The sequence number up to which the client has acknowledged its replies.
     acked: u64,
+    /// The number of the newest keep-alive of the current attachment.
     pub(in crate::namespace) keep_alive: u64,
     identities: Identities,
     pub(in crate::namespace) replies: BTreeMap<u64, Reply>,
 }
 
+/// An additional lease of a session.
 #[derive(Clone)]
 pub(in crate::namespace) struct Granted {
     pub(in crate::namespace) session: SessionId,
@@ -158,6 +176,7 @@ impl Model {
 
     pub(in crate::namespace) fn begin_entry(&mut self, advance_us: u64, wall_ms: u64) {
         self.clock_us += advance_us.min(self.parameters.advance_us_max);
+        // Under the rules of the first release, the wall clock never goes back.
         if self.release > Release::FIRST || wall_ms > self.wall_ms {
             self.wall_ms = wall_ms;
         }
@@ -264,6 +283,8 @@ impl Model {
         Some(Content { data, stat: self.stat(path)? })
     }
 
+    /// Returns the change of the current transaction that has led from `before` to the present
+    /// state of the znode.
     fn change(
         &self,
         kind: EventKind,
@@ -274,6 +295,7 @@ impl Model {
         Change { zxid, kind, path: path.parse().unwrap(), before, after }
     }
 
+    /// Returns what a change records of a znode, or `None` if the znode does not exist.
     fn image(&self, path: &str) -> Option<(Content, Option<Acl>)> {
         Some((self.content(path)?, acl_of(&self.nodes[path])))
     }
@@ -287,6 +309,7 @@ impl Model {
             parent.stat.pzxid = Zxid::new(self.zxid + 1);
         }
         if self.children(before(path)).is_empty() {
+            // A transient container gets no grace period; see `transient`.
             let parent = self.nodes.get_mut(before(path)).unwrap();
             parent.emptied_us = if parent.skips_grace() { 0 } else { self.clock_us };
         }
@@ -301,6 +324,7 @@ impl Model {
         }
         match node.stat.lifetime {
             Lifetime::Container if node.skips_grace() => None,
+            // A container that has never had a child stays.
             Lifetime::Container if node.stat.cversion > 0 => {
                 Some(node.emptied_us + self.parameters.container_grace_us)
             }
@@ -328,6 +352,7 @@ impl Model {
         self.zxid += 1;
         self.changes.extend(changes.iter().filter_map(Change::event));
         self.history.extend(changes);
+        // 192 and 128 are `CHANGE_BYTES` and `VALUE_BYTES` of the real history.
         let bytes = |history: &[Change]| -> u64 {
             let before = |(content, acl): &(Content, Option<Acl>)| {
                 128 + content.data.len() + acl.as_ref().map_or(0, Acl::bytes)
@@ -395,6 +420,8 @@ fn reply_bytes(reply: &Reply) -> u64 {
     }
 }
 
+/// Returns the accounted size of an outcome. A listed child counts 64 bytes, its stat 128, and each
+/// result of a transaction as much as a reply.
 fn outcome_bytes(outcome: &Outcome) -> u64 {
     match outcome {
         Outcome::Created { path, .. } => path.as_str().len() as u64,
@@ -414,6 +441,7 @@ fn outcome_bytes(outcome: &Outcome) -> u64 {
     }
 }
 
+/// Returns the length of the path that an error names, or 0.
 fn error_path(error: &OpError) -> u64 {
     match error {
         OpError::NoNode { path }

@@ -1,4 +1,8 @@
 //! The puts and `DeleteIfPresent`, expressed through the model's create, set and delete.
+//!
+//! A put *moves* a znode if it gives the znode another owner: it deletes the znode and creates it
+//! again. `actor` is the caller's session, `who` its identities, and `done` collects the changes of
+//! the transaction. `before(path)` is the parent of a path.
 
 use std::time::Duration;
 
@@ -55,6 +59,7 @@ impl Model {
         let Some(old) = self.stat(path.as_str()).filter(|stat| stat.owner.is_none()) else {
             return self.put_or_move((path, data, CreateMode::Ttl(ttl)), None, who, done);
         };
+        // A new TTL leads to a deletion, so it needs the permission for one.
         if old.lifetime != Lifetime::Ttl(ttl) {
             self.right(before(path.as_str()), who, Rights::DELETE)?;
         }
@@ -64,6 +69,7 @@ impl Model {
         Ok(Outcome::Set { stat: self.stat(path.as_str()).unwrap() })
     }
 
+    /// Creates, overwrites or moves the znode, so that it has the owner that `mode` asks for.
     fn put_or_move(
         &mut self,
         (path, data, mode): (&Path, &Bytes, CreateMode),
@@ -82,10 +88,13 @@ impl Model {
         self.step(&Op::Delete { path: path.clone(), version: None }.into(), actor, who, done)?;
         let acl = Some(acl_of(&old).unwrap_or_else(Acl::open));
         let create = Op::Create { path: path.clone().into(), data: data.clone(), mode, acl };
+        // The quotas were checked above for the growth alone. The creation must not fail on a quota
+        // that was already exceeded.
         let only_warn = std::mem::replace(&mut self.parameters.quotas_only_warn, 1);
         let created = self.step(&create.into(), actor, who, done);
         self.parameters.quotas_only_warn = only_warn;
         created?;
+        // The version goes on counting, so that only one of several puts guarded by it succeeds.
         if self.release >= Release::V0_5 {
             self.nodes.get_mut(path.as_str()).unwrap().stat.version = old.stat.version + 1;
             done.last_mut().unwrap().after = self.image(path.as_str());
@@ -100,6 +109,8 @@ impl Model {
         Ok(created)
     }
 
+    /// Creates a znode and its missing parents, which are persistent. The limits are checked for
+    /// all of them before the first is created.
     fn create_with_parents(
         &mut self,
         (path, data, mode): (&Path, &Bytes, CreateMode),
@@ -139,6 +150,8 @@ impl Model {
         created
     }
 
+    /// Replaces the data of an existing znode. A container becomes persistent, so that the value is
+    /// not reaped.
     fn overwrite(
         &mut self,
         path: &Path,

@@ -1,4 +1,8 @@
 //! The model's lists and ranges, which filter all paths.
+//!
+//! `top` is the znode whose children are listed or deleted, and `who` is the caller's identities. A
+//! transaction's *allowance*, `nodes_left`, is the number of znodes that it may still delete
+//! recursively or count.
 
 use bytes::Bytes;
 
@@ -12,6 +16,7 @@ impl Model {
         let top = list.path.as_str();
         let bounds = [list.range.start(), list.range.end()].map(|bound| bound.map(Box::from));
         let selected = self.selected(top, &list.prefix, bounds.each_ref());
+        // A recursive list is in pre-order, so its names compare by component and not by byte.
         let split = |name: &str| -> Vec<String> {
             let parts = if list.is_recursive { usize::MAX } else { 1 };
             name.splitn(parts, '/').map(str::to_owned).collect()
@@ -37,6 +42,8 @@ impl Model {
         page
     }
 
+    /// Returns the entry of `name` in a page, or `None` if the list's filter leaves it out. Of a
+    /// child that `who` may not read, a page reveals only the name.
     fn listed(&self, list: &List, name: &str, who: &Identities) -> Option<Child> {
         let path = join(list.path.as_str(), name);
         let stat = self.stat(&path).unwrap();
@@ -77,6 +84,8 @@ impl Model {
         self.right(top, who, Rights::DELETE)?;
         let names = self.selected(top, &range.prefix, [&range.start, &range.end]);
         if range.limit.is_none() {
+            // Without a limit, a range that is too large is refused whole. This only checks the
+            // allowance: the charge follows below.
             let found = self.count_until_refused(top, &names, who);
             self.spend(found)?;
             self.nodes_left += found;
@@ -98,6 +107,7 @@ impl Model {
         let nodes = paths.len() as u64;
         self.spend(nodes)?;
         if let Some(last) = paths.last() {
+            // The descent to the last deleted znode is charged too, but cannot fail the operation.
             let ancestors = last[join(top, "").len()..].matches('/').count();
             self.nodes_left = self.nodes_left.saturating_sub(ancestors as u64);
         }
@@ -128,6 +138,7 @@ impl Model {
         paths
     }
 
+    /// Returns the children of `top` that have `prefix` and are in `start..end`, in order.
     fn selected(
         &self,
         top: &str,

@@ -1,4 +1,8 @@
 //! The model's sessions: opening, attaching, sequence numbers, closing and expiry.
+//!
+//! A `Lease` is the model's record of a session, and `granted` holds the additional leases. A
+//! session's *window* is its cached replies, which answer retries until the client acknowledges
+//! them. Every deadline has a margin of one tick (`base_us`).
 
 use std::collections::BTreeMap;
 
@@ -26,6 +30,11 @@ impl Model {
         })
     }
 
+    /// Decides whether the command `seq` of a session is applied now. Otherwise returns its reply:
+    /// a refusal, or the cached reply to a retry.
+    ///
+    /// `keeps` is the acknowledged number and the transaction of a command whose reply will be
+    /// cached. It is `None` for a close, which needs no room in the window.
     #[expect(clippy::result_large_err, reason = "a reply is what there is to tell")]
     pub(super) fn admit(
         &mut self,
@@ -56,6 +65,8 @@ impl Model {
         let Some((_, txn)) = keeps else {
             return Ok(());
         };
+        // The window must have room for the largest reply that the transaction can have: 192 bytes,
+        // and its results or a path, for which at least 4,096 bytes are reserved.
         let results = match txn.may_have_large_result() {
             true => self.parameters.window_bytes_max / 2,
             false => 0,
@@ -74,6 +85,8 @@ impl Model {
         Ok(())
     }
 
+    /// Opens a session, or repeats the opening of the one with this secret. Also returns the epoch
+    /// of the attachment that this has replaced, if any.
     pub(super) fn open(
         &mut self,
         origin: &Origin,
@@ -86,6 +99,8 @@ impl Model {
         let Some((&id, lease)) = known else {
             return (self.open_new(opener, (secret, identities), ttl_us), None);
         };
+        // A repeat from the same boot is a retry. One from elsewhere takes the session over, but
+        // only from its first attachment. Any other is a late duplicate.
         let moved_from = match (lease.opener, lease.epoch) {
             (same, _) if same == opener && lease.identities != identities => {
                 return (Err(OpError::OtherIdentities { session: id }), None);
@@ -133,6 +148,7 @@ impl Model {
             replies: BTreeMap::new(),
         };
         self.sessions.insert(id, lease);
+        // Opening a session takes a zxid.
         self.commit(Vec::new());
         Ok(self.session(id).unwrap())
     }
@@ -179,6 +195,7 @@ impl Model {
         }
     }
 
+    /// Applies a keep-alive, and returns whether it has renewed its session or lease.
     pub(super) fn keep_alive(&mut self, item: &KeepAlive) -> bool {
         let base_us = self.clock_us + self.parameters.tick_us;
         if let Some(id) = item.lease {
@@ -208,6 +225,7 @@ impl Model {
         }
     }
 
+    /// Removes a session, its leases and all their znodes, in one transaction.
     pub(super) fn end(&mut self, id: SessionId) {
         let owned = self.owned(id);
         let events = owned.iter().map(|path| self.unlink(path)).collect();

@@ -1,4 +1,9 @@
 //! The model's creation of missing parents, and its removal of transient containers.
+//!
+//! A *transient* container is one that a create with parents has made, under the rules of 0.8. The
+//! command that deletes its last child removes it too, without a grace period. One with data is a
+//! semaphore, whose one or two children, its *parts*, are removed only together.
+//! `namespace::transient` has the reasons.
 
 use super::{Change, Model, Node, before};
 use crate::{
@@ -8,6 +13,8 @@ use crate::{
 };
 
 impl Model {
+    /// Creates the missing ancestors of `prefix` as containers. Creates none if they exceed the
+    /// transaction's allowance of znodes, so that the create itself then fails with `NoNode`.
     pub(super) fn create_containers_above(
         &mut self,
         prefix: &str,
@@ -40,6 +47,7 @@ impl Model {
             let path = changes[next].path.as_str();
             let container = match changes[next].kind {
                 Some(EventKind::Deleted) => before(path).to_owned(),
+                // A quota has changed, which may have been all that kept the container.
                 None => path.to_owned(),
                 Some(_) => String::new(),
             };
@@ -51,11 +59,14 @@ impl Model {
                 let group = self.unused_at(&container);
                 changes.extend(group.iter().map(|path| self.unlink(path)));
             } else if self.is_unused(&container) {
+                // Beyond the limit, the container starts an ordinary grace period.
                 self.nodes.get_mut(&container).unwrap().emptied_us = self.clock_us;
             }
         }
     }
 
+    /// Returns the containers to remove after a change at `path`: none, `path` itself, or all parts
+    /// of the semaphore that `path` is or belongs to.
     fn unused_at(&self, path: &str) -> Vec<String> {
         let parts_of = |path: &str| {
             let node = &self.nodes[path];
@@ -70,6 +81,7 @@ impl Model {
         if group.iter().all(|path| self.is_unused(path)) { group } else { Vec::new() }
     }
 
+    /// Returns whether `path` is an empty transient container that no client has modified.
     fn is_unused(&self, path: &str) -> bool {
         let node = &self.nodes[path];
         let is_as_created = (node.stat.version, node.stat.aversion, node.quota) == (0, 0, None);
@@ -78,6 +90,7 @@ impl Model {
 }
 
 impl Node {
+    /// Returns whether this is a transient container for which no grace period has started.
     pub(super) fn skips_grace(&self) -> bool {
         self.stat.is_transient && self.emptied_us == 0
     }

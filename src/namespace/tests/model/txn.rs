@@ -1,4 +1,8 @@
 //! The model's transactions, which copy the whole state and restore it on failure.
+//!
+//! `actor` is the caller's session, if any, and `who` its identities. `done` collects the changes
+//! of the transaction, and `before(path)` is the parent of a path. The order of the checks is that
+//! of the real state machine, because it decides which error is reported.
 
 use bytes::Bytes;
 
@@ -58,12 +62,14 @@ impl Model {
                     *self = copy;
                 }
             }
+            // A transaction that has changed nothing takes no zxid.
             Ok(_) if done.is_empty() && !self.quiet => {}
             Ok(_) => self.commit(done),
         }
         result
     }
 
+    /// Runs one branch. `held` is whether the guards held, and is only reported in the outcome.
     fn steps(
         &mut self,
         steps: &[Step],
@@ -80,6 +86,8 @@ impl Model {
                     return Err(OpError::InTxn { index, cause });
                 }
             }
+            // Each result counts 192 bytes, like a reply. Together they may take half of a
+            // session's window of cached replies.
             let value = results.iter().map(|it| 192 + outcome_bytes(it)).sum();
             let (limit, max) = (LimitName::ResultBytes, self.parameters.window_bytes_max / 2);
             if value > max {
@@ -103,6 +111,7 @@ impl Model {
             _ => Ok(()),
         };
         let payload_max = self.parameters.payload_bytes_max;
+        // This is `Txn::GUARDS_MAX`.
         check(LimitName::Guards, txn.guards().len(), 128)?;
         check(LimitName::Operations, txn.ops().count(), self.parameters.txn_ops_max)?;
         let mut sum = 0;
@@ -232,6 +241,7 @@ impl Model {
         }
     }
 
+    /// Runs an operation that only reads.
     fn look(&self, op: &Op, who: &Identities) -> Result<Outcome, OpError> {
         match op {
             Op::Check(guard) if self.asked(guard, who)? => Ok(Outcome::Checked),
@@ -283,6 +293,7 @@ impl Model {
             return (prefix.to_string(), sequence + 1);
         }
         if self.zookeeper {
+            // ZooKeeper's counter is a signed 32-bit number that wraps, and it skips no used name.
             let number = i128::from(sequence).rem_euclid(1 << 32);
             let number = if number < 1 << 31 { number } else { number - (1 << 32) };
             return (format!("{prefix}{number:010}"), sequence + 1);
@@ -293,6 +304,8 @@ impl Model {
         (format!("{prefix}{sequence:010}"), sequence + 1)
     }
 
+    /// Creates one znode. `prefix` is its path without any sequence number, and `stat` has the
+    /// fields that the caller decides: the owner and the flags.
     pub(super) fn create(
         &mut self,
         (prefix, mode, data): (&str, CreateMode, &[u8]),
@@ -331,6 +344,7 @@ impl Model {
         let zxid = Zxid::new(self.zxid + 1);
         let above = self.nodes.get_mut(&parent).unwrap();
         above.sequence = sequence;
+        // A child from a ZooKeeper client gives a transient container an ordinary grace period.
         if self.zookeeper && above.skips_grace() {
             above.emptied_us = self.clock_us;
         }
