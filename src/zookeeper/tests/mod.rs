@@ -1,7 +1,7 @@
 //! Tests of the server side of ZooKeeper's client protocol.
 //!
 //! Most use one of three fixtures: `world` connects sans-IO connections to a real member in virtual
-//! time, `scripted` lets the test play the member of one connection, and `sockets` runs a listener
+//! time, `scripted` lets the test play the member of one connection, and `listener` has a server
 //! on a local port. The numbers in requests and responses are ZooKeeper's own.
 
 mod backlog;
