@@ -1,4 +1,8 @@
 //! Calls that need later rules, on a cluster that has older ones or has not elected a leader yet.
+//!
+//! The *rules* of a cluster are no newer than the oldest release among its members, and decide
+//! which operations it accepts. `Op::Put` needs the rules of 0.3. A member does not know the rules
+//! before its first leader, so it must hold such a call until then.
 
 use std::{sync::Arc, time::Duration};
 
@@ -59,12 +63,14 @@ fn an_early_put_is_refused_once_the_rules_turn_out_to_be_older() {
 #[test]
 fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
     let mut world = founder(Release::V0_4);
+    // The founder has elected itself by now.
     world.run(Duration::from_secs(6));
     for (client, at) in [(world.testbed.client(1), "/local"), (world.client.clone(), "/remote")] {
         world.wait(client.create(&path(at), "", CreateMode::Container)).unwrap();
         let service = Service::new(client.clone());
         let rival = Service::new(client);
         let child = format!("{at}/child");
+        // Exactly one of these two must succeed, although the znode exists without a value.
         let on_container = [service.create(at, "one"), rival.create(at, "other")];
         let first = service.create(&child, "first");
         let later = [service.put(&child, "second"), service.delete(&child)];

@@ -1,11 +1,14 @@
 //! A service closes its session when it is unused, and only then.
+//!
+//! It checks for use every 15 s (docs/design/service.md, "Unused sessions").
 
 use super::*;
 use crate::op::{Acl, Grant, Principal, Rights};
 
-/// Longer than two checks.
+/// Longer than two checks, of which the first may still find that the session was used.
 const UNUSED: Duration = Duration::from_secs(33);
 
+/// Returns the number of open sessions in the cluster.
 fn sessions(testbed: &mut Testbed) -> usize {
     testbed.wait(testbed.client(1).status()).unwrap().sessions
 }
@@ -39,6 +42,8 @@ fn an_unused_session_is_closed_and_the_next_call_opens_another() {
 #[ignore = "slow"]
 fn a_session_stays_open_while_anything_depends_on_it() {
     let mut testbed = Testbed::new();
+    // Each service has one reason to keep its session: a registration, a lease without a handle, an
+    // ephemeral znode that it may not read, a guard, and (below) a fast takeover.
     let [registered, leased, hidden, locked] = [1, 2, 3, 1].map(|n| service(&testbed, n));
     let _registration = testbed.wait(registered.register("/workers", "")).unwrap();
     drop(testbed.wait(leased.grant_lease(2 * UNUSED)).unwrap());

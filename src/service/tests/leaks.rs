@@ -1,4 +1,8 @@
 //! Repeated calls leave nothing behind, whether they complete or are cancelled.
+//!
+//! Each call is repeated for several rounds. In a round, it is cancelled after 0, 1, 2 and more
+//! steps of 10 ms, and then runs to its end. The `Counts` must be the same after the last round as
+//! after the first.
 
 use std::{
     future::{Future, pending},
@@ -32,27 +36,33 @@ struct Counts {
     znodes: usize,
 }
 
+/// One service on a cluster of three members.
 struct Harness {
     world: RemoteClient,
     service: Service,
+    /// Every waker of a call holds a reference to this, so its count shows the wakers that are
+    /// kept.
     wakes: Arc<WakeCounter>,
-    /// The number of steps at which each call is cancelled, and the number of times.
+    /// Each call is cancelled after every number of steps below this one.
     cancelled_steps: usize,
+    /// The number of times that this is repeated for each call.
     rounds: usize,
 }
 
 impl Harness {
+    /// Starts the service on the client that `client` selects: a member's, or the remote one.
     fn new(client: fn(&RemoteClient) -> Client) -> Self {
         let mut world = RemoteClient::new();
         let admin = world.testbed.client(1);
         let mut limits = world.wait(admin.status()).unwrap().limits;
+        // Empty containers must be gone by the time that `counts` looks.
         limits.container_grace = Duration::from_millis(100);
         world.wait(admin.set_limits(limits)).unwrap();
         let service = Service::new(client(&world));
         for parent in ["/values", "/workers"] {
             world.wait(service.put(parent, "")).unwrap();
         }
-        // The first job adds the one record of the session, which stays until that ends.
+        // The first job adds the session's record, a znode that stays until the session ends.
         let mut job = Box::pin(service.lead("/leader", |_| pending::<()>()));
         for _ in 0..30 {
             assert!(super::poll(&mut job.as_mut()).is_none());
@@ -65,6 +75,7 @@ impl Harness {
     }
 
     fn counts(&mut self) -> Counts {
+        // Releases, and the deletion of empty containers, need this time to finish.
         self.world.run(Duration::from_millis(800));
         let hosts = self.world.testbed.hosts.iter().flatten();
         let statuses: Vec<_> = hosts.map(|host| host.node().status()).collect();
@@ -84,7 +95,7 @@ impl Harness {
     /// Checks that only the timer that all observers of the session share was added since `start`.
     fn check_back_at(&mut self, start: Counts) {
         let end = self.counts();
-        // The other one checks whether the session is used.
+        // The second timer is the one that checks whether the session is used.
         assert!(end.timers <= 2, "{end:?}");
         assert_eq!(Counts { timers: start.timers, ..end }, start);
     }
@@ -115,10 +126,12 @@ impl Harness {
         }
         let after = self.counts();
         assert_eq!(before.as_ref(), Some(&after), "{name}");
+        // The one reference to the counter is the harness's own.
         assert_eq!((after.wakers, after.sessions), (1, 1), "{name}");
     }
 }
 
+/// The waker of one call.
 struct TaskWaker(Arc<WakeCounter>);
 
 impl std::task::Wake for TaskWaker {
@@ -205,6 +218,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
 }
 
 fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
+    // A recipe takes more steps than a plain call, so fewer rounds are affordable.
     let mut harness =
         Harness { cancelled_steps: 48, rounds: round_count().min(8) / 2, ..Harness::new(client) };
     let start = harness.counts();
@@ -294,4 +308,5 @@ fn round_count() -> usize {
     length::pick(2, 40)
 }
 
+/// The time after which a test gives up a wait that would never end: four steps.
 const SHORT: Duration = Duration::from_millis(40);

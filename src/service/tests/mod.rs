@@ -1,4 +1,12 @@
 //! Tests of services on manually driven hosts, in virtual time.
+//!
+//! Most tests use a `Testbed` of the members 1, 2 and 3, which are `hosts[0]` to `hosts[2]`. Time
+//! passes only in its calls, by 10 ms in each step. Taking a host out of its slot pauses that
+//! member's process, and dropping it stops the member. The `board` is the network. A call that runs
+//! a job makes progress only when the test polls it.
+//!
+//! A *term* is the period in which a job may work, and its *notice* is the warning that the term
+//! will end. Tests that need the simulator's faults are in `sim::tests::jobs`.
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod early;
@@ -86,6 +94,7 @@ pub(super) fn sole_member_with(anchored: Option<AnchoredStart>) -> Testbed {
     testbed
 }
 
+/// Returns a new service on member `n`.
 fn service(testbed: &Testbed, n: u64) -> Service {
     Service::with_ttl(testbed.client(n), TTL)
 }
@@ -107,11 +116,14 @@ fn is_held(state: LeaseState) -> bool {
 #[derive(Clone, Default)]
 struct Trace {
     polls: Arc<AtomicU64>,
+    /// Whether the job's future exists.
     lives: Arc<AtomicBool>,
+    /// Whether the term was still held when the job's future was dropped.
     held_at_end: Arc<AtomicBool>,
     terms: Arc<Mutex<Vec<Term>>>,
 }
 
+/// A job that never completes, and records its polls and its drop.
 struct Job(Trace);
 
 impl Trace {
@@ -177,7 +189,7 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
     });
     assert!(!two.lives() && one.term(0).is_held());
 
-    // Pause its process, which stops both the member and the job.
+    // Pause the first job's process: its member takes no turn, and its call is not polled.
     let stopped = testbed.hosts[0].take();
     testbed
         .until("another one leads", |_| (poll(&mut second).is_none() && two.lives()).then_some(()));
@@ -219,6 +231,7 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
 #[test]
 fn a_paused_machine_suspends_its_leases() {
     let mut testbed = Testbed::new();
+    // `paused` is the time for which the machine is known to have been paused.
     let (now, paused) = (Arc::clone(&testbed.now), Arc::new(Mutex::new(Duration::ZERO)));
     let shown = Arc::clone(&paused);
     let clock = Clock::new(move || *now.lock().expect("nobody panics"))
@@ -247,6 +260,7 @@ fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
     *testbed.now.lock().expect("nobody panics") += Duration::from_millis(3);
     testbed.until("it leads", |_| (poll(&mut lead).is_none() && trace.lives()).then_some(()));
     testbed.board.isolate(id(1));
+    // A renewal that is still in flight must not move the deadline that is read below.
     testbed.run(Duration::from_millis(200));
     let wakes = Arc::new(WakeCounter::default());
     let waker = Waker::from(Arc::clone(&wakes));
@@ -259,6 +273,7 @@ fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
         assert!(mono <= until, "nobody was woken");
         let turn = host.turn(Now { mono, wall_ms: 7 });
         let rings = wakes.0.load(Ordering::SeqCst) > 0;
+        // Only the turn at the deadline wakes the job, and that turn reports it to the loop.
         assert_eq!((rings, rings && turn.told), (mono == until, mono == until));
         *testbed.now.lock().expect("nobody panics") = turn.next_tick;
     }
@@ -338,6 +353,7 @@ fn work_under_a_lock_is_exclusive_and_reports_a_lost_lock() {
     let mut holder = pin!(one.with_lock("/lock", |held| first.begin(held)));
     testbed.until("it holds", |_| (poll(&mut holder).is_none() && first.lives()).then_some(()));
     let mut waiting = pin!(two.with_lock("/lock", |held| second.begin(held)));
+    // After 5 s, in which the waiter must not start, the holder's member is cut off.
     testbed.until("time passes", |testbed| {
         assert!(poll(&mut waiting).is_none() && poll(&mut holder).is_none());
         (first.polls() > 500).then(|| testbed.board.isolate(id(1)))
@@ -455,6 +471,7 @@ fn a_registration_is_recreated_after_a_lost_session() {
     testbed.wait(first).expect("replaced by the next");
     testbed.wait(last).expect("written");
     testbed.until("told", |_| (living.get() == ["two", "2"]).then_some(()));
+    // The limit on a payload is 1 MiB.
     let long = vec![0; 2 << 20];
     let refused = testbed.wait(here.update(long)).expect_err("it is too long");
     assert!(refused.to_string().contains("limited"), "{refused}");
@@ -476,6 +493,8 @@ fn a_followed_value_is_as_new_as_any_answer() {
     testbed.wait(service.put("/once", "")).expect("made");
     let mut made = client.create(&path, "0", CreateMode::Persistent);
     for n in 1..3_000_u32 {
+        // The hosts are turned singly, so that the value is read right after the turn that
+        // responds.
         let mut answered = None;
         while answered.is_none() {
             let mut now = testbed.now.lock().expect("nobody panics");
@@ -508,6 +527,8 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     let mut testbed = Testbed::new();
     let (path, client) = (Path::new("/value").expect("valid"), testbed.client(1));
     testbed.wait(client.create(&path, "old", CreateMode::Persistent)).expect("made");
+    // The test takes the part of the host. It loads the follower after both writes, and only then
+    // records their events.
     let who = client.identities().clone();
     let cell = FollowedCell::new(1, path.clone(), Scope::Value, Freshness::Local, who);
     let mut watcher = testbed.wait(client.watch_with(cell.watch())).expect("armed");
@@ -627,5 +648,6 @@ fn dropping_everything_closes_the_session() {
     let one = service(&testbed, 1);
     let here = testbed.wait(one.register("/workers", "")).expect("made");
     drop((here, one));
+    // `true` means that the host needs further turns, here to close the session.
     assert!(testbed.hosts[0].as_mut().expect("it runs").prepare_to_stop());
 }

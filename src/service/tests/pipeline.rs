@@ -1,5 +1,9 @@
 //! Tests of the write queue in which the test takes the place of the host, and so chooses the
 //! result of each attempt and the order of the results. Writes are numbered from 1.
+//!
+//! `send` returns the numbers of the writes that the queue submits, and `succeed` and `fail` give
+//! one of them its result. The *window* is the number of writes that may be in flight. After a
+//! refusal it starts again at one (docs/design/service.md, "Writes").
 
 use super::*;
 use crate::{
@@ -46,6 +50,7 @@ impl Queue {
         sent
     }
 
+    /// Takes in the new calls, and offers the queue `outlet` for its writes.
     fn advance(&self, outlet: Outlet<'_>) {
         self.service.inner.accept();
         Arc::clone(&self.service.inner).advance(outlet);
@@ -60,6 +65,7 @@ impl Queue {
         self.service.inner.respond(position, Err(error.into()), &mut Vec::new());
     }
 
+    /// Advances the clock, without a turn of the host.
     fn pass(&self, time: Duration) {
         *self.testbed.now.lock().unwrap() += time;
     }
@@ -92,6 +98,7 @@ fn a_refused_write_is_retried_first_and_alone_after_its_delay() {
         queue.fail(2, refusal);
         let _later = [(); 2].map(|()| queue.put());
         assert_eq!(queue.send(), NOTHING, "a later write would overtake the refused one");
+        // A host fails the writes behind a refused one with this error.
         queue.fail(3, Error::Withheld);
 
         queue.succeed(1);
@@ -108,6 +115,7 @@ fn a_refused_write_is_retried_first_and_alone_after_its_delay() {
 #[test]
 fn no_write_is_sent_behind_one_that_may_need_a_further_step() {
     let queue = Queue::new();
+    // If the parent is missing, this write must create it and try again.
     let create = Plan::create(path("/parent/value"), "".into(), CreateMode::Persistent);
     let _create = queue.service.inner.write(Origin::Service, create);
     let _put = queue.put();
@@ -159,6 +167,7 @@ fn a_write_is_not_retried_after_a_full_disk_or_an_unknown_outcome() {
 
 #[test]
 fn the_writes_in_flight_are_limited_in_number_and_size() {
+    // The limits are 1,024 writes and 8 MiB. One more write is made than fits.
     for (size, window) in [(0, 1_024), (1 << 20, 8)] {
         let queue = Queue::new();
         let data = bytes::Bytes::from(vec![0; size]);
@@ -173,6 +182,7 @@ fn the_writes_in_flight_are_limited_in_number_and_size() {
 
 #[test]
 fn a_full_queue_refuses_further_writes() {
+    // This is `QUEUED_MAX`.
     let max = 1 << 17;
     let queue = Queue::new();
     let _accepted = queue.put();
@@ -189,9 +199,11 @@ fn a_full_queue_refuses_further_writes() {
 fn a_blocked_host_refuses_writes_only_after_a_request_timeout_without_a_break() {
     let queue = Queue::new();
     let why = Error::from(SubmitError::DiskFull);
+    // Two of these periods exceed the request timeout, and one does not.
     let over_half = *queue.service.client().shared().request_timeout.lock() * 51 / 100;
     let _first = queue.put();
     queue.advance(Outlet::Blocked(&why));
+    // The host is no longer blocked, so the time until here must not count.
     assert_eq!(queue.send(), [1]);
 
     queue.pass(over_half);

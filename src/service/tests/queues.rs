@@ -1,4 +1,8 @@
 //! Many contenders of one host wait for the same lock.
+//!
+//! A *contender* is one position in the queue of a lock. The contenders of one host share a copy of
+//! that queue, which a watch keeps current, so that they need not list it again and again
+//! (docs/design/service.md, "Long queues").
 
 use std::{
     collections::VecDeque,
@@ -23,6 +27,7 @@ fn open_session(world: &mut RemoteClient, member: u64) -> Session {
     world.wait(opened).unwrap()
 }
 
+/// Joins the queue of `/lock`, and waits until the contender knows how many are ahead.
 fn enqueue(world: &mut RemoteClient, session: &Session) -> Acquire<LockGuard> {
     let acquire = session.lock(&path("/lock"));
     world.until("its position is known", |_| acquire.ahead());
@@ -36,6 +41,8 @@ fn waiters_of_several_hosts_get_the_lock_in_order() {
     let sessions = [open_session(&mut world, 1), open_session(&mut world, 2), world.session(60)];
     let mut holder = world.lock(&sessions[0]);
     let mut waiters = VecDeque::new();
+    // Each round adds a waiter, from the sessions in an irregular order. Every fifth round also
+    // cancels a waiter, and every third hands the lock over.
     for round in 0..150 {
         let waiter = enqueue(&mut world, &sessions[round * round % 7 % 3]);
         assert_eq!(waiter.ahead(), Some(waiters.len() + 1));
@@ -79,6 +86,7 @@ fn a_burst_of_readers_and_writers_lists_the_queue_only_a_few_times() {
     let completed = Arc::new(AtomicUsize::new(0));
     world.wait(service.put("/lock", "")).unwrap();
     for number in 0..200 {
+        // Of every 50 calls, one writes, 24 read, and 25 try to read without waiting.
         let lock = match number % 50 {
             0 => service.write_lock("/lock"),
             1..25 => service.read_lock("/lock"),
@@ -126,6 +134,7 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
     let admin = world.testbed.client(2).with_identities(Identities::superuser());
     let hidden = world.wait(admin.txn(hidden.into())).unwrap();
     let mut last = enqueue(&mut world, &session);
+    // The holder, the three earlier waiters and the hidden znode are ahead.
     assert_eq!(last.ahead(), Some(5));
     for mut next in earlier {
         drop(holder);
@@ -151,6 +160,7 @@ fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
     let mut refused = session.lock(&path("/lock"));
     let error = world.until("a refusal", |_| refused.try_take()).unwrap_err();
     assert!(matches!(error.op(), Some(crate::OpError::NoAuth { .. })), "{error}");
+    // The refused contender has left. The holder and the three waiters remain.
     assert_eq!(world.wait(session.client().status()).unwrap().ephemerals, 4);
 }
 

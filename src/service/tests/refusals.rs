@@ -1,4 +1,8 @@
 //! Every refusal, against writes, locks and observers, on a member and on a remote client.
+//!
+//! A *refusal* is a `SubmitError`. The tests force all members to return one for a while, and
+//! compare what then happens to each call with the table in `expected`
+//! (docs/design/service.md, "Refusals"). An *observer* follows the leader of an election.
 
 use std::{collections::HashSet, future::ready, mem::discriminant, pin::pin, time::Duration};
 
@@ -75,7 +79,8 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         | SubmitError::NoLeader
         | SubmitError::Membership(_)
         | SubmitError::Behind { .. } => (WAIT, WAIT),
-        // A write that waited would hold up the deletes that free space. A remote client moves on.
+        // A write that waited would hold up the deletes that free space. A remote client tries
+        // other members.
         SubmitError::DiskFull => ([Fails, Waits, Waits], WAIT),
         // A service goes on in its next session. A remote client attaches its session again.
         SubmitError::NotAttached { .. } | SubmitError::Ended(_) => ([Waits, Waits, Fails], WAIT),
@@ -97,13 +102,15 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
     }
 }
 
+/// Makes all members answer every request with `refusal`, or ends that.
 fn refuse(world: &mut RemoteClient, refusal: Option<&SubmitError>) {
     for host in world.testbed.hosts.iter_mut().flatten() {
         host.node_mut().forced_refusal = refusal.cloned();
     }
 }
 
-/// Starts a write, a lock and an observer while all members refuse everything for a while.
+/// Starts a write, a lock and an observer while all members refuse everything for a while. Returns
+/// the error of each, or `None` if it has succeeded.
 fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [Option<Error>; 3] {
     world.wait(service.put("/value", "")).unwrap();
     refuse(world, Some(refusal));
@@ -130,6 +137,7 @@ fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [
 
 /// Checks the table for `client`. `is_exact` is set if each refusal reaches it unchanged.
 fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
+    // The observer completes only if the election has a leader to report.
     let leader = world.testbed.client(2).open_session(Duration::from_secs(60));
     let leader = world.wait(leader).unwrap();
     let mut campaign = leader.campaign(&path("/election"), "");
@@ -224,11 +232,13 @@ fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() 
         world.wait(list).unwrap().children.len()
     };
     assert_eq!(contenders(&mut world), 2, "its delete was refused, too");
+    // A host repeats a refused delete at its next check of the contenders, within 5 s.
     world.run(Duration::from_secs(6));
     assert_eq!(contenders(&mut world), 1);
     assert!(matches!(guard.state(), State::Held { .. }));
 }
 
+/// A bare recipe is the sans-IO state machine, without a host or a service.
 #[test]
 fn a_bare_recipe_fails_on_a_reserved_path() {
     let mut lock = Lock::new(Layout::Curator, path("/quorate/stopping"));

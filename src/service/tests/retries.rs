@@ -1,4 +1,8 @@
 //! Refusals that a client must retry, and ones that it must report.
+//!
+//! `session_rate(100, 20)` limits each session to 100 operations per second, in bursts of at most
+//! 20 operations. A *backlog* is the writes that a remote client has queued while it had no member,
+//! and must then send within that limit. `world.session(30)` opens a session with a TTL of 30 s.
 
 use std::time::Duration;
 
@@ -26,6 +30,7 @@ fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member
         })
         .collect();
     world.run(Duration::from_secs(1));
+    // The next member gets the requests for all 20 locks at once, against a burst of 5.
     world.disconnect();
     world.run(Duration::from_secs(3));
     world.wait(session.set(&path("/0"), "moved", None)).unwrap();
@@ -44,7 +49,8 @@ fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
         testbed.step();
     }
     testbed.wait(service.put("/value", "")).unwrap();
-    // One for each own znode, one for each predecessor, and the shared queue's.
+    // The ten contenders watch their own znodes, nine of them their predecessors, and all share one
+    // watch of the queue.
     assert_eq!(testbed.wait(service.client().status()).unwrap().watches, 20);
 }
 
@@ -53,6 +59,7 @@ fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
 fn a_burst_of_contenders_leaves_room_to_close_the_session() {
     let mut world = RemoteClient::new();
     let session = world.session(30);
+    // This is more than the 8,192 requests that a link can have pending.
     let _waiters: Vec<_> = (0..9_000).map(|_| session.lock(&path("/"))).collect();
     while world.host.turn(world.client.now()).more {}
     world.wait(session.close()).unwrap();
@@ -63,6 +70,7 @@ fn a_burst_of_contenders_leaves_room_to_close_the_session() {
 fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
     let mut world = RemoteClient::new();
     let session = world.session(30);
+    // No limit can allow more than 65,536 operations.
     let txn = Txn::all(vec![Op::Exists { path: path("/") }; 70_000]);
     let error = world.wait(session.txn(txn)).unwrap_err();
     let Error::Submit(SubmitError::Limit { limit, .. }) = error else { panic!("{error}") };
@@ -79,6 +87,7 @@ fn a_write_that_a_stopped_node_refused_is_retried_in_a_new_session() {
 }
 
 /// Returns a remote session with `count` writes behind a limit of 100 per second, after an outage.
+/// `ttl` is in seconds.
 fn with_backlog(ttl: u64, count: usize) -> (RemoteClient, Session, Vec<Completion<Written>>) {
     let mut world = RemoteClient::of(Testbed::configured(|config| config.session_rate(100, 20)));
     let session = world.session(ttl);
@@ -95,7 +104,8 @@ fn a_remote_session_above_its_rate_limit_releases_its_lock() {
     let (mut world, session, _writes) = with_backlog(30, 700);
     let mut lock = session.lock(&path("/lock"));
     let mut has_held = false;
-    // Each request of the recipe waits for 7.5 s.
+    // The 700 writes, and the 300 per second that are added, keep the session above its limit. Each
+    // request of the recipe waits behind them for 7.5 s.
     for _ in 0..1_000 {
         let _load: Vec<_> = (0..15).map(|_| session.set(&path("/"), "", None)).collect();
         world.run(Duration::from_millis(50));
@@ -109,6 +119,7 @@ fn a_remote_session_above_its_rate_limit_releases_its_lock() {
 #[test]
 #[ignore = "slow"]
 fn a_close_behind_a_backlog_follows_all_writes_although_they_take_longer_than_the_ttl() {
+    // The writes take 6 s, which is two TTLs.
     let (mut world, session, writes) = with_backlog(3, 600);
     world.wait(session.close()).expect("it is closed");
     for mut write in writes {
@@ -136,6 +147,7 @@ fn a_lease_lasts_while_the_close_of_its_session_waits_behind_a_backlog() {
 #[test]
 #[ignore = "slow"]
 fn a_session_expires_once_its_close_has_timed_out_behind_a_backlog() {
+    // The writes would take 30 s, and the close times out after 10 s.
     let (mut world, session, _writes) = with_backlog(3, 3_000);
     assert!(world.wait(session.close()).is_err());
     world.run(Duration::from_secs(12));
@@ -155,6 +167,7 @@ fn a_remote_scan_fails_at_once_after_its_session_has_ended() {
     let pages = List::of(path("/")).limit(1);
     let mut scan = world.wait(session.scan(pages, Consistency::Local)).expect("a leader");
     world.wait(session.close()).expect("it is closed");
+    // The first page is loaded already.
     assert!(scan.next().is_some_and(|child| child.is_ok()));
     let mut second = Box::pin(scan.next_async());
     let result = world.until("the next page", |_| super::poll(&mut second.as_mut()));
@@ -176,6 +189,7 @@ fn sequential_writes_after_a_backlog_do_not_lower_the_pace_of_the_next() {
         }
     }
     let mut burst: Vec<_> = (0..100).map(|_| write()).collect();
+    // At the limit of 100 per second, this burst needs one second.
     world.run(Duration::from_secs(3));
     assert!(burst.iter_mut().all(|write| write.try_take().is_some_and(|result| result.is_ok())));
 }

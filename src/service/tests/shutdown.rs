@@ -1,4 +1,7 @@
 //! The stages of a shutdown (docs/design/service.md, "Shutdown").
+//!
+//! In a shutdown, the jobs first get notice, and then their locks get time. Then all terms end, and
+//! the session is closed once no job is left. `JOB_GRACE`, 5 s, bounds each of these three waits.
 
 use std::sync::OnceLock;
 
@@ -46,6 +49,7 @@ fn a_job_that_outlasts_its_term_can_save_its_progress_and_is_awaited_until_it_en
     let closing = shut_down();
     assert_eq!(closing.jobs_timeout, 3 * JOB_GRACE);
     testbed.until("the end of the term", |_| (!lock.term().is_held()).then_some(()));
+    // Only the last of the three waits remains.
     assert_eq!(shut_down().jobs_timeout, JOB_GRACE);
     assert_eq!(testbed.wait(lock.term().put("/progress", "")), Ok(()));
     assert!(!closing.jobs.is_done());
@@ -68,6 +72,7 @@ fn each_run_with_a_long_notice_is_awaited_until_it_ends_or_its_own_limit_has_pas
     let mut wait = pin!(shutdown.wait_for_long_runs(client, client.now()));
     assert_eq!(poll(&mut wait), None);
     drop(longer);
+    // The limit of the remaining run is its notice of 10 s plus `JOB_GRACE`.
     holder.pass(14 * SECOND);
     assert_eq!(poll(&mut wait), None);
     holder.pass(SECOND);
@@ -86,6 +91,7 @@ fn a_retry_ends_when_the_host_has_stopped() {
 /// The closure may own the member, whose drop waits for everything that delays a shutdown.
 #[test]
 fn a_cancelled_call_drops_its_closure_after_it_has_stopped_delaying_the_shutdown() {
+    // When it is dropped, this records whether its service had no job left by then.
     struct State(Service, Arc<OnceLock<bool>>);
 
     impl Drop for State {

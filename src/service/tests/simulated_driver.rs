@@ -1,4 +1,6 @@
 //! A service on a simulated host that a driver runs.
+//!
+//! Unlike the other tests of services, this one runs the host on a thread, in real time.
 
 use testkit::wait::until_some;
 

@@ -1,4 +1,7 @@
 //! The delays and the reports of jobs that fail (docs/jobs.md, "Failures").
+//!
+//! A `Supervisor` applies the failure policy of a call. A `Streak` counts the failures in a row,
+//! from which the delay before the next start follows.
 
 use std::time::SystemTime;
 
@@ -14,6 +17,7 @@ fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
     let testbed = sole_member();
     let supervisor = supervisor(&service(&testbed, 1), "/job");
     let mut streak = Streak::default();
+    // Each pair is the time for which the job has run, and the delay that follows its failure.
     for (seconds, millis) in [(0, 100), (0, 200), (59, 400), (60, 100), (0, 200)] {
         let ran_for = seconds * SECOND;
         let delay =
@@ -41,6 +45,7 @@ fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_no
 
     for (parent, expected) in [("/supervised", 1), ("/unsupervised", 1), ("/run", 0)] {
         let list = testbed.wait(service.client().list(List::of(path(parent)), Consistency::Local));
+        // The last failure is a sibling of the znode `job`.
         let failures = list.unwrap().children.into_iter().filter(|child| child.name != "job");
         assert_eq!(failures.count(), expected, "{parent}");
     }

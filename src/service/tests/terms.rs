@@ -1,5 +1,11 @@
 //! The rules of one term: its notice, the locks within its job, its failure and its part in a
 //! shutdown. The host takes no turn, so a term changes only through the test's own calls.
+//!
+//! A *term* is the period in which a job may work, and its *notice* is the warning that it will
+//! end. `stop_after` gives notice when it is first polled, and ends the term later. A lock that a
+//! job takes has a term of its own within the job's, and gets `JOB_GRACE`, 5 s, to finish
+//! (docs/design/service.md, "Locks within jobs"). A job is *interrupted* once it has learned that
+//! it should stop, so that its output may be incomplete.
 
 use super::*;
 use crate::{
@@ -46,7 +52,7 @@ impl Holder {
         term
     }
 
-    /// Begins the job of a lock within `outer`.
+    /// Begins the job of a lock within `outer`. Dropping the `InnerLock` ends that job.
     fn enter(&self, outer: &Term) -> (Term, InnerLock) {
         let term = self.term();
         let entry = InnerLock::enter(outer, &term).expect("the job may take a lock");
@@ -85,6 +91,7 @@ fn a_lock_at_any_depth_has_5_s_from_its_start_and_then_all_terms_end() {
     let (innermost, _innermost_entry) = holder.enter(&middle);
     assert!(innermost.is_stopping());
 
+    // At 5 s the outer notice is over. The innermost lock began at 4 s, and has until 9 s.
     holder.pass(SECOND);
     poll(&mut notice);
     for job in [&outer, &middle, &innermost] {
@@ -122,6 +129,8 @@ fn after_the_notice_a_job_ends_with_its_last_lock_unless_it_has_time_of_its_own(
         let outer = holder.term();
         let mut notice = pin!(outer.stop_after(JOB_GRACE));
         poll(&mut notice);
+        // The 5 s of the middle job end with the outer notice, unless that job began a second
+        // later.
         let start = if has_time { SECOND } else { Duration::ZERO };
         holder.pass(start);
         let (middle, middle_entry) = holder.enter(&outer);
@@ -151,6 +160,7 @@ fn a_lock_that_has_seen_a_notice_interrupts_the_job_around_it() {
         } else {
             poll(&mut pin!(outer.stop_after(JOB_GRACE)));
         }
+        // The next call is the job's first look at its notice, which is what interrupts it.
         assert!(inner.is_uninterrupted());
         assert!(inner.is_stopping());
         assert!(!inner.is_uninterrupted() && outer.is_uninterrupted());
@@ -170,6 +180,7 @@ fn only_the_refusal_of_a_shutdown_waits_and_not_for_the_locks_around_the_job() {
 
     let closed = Error::ServiceClosed;
     let mut refusal = pin!(job.delay_refusal(&closed));
+    // After the other locks have ended, the refusal still sleeps for `RETRY_DELAY`, and yields.
     let mut is_over = || {
         (0..3).any(|_| {
             holder.pass(RETRY_DELAY);
@@ -184,6 +195,8 @@ fn only_the_refusal_of_a_shutdown_waits_and_not_for_the_locks_around_the_job() {
 #[test]
 fn a_shutdown_cuts_off_a_leader_for_good_as_soon_as_it_holds_no_lock() {
     let holder = Holder::new();
+    // `idle` has released its lock before the shutdown, `busy` holds one across its start, and
+    // `late` takes one only afterwards.
     let [idle, late, busy] = [(); 3].map(|()| holder.leader());
     drop(holder.enter(&idle));
     assert!(idle.is_held());
@@ -239,9 +252,11 @@ fn only_a_notice_above_5_s_is_long_and_it_extends_to_the_locks_of_the_same_servi
 #[test]
 fn a_term_whose_lease_has_run_out_is_interrupted_before_its_job_has_looked() {
     let holder = Holder::new();
+    // Each of these terms meets the loss in another way.
     let [returning, checking, reported] = [(); 3].map(|()| holder.term());
     let wakes = Arc::new(WakeCounter::default());
     checking.wake_on_change(&Waker::from(Arc::clone(&wakes)));
+    // The TTL is 60 s.
     holder.pass(61 * SECOND);
     assert!(!returning.is_uninterrupted());
     assert_eq!(reported.loss(), Some(Loss::Unconfirmed));

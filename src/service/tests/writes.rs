@@ -1,4 +1,7 @@
 //! Tests of the write queue on a host that is busy, blocked, missing or stopped.
+//!
+//! The queue must enforce its own timeouts in all those states, because no node does that for it
+//! (docs/design/service.md, "Writes").
 
 use super::*;
 use crate::{
@@ -6,7 +9,7 @@ use crate::{
     node::{RequestError, SubmitError},
 };
 
-/// Returns a service on the leader, whose session is open.
+/// Returns a service on the leader, whose session is open, and the leader's index in `hosts`.
 fn on_leader(testbed: &mut Testbed) -> (Service, usize) {
     let leader = testbed.leader();
     let service = Service::with_ttl(testbed.client(leader), Duration::from_secs(60));
@@ -40,6 +43,7 @@ fn a_write_does_not_overtake_an_earlier_release() {
     testbed.wait(service.txn(Txn::all([]).guard(is_released))).unwrap();
 }
 
+/// Returns a task that yields the session of `service`.
 fn session_of(
     service: &Service,
 ) -> impl Future<Output = Result<crate::Session, Error>> + Send + use<> {
@@ -52,6 +56,7 @@ fn session_of(
 fn writes_time_out_while_the_disk_hangs_and_an_unsent_one_is_never_applied() {
     let (mut testbed, _disks) = on_disks();
     let (service, leader) = on_leader(&mut testbed);
+    // From here on, the leader's writes to its disk complete only when the test runs `disk`.
     let mut disk = testbed.hosts[leader].as_mut().unwrap().simulated_writer().unwrap();
     let _sent = service.put("/sent", "");
     testbed.until("a blocked node", |testbed| {
@@ -94,6 +99,7 @@ fn a_write_times_out_while_the_member_has_no_node() {
         mono = placeholder.turn(&context, Now { mono, wall_ms: 7 });
     }
     assert_eq!(put.try_take(), Some(Err(RequestError::NoLeader.into())));
+    // This is the request timeout of 10 s, plus its margin of 5%.
     assert_eq!(*now.lock().unwrap(), Duration::from_millis(10_500));
     assert_eq!(context.shared.writes.len(), 0);
 }

@@ -1,4 +1,8 @@
 //! Counted work takes virtual time.
+//!
+//! The simulator can charge a member virtual time for the units of work that `cost` counts. A slow
+//! algorithm then shows as a slow response. An *offender* is a client that overloads the cluster in
+//! one particular way.
 
 use std::time::Duration;
 
@@ -12,6 +16,7 @@ use crate::{
 };
 
 fn wait<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
+    // This wakes the hosts, so that the call does not wait for their next tick.
     cluster.run_script_for(Duration::from_micros(1)).unwrap();
     cluster.run_until(Duration::from_secs(30), |_| call.try_take()).unwrap().unwrap()
 }
@@ -35,6 +40,7 @@ fn watched_deletion(has_costs: bool, watches: u32) -> Duration {
 
     let began = cluster.now();
     wait(&mut cluster, client.txn(Txn::all([Op::DeleteTree { path: parent.clone() }])));
+    // The second write waits for any work that the deletion has left behind.
     wait(&mut cluster, client.txn(Txn::all([Op::Exists { path: parent }])));
     cluster.now() - began
 }

@@ -1,4 +1,9 @@
 //! Tests of progress on long links and slow disks, in virtual time.
+//!
+//! `apart` gives every link the same round trip. The bounds count round trips, ticks of 50 ms, or
+//! the time that the bytes need at the link's bandwidth. A *term* here is Raft's, so an unchanged
+//! term shows that there was no election. `set_load` takes writes per second. `kill` ends a
+//! process, which its peers notice at once. A `crash` with a loss of power is silent.
 
 use std::time::Duration;
 
@@ -19,11 +24,13 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(50);
+/// The limit of a wait that should end much earlier, and the downtime of a member that stays away.
 const LONG: Duration = Duration::from_secs(60);
 fn seed_count() -> u64 {
     length::pick(8, 200)
 }
 
+/// Returns a builder for members with `round_trip` between any two of them.
 fn apart(round_trip: Duration) -> Builder {
     Cluster::builder().hashed_ids(true).disk_thread(true).round_trips(move |_, _| round_trip)
 }
@@ -57,6 +64,7 @@ fn finish<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
     cluster.run_until(LONG, |_| call.try_take()).expect("a response").expect("it succeeds")
 }
 
+/// Creates a znode of `bytes` through `node`, and returns the time that this takes.
 fn write(cluster: &mut Cluster, node: NodeId, bytes: usize) -> Duration {
     let path = path(&format!("/at-{}", cluster.now().as_nanos()));
     let client = cluster.client(node).expect("it runs");
@@ -133,6 +141,7 @@ fn a_voter_that_cannot_receive_does_not_keep_the_others_from_campaigning() {
         let mut others = cluster.nodes();
         others.retain(|node| *node != leader);
         others.sort_unstable();
+        // The voter with the lowest id can still send, but receives nothing from the survivors.
         for &other in &others[1..] {
             cluster.cut_one_way(other, others[0]);
         }
@@ -180,6 +189,7 @@ fn slow_disks_under_load_leave_all_members_ready_and_allow_a_transfer() {
 
 /// Returns a cluster in which a follower is about to restart, and needs a snapshot of `bytes`.
 fn lagging(builder: Builder, bytes: usize) -> (Cluster, NodeId, NodeId) {
+    // The short log tail and history make the leader drop the entries that the follower lacks.
     let limits =
         Limits { log_tail_bytes_max: 1 << 20, history_bytes_max: 1 << 10, ..Limits::default() };
     let (mut cluster, leader, follower) =
@@ -219,6 +229,7 @@ fn a_burst_that_outlasts_the_bound_on_the_lag_leaves_the_leader_ready() {
     let (mut cluster, leader, _) = ready(apart(100 * MILLISECOND).bandwidth(4_000_000));
     let client = cluster.client(leader).expect("it runs");
     let mut writes = Vec::new();
+    // These 3.5 MB take 7 s on the link.
     for _ in 0..70 {
         writes.push(client.set(&path("/"), vec![7; 50_000], None));
         cluster.run_for(10 * MILLISECOND).expect("nothing breaks");
@@ -229,6 +240,7 @@ fn a_burst_that_outlasts_the_bound_on_the_lag_leaves_the_leader_ready() {
         writes.iter().all(Completion::is_done).then_some(())
     };
     cluster.run_until(LONG, is_done).expect("the burst ends");
+    // Otherwise the burst would be too short to exceed the bound.
     assert!(cluster.now() - began > 5 * SECOND);
     cluster.run_until(2 * SECOND, |cluster| are_all_ready(cluster).then_some(())).expect("ready");
 }
@@ -268,6 +280,7 @@ fn a_connection_that_breaks_every_second_under_load_costs_no_lease() {
     let holder = cluster.client(follower).expect("it runs");
     let session = finish(&mut cluster, holder.open_session(10 * SECOND));
     let value = Bytes::from(vec![7; 20_000]);
+    // A step takes 10 ms, so the link is cut for 100 ms of each second.
     for step in 0..2_500 {
         match step % 100 {
             0 => cluster.cut(leader, follower),
@@ -290,6 +303,7 @@ fn a_large_write_in_pieces_costs_no_election_on_a_narrow_link() {
         let client = cluster.client(follower).expect("it runs");
         let session = finish(&mut cluster, client.open_session(60 * SECOND));
         let before = term(&cluster, leader);
+        // This write takes up to 2.4 s on each link, which is longer than an election timeout.
         finish(&mut cluster, session.set(&path("/"), vec![7; 900_000], None));
         cluster.run_for(10 * SECOND).expect("nothing breaks");
         let took = time(&mut cluster, session.set(&path("/"), vec![7], None));
@@ -370,6 +384,8 @@ fn a_keep_alive_that_a_snapshot_includes_is_acknowledged() {
     cluster.run_for(LONG / 2).expect("nothing breaks");
     let before = session.state();
     let LeaseState::Held { until } = before else { panic!("{before:?}") };
+    // A keep-alive is due a third of the TTL after the last. The follower's link from the leader is
+    // cut just before that, until the leader has dropped the entry from its log.
     let next_keep_alive = until - LONG * 2 / 3;
     cluster.run_for(next_keep_alive - client.now() - 200 * MILLISECOND).expect("nothing breaks");
     cluster.cut_one_way(leader, follower);
@@ -403,6 +419,7 @@ fn joining_by_snapshot(bits_per_second: u64) -> (Cluster, NodeId) {
 #[test]
 #[ignore = "slow"]
 fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
+    // The snapshot takes about 11 s on this link.
     let (mut cluster, learner) = joining_by_snapshot(1_500_000);
     cluster.run_for(4 * SECOND).expect("nothing breaks");
     cluster.pause(learner, 800 * MILLISECOND);
@@ -452,6 +469,8 @@ fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
         let client = cluster.client(node).expect("it runs");
         finish(&mut cluster, client.txn(put("/large", 400_000).into()));
         let session = finish(&mut cluster, client.open_session(60 * SECOND));
+        // Each of these has a reply of 400 kB, which the cluster keeps until the session
+        // acknowledges it.
         let txn = || Txn::all([Op::Get { path: path("/large") }, put("/other", 20_000)]);
         let burst: Vec<_> = (0..20).map(|_| session.txn(txn())).collect();
         cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
@@ -482,6 +501,7 @@ fn a_lasting_overload_still_completes_writes_and_opens_sessions() {
     let (mut cluster, _, follower) = ready(apart(100 * MILLISECOND).bandwidth(2_000_000));
     let client = cluster.client(follower).expect("it runs");
     let mut writes = Vec::new();
+    // This offers 4 Mbit/s for 30 s, twice the bandwidth. At best, half of the writes succeed.
     for _ in 0..300 {
         writes.push(client.set(&path("/"), vec![7; 50_000], None));
         cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
@@ -513,6 +533,7 @@ fn a_burst_keeps_its_order_across_a_change_of_the_leader() {
     let (mut cluster, leader, follower) = ready(apart(20 * MILLISECOND));
     let client = cluster.client(follower).expect("it runs");
     cluster.kill(leader);
+    // Each write succeeds only if exactly the earlier ones were applied before it.
     let set = |version| client.set(&path("/"), vec![7; 50_000], Some(version));
     let burst: Vec<_> = (0..10).map(set).collect();
     burst.into_iter().for_each(|call| drop(finish(&mut cluster, call)));

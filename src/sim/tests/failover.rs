@@ -1,4 +1,7 @@
 //! Tests of the pause that a failure causes, in virtual time.
+//!
+//! The peers of a dead process notice at once that its connections are closed. A machine that loses
+//! power, or is partitioned, is silent, so they must wait for an election timeout.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -45,6 +48,7 @@ fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout
         let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
         cluster.kill(leader);
         let pause = write_time(&mut cluster, follower);
+        // A tick takes 50 ms.
         assert!(pause < 60 * MILLISECOND, "seed {seed}: {pause:?}");
 
         let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
@@ -56,6 +60,8 @@ fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout
 
 #[test]
 fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
+    // Each case has the time of a sync, whether the follower `candidate` is slow too, and the most
+    // terms that the election may take.
     for (sync_ms, is_candidate_slow, elections) in
         [(1_200, true, 1), (3_000, true, 1), (1_200, false, 2), (3_000, false, 3)]
     {
@@ -151,6 +157,7 @@ fn a_remote_client_keeps_its_lease_and_writes_within_seconds_of_any_failure() {
             let victim = others.remove(victim);
             fault(&mut cluster, victim);
             cluster.run_for(10 * SECOND).expect("nothing breaks");
+            // Only the writes after the fault count.
             writes.take();
             cluster.run_for(SECOND).expect("nothing breaks");
             let still_writes = |node| writes.borrow().contains_key(node);
@@ -159,6 +166,7 @@ fn a_remote_client_keeps_its_lease_and_writes_within_seconds_of_any_failure() {
     }
 }
 
+/// Cuts all links of `node`.
 fn isolate(cluster: &mut Cluster, node: NodeId) {
     for other in cluster.nodes().into_iter().filter(|it| *it != node) {
         cluster.cut(node, other);

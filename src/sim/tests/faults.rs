@@ -1,4 +1,8 @@
 //! Tests of the effects of faults, and of when they are counted and end.
+//!
+//! Most use scripted faults, which begin at fixed times after the *grace period*, the first 5 s of
+//! a run. The *victims* are the minority of the members that destructive faults may affect.
+//! `Cluster::faults` lists the faults that have occurred.
 
 use std::path::Path as FilePath;
 
@@ -21,6 +25,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a fault that begins `at` seconds after the grace period, and lasts `lasts` seconds.
+/// `number` tells it from the other faults of its kind.
 fn event(kind: FaultKind, number: u32, at: u32, lasts: u32) -> FaultEvent {
     let id = FaultId { kind, number };
     FaultEvent { id, at: at * SECOND, lasts: lasts * SECOND, draw: 1 }
@@ -132,6 +137,7 @@ fn of_two_faults_of_a_kind_the_first_to_end_does_not_end_the_other() {
         for [first, second] in [[(0, 20), (5, 5)], [(0, 10), (5, 15)]] {
             let events = [event(kind, 0, first.0, first.1), event(kind, 1, second.0, second.1)];
             let mut cluster = cluster(1, events.into());
+            // In both cases, one fault ends at 10 s and the other at 20 s.
             cluster.run_for(15 * SECOND).expect("nothing breaks");
             assert!(lasts(&cluster, kind), "{kind}, {first:?} and {second:?}");
             cluster.run_for(6 * SECOND).expect("nothing breaks");
@@ -145,6 +151,7 @@ fn a_power_loss_lasts_for_its_stated_duration() {
     for lasts in [1, 20] {
         let mut cluster = cluster(1, vec![event(FaultKind::PowerLoss, 0, 0, lasts)]);
         let (node, mut writes) = (cluster.nodes()[0], Vec::new());
+        // The power fails at a write, so this keeps writing for half a second.
         let dark = |cluster: &mut Cluster| {
             let client = cluster.client(node)?;
             writes.push(client.create(&path("/a"), "", CreateMode::Persistent));
@@ -282,6 +289,7 @@ fn a_lock_holder_that_is_paused_for_long_loses_the_lock() {
     };
     let first = lock(&mut cluster, nodes[0]);
     let began = cluster.now();
+    // The second, shorter pause must not end the first.
     cluster.pause(nodes[0], 10 * SECOND);
     cluster.pause(nodes[0], SECOND);
     let second = lock(&mut cluster, nodes[1]);

@@ -1,4 +1,7 @@
 //! Tests of short logs under crashes and changes of leader, with all checks of the simulator.
+//!
+//! A member can keep only a short tail of its log in memory, and must then read older entries from
+//! its disk, for a lagging peer or for its own restart.
 
 use std::time::Duration;
 
@@ -13,6 +16,8 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Returns five members with a leader, which keep 2 KiB of their logs in memory. `snapshot_bytes`
+/// is the growth of the log on disk that triggers a snapshot.
 fn cluster(seed: u64, snapshot_bytes: usize) -> Cluster {
     let retention = Retention { tail_bytes: 2 << 10, snapshot_bytes, snapshot_gap: SECOND };
     let builder = Cluster::builder().seed(seed).nodes(5).disk_thread(seed % 2 == 0);
@@ -23,6 +28,7 @@ fn cluster(seed: u64, snapshot_bytes: usize) -> Cluster {
     cluster
 }
 
+/// Writes `count` values through `node`, each of which is larger than the log's tail in memory.
 fn write(cluster: &mut Cluster, node: NodeId, count: usize) {
     for _ in 0..count {
         let path = path(&format!("/at-{}", cluster.now().as_nanos()));

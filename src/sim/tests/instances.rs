@@ -1,4 +1,6 @@
 //! Whole runs of the simulation of instances. Each scenario also has a test of its own.
+//!
+//! That simulation, in `sim::instances`, runs `Member`s through deployments and faults.
 
 use testkit::length;
 

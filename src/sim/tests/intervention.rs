@@ -1,4 +1,8 @@
-//! Tests of the damage that needs an operator, and of the simulated one.
+//! Tests of the damage that needs an operator, and of the simulated operator.
+//!
+//! A voter that has cut a torn write off the end of its log may have lost an entry that it had
+//! acknowledged. If too many voters are in that state, they wait until an operator restarts them
+//! with `accept_cut_tail`. After `Cluster::heal`, the simulator does that.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Tests of manually injected faults.
+//!
+//! A test injects these through the methods of `Cluster`, at times of its own choice. The file also
+//! tests the effects of some scheduled faults, and has helpers for its siblings. `Builder::outside`
+//! makes the applications remote clients.
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,12 +22,14 @@ use crate::{
     wal::Keep,
 };
 
+/// The limit of a wait that should end much earlier.
 pub(super) const LONG: Duration = Duration::from_secs(30);
 
 pub(super) fn path(text: &str) -> Path {
     text.parse().expect("valid")
 }
 
+/// Runs the cluster until a call has its result.
 pub(super) fn answer<T>(cluster: &mut Cluster, mut of: Completion<T>) -> Result<T, Error> {
     cluster.run_until(LONG, |_| of.try_take()).expect("it is answered")
 }
@@ -44,6 +50,7 @@ fn acknowledged_writes_survive_a_power_cut_of_all_members() {
                 .map(|n| path(&format!("/{round}-{n}")))
                 .map(|path| (client.create(&path, "", CreateMode::Persistent), path))
                 .collect();
+            // The power fails after 0.2 to 4 ms, while some of the writes are in flight.
             let time = Duration::from_micros(200 * (seed + 1));
             cluster.run_for(time).expect("nothing breaks");
             writes.retain_mut(|(write, _)| matches!(write.try_take(), Some(Ok(_))));
@@ -290,6 +297,7 @@ fn an_idle_remote_client_renews_a_short_lease_of_a_long_session_on_time() {
     });
     renewed.expect("it is renewed");
     let deadlines = Vec::from_iter(deadlines);
+    // Keep-alives are due every third of the TTL.
     let late = deadlines.windows(2).filter(|it| it[1] - it[0] > ttl * 2 / 5);
     assert!(late.count() <= 1, "only a broken connection may delay one: {deadlines:?}");
 }

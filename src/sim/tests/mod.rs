@@ -1,4 +1,12 @@
 //! Tests of the simulator itself: determinism, detection of violations, and past findings.
+//!
+//! The *swarm* runs a workload and all checks on a cluster whose shape and faults a seed decides. A
+//! *plan* is a seed and the subset of its faults to inject, such as `5 crash:2`. `search` runs a
+//! range of seeds, and *shrinks* the plan of a violation to the faults that it needs.
+//! `length::pick` takes the value for an ordinary run, and the one for `QUORATE_TEST_LENGTH=full`.
+//!
+//! The submodules also use the simulator to test quorate itself. Members are chosen by their
+//! `NodeId`, and `Cluster::heal` ends all faults.
 
 mod costs;
 mod distance;
@@ -26,6 +34,7 @@ use super::{
     *,
 };
 
+/// Returns a swarm in a harsh world, which adds conditions such as long links to the faults.
 fn swarm() -> Swarm {
     let seconds = length::pick(8, 20);
     Swarm {
@@ -67,6 +76,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
     assert!(answered > 0, "the workload did nothing");
     // A few seeds do not cover every case, and their averages vary too much.
     if seed_count() == 100 {
+        // These floors only show that the workload has not silently stopped doing part of its work.
         assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
         assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
@@ -103,6 +113,7 @@ fn one_seed_is_one_run() {
 #[test]
 #[ignore = "slow"]
 fn one_seed_is_one_run_in_every_process() {
+    // This variable is set in the child, and holds the seed.
     const ASKED: &str = "QUORATE_TRACE_OF";
     let trace = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks").trace_hash;
     if let Ok(seed) = std::env::var(ASKED) {
@@ -212,6 +223,7 @@ fn the_plan_of_a_violation_reproduces_it() {
 
 #[test]
 fn a_plan_that_breaks_nothing_is_not_given() {
+    // The violation needs both faults but lists only `told`. A plan made from that list would pass.
     let [told, untold] = ["crash:0", "crash:1"].map(|it| it.parse::<FaultId>().expect("a fault"));
     let run = |plan: &Plan| {
         let event = FaultEvent { id: told, at: Duration::ZERO, lasts: Duration::ZERO, draw: 0 };
@@ -228,6 +240,7 @@ fn a_violation_outlives_smaller_runs_that_panic() {
     let [one, other] = ["crash:0", "crash:1"].map(|it| it.parse::<FaultId>().expect("a fault"));
     let run = |plan: &Plan| {
         let taken: Vec<FaultId> = [one, other].into_iter().filter(|it| plan.takes(*it)).collect();
+        // This panics for one of the smaller plans that the search tries.
         assert_ne!(taken, [other], "as an application does");
         let event = |id| FaultEvent { id, at: Duration::ZERO, lasts: Duration::ZERO, draw: 0 };
         let faults = taken.iter().copied().map(event).collect();

@@ -1,5 +1,9 @@
 //! The model test of `Service`: its workload at a high rate, in clusters where no call may fail
 //! with a transient error (docs/design/testing.md, "The service workload").
+//!
+//! The workload records the calls of each application, and checks their results against a model of
+//! the tree. The *old rules* are those of an earlier release, under which a put takes several
+//! steps.
 
 use std::time::Duration;
 
@@ -85,6 +89,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
             .expect("the limits are valid");
         scenario(&mut cluster, &mut Rng::new(plan.seed()))?;
         workload.stop();
+        // This lets empty containers be deleted before the final check.
         cluster.run_for(2 * CONTAINER_GRACE)?;
         let nodes = cluster.nodes();
         let unsettled = || nodes.iter().find_map(|node| workload.unsettled(*node));
@@ -95,6 +100,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
         })?;
         let summary =
             workload.check(&nodes).map_err(|it| cluster.violation(it.check, it.message))?;
+        // These floors only show that the workload has run.
         assert!(summary.is_decided && summary.answered > 300 && summary.jobs > 5, "{summary:?}");
         assert!(summary.recipes > 300, "{summary:?}");
         Ok(())
@@ -135,4 +141,5 @@ const DURATION: Duration = Duration::from_secs(16);
 const CONTAINER_GRACE: Duration = Duration::from_millis(500);
 /// Well below the shortest session TTL, so that no lock is lost.
 const OUTAGE_MAX: Duration = Duration::from_millis(1_200);
+/// The time that all calls get to complete after the workload has stopped.
 const SETTLE_MAX: Duration = Duration::from_secs(15);

@@ -1,4 +1,8 @@
 //! Tests of remote clients that are far from the members.
+//!
+//! Each machine runs a member and a remote client, which may connect to any member. A client must
+//! not take a slow answer for a dead member. `session_rate` takes operations per second, and the
+//! largest burst.
 
 use std::{
     cell::RefCell,
@@ -15,6 +19,7 @@ use crate::{
     sim::{Cluster, Program, sleep},
 };
 
+/// The round trip of every link.
 const FAR: Duration = Duration::from_millis(300);
 const TTL: Duration = Duration::from_secs(10);
 
@@ -53,7 +58,8 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
         let has_leases = |_: &mut Cluster| (leases.borrow().len() == 3).then_some(());
         cluster.run_until(6 * TTL, has_leases).expect("all are granted");
 
-        // The member of each machine's client, and the connections that the simulator has broken.
+        // For each machine: the member of its client, and the number of that client's connections
+        // that the simulator has broken. A client may move only after such a break.
         let mut members = BTreeMap::new();
         let end = cluster.now() + 3 * TTL;
         let run = cluster.run_until(4 * TTL, |cluster| {
@@ -75,6 +81,7 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
         let is_distant = |(own, (member, _)): &(_, (Option<_>, _))| *member != Some(*own);
         distant_clients += members.into_iter().filter(is_distant).count();
     }
+    // A client of the member on its own machine would not test anything.
     assert!(distant_clients > 0);
 }
 
@@ -116,7 +123,8 @@ fn a_distant_session_above_its_rate_limit_still_completes_writes_after_an_outage
 /// The result and the duration of each write of one client.
 type Writes = Vec<(Result<(), Error>, Duration)>;
 
-/// Lets three clients write steadily for a minute, with an outage of 3 s near the start.
+/// Lets three clients write steadily for a minute, with an outage of 3 s near the start. Each makes
+/// `per_second` writes, under a session rate of `limit` and `burst`.
 fn writes_around_an_outage(limit: u32, burst: u32, per_second: u32) -> Vec<Writes> {
     let results = Rc::new(RefCell::new(Vec::new()));
     let recorded = Rc::clone(&results);
@@ -146,6 +154,7 @@ fn writes_around_an_outage(limit: u32, burst: u32, per_second: u32) -> Vec<Write
     let mut cluster = builder.build().expect("a valid configuration");
     cluster.run_for(Duration::from_secs(7)).expect("nothing breaks");
     let nodes = cluster.nodes();
+    // This cuts all three links, so there is no quorum.
     (0..3).for_each(|at| cluster.cut(nodes[at], nodes[(at + 1) % 3]));
     cluster.run_for(Duration::from_secs(3)).expect("nothing breaks");
     cluster.heal();

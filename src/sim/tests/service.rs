@@ -1,4 +1,8 @@
 //! Tests of leadership, registration and followers of `Service` under faults.
+//!
+//! Every member campaigns, registers, and follows `/value`, which the leader keeps increasing. No
+//! job may be polled after a later term has begun, and no reader may see the value go back. Once
+//! the faults have ended, every member must list all registrations.
 
 use std::{
     cell::RefCell,
@@ -35,6 +39,7 @@ struct Seen {
 }
 
 impl Seen {
+    /// Records a poll of the job whose term has `token`.
     fn polled(&mut self, node: NodeId, token: Zxid) {
         if token < self.newest {
             let newest = self.newest;
@@ -44,6 +49,8 @@ impl Seen {
         self.terms.insert(token);
     }
 
+    /// Records a violation if `value` is older than `least`, which the member has seen in the way
+    /// that `what` says.
     fn read(&mut self, node: NodeId, least: &Option<Bytes>, value: &Option<Bytes>, what: &str) {
         if value < least {
             self.broken = Some(format!("{node} reads {value:?} after {what} {least:?}"));
@@ -96,6 +103,7 @@ async fn work(
     seen: Rc<RefCell<Seen>>,
 ) {
     for n in 0_u64.. {
+        // With the padding, the order of the bytes is that of the term and then of the write.
         let data = Bytes::from(format!("{:020}-{n:010}", term.token().as_u64()));
         let set = Op::Set { path: path("/value"), data: data.clone(), version: None };
         if term.txn(set.into()).await.is_ok() {
@@ -125,6 +133,7 @@ impl<J: Future> Future for Polled<J> {
     }
 }
 
+/// Runs 40 s of `faults` and the recovery from them. Returns the number of terms.
 fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
     let seen = Rc::<RefCell<Seen>>::default();
     let (told, looked_at) = (Rc::clone(&seen), Rc::clone(&seen));

@@ -1,4 +1,9 @@
 //! The swarm on each kind of machine, and with each kind of client.
+//!
+//! A machine runs a plain `Host`, a self-healing host or a `Member`. The last two *heal*: after the
+//! loss of their data, they rejoin under a new id. A *worker* is a remote client on the
+//! application's own transport. The tests check a count of the report, so that a run in which the
+//! feature went unused does not pass.
 
 use std::time::Duration;
 
@@ -18,6 +23,7 @@ fn total(swarm: Swarm, statistic: impl Fn(Report) -> u64) -> u64 {
     (0..length::pick(1, 10)).map(run).map(statistic).sum()
 }
 
+/// Returns the number of machines that have healed after their disks were wiped.
 fn total_healed(machines: MachineKind) -> u64 {
     let faults = Faults::none().every(FaultKind::Wipe, Duration::from_secs(3));
     let swarm = Swarm { machines: Some(machines), faults, harsh_world: false, ..swarm() };
@@ -68,11 +74,13 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     cluster.run_for(6 * second).unwrap();
     let at = cluster.machines.iter().position(|it| Some(it.id) != cluster.leader()).unwrap();
     let (id, member) = (cluster.machines[at].id, cluster.machines[at].member);
+    // A follower's disk is copied here, and put back after one more boot.
     let image = cluster.machines[at].disk.image();
     cluster.crash(id, None, Duration::from_millis(1));
     cluster.run_for(3 * second).unwrap();
     // The peers have seen a later boot, so they reject this store.
     cluster.crash(id, None, Duration::from_millis(1));
+    // This tells the simulator's checks that the member is expected to fail.
     cluster.machines[at].destroyed = true;
     cluster.machines[at].replace_disk(image);
 
@@ -110,6 +118,8 @@ fn a_violated_invariant_is_reported_on_every_kind_of_machine() {
     for &machines in MachineKind::ALL {
         let mut cluster = crate::sim::Cluster::builder().machines(machines).build().unwrap();
         cluster.run_for(Duration::from_secs(6)).unwrap();
+        // An ordinary failure of this member would now be excused. A violated invariant must not
+        // be.
         cluster.machines[0].destroyed = true;
         let node = cluster.machines[0].process_mut().unwrap().node_mut().unwrap();
         node.end_with_violation("a test says so".to_owned());

@@ -1,4 +1,6 @@
 //! Tests of the conditions that are not faults: latency, bandwidth, ids, load and learners.
+//!
+//! These are the *world* of a run, and `Cluster::heal` does not end them.
 
 use std::time::Duration;
 
@@ -34,6 +36,8 @@ fn write_ms(cluster: &mut Cluster, node: NodeId, bytes: usize) -> u128 {
 
 #[test]
 fn a_write_takes_the_round_trip_to_the_nearest_quorum_also_after_healing() {
+    // The round trips are 40 ms between the machines 0 and 1, 80 ms between 0 and 2, and 120 ms
+    // between 1 and 2.
     let between = |one: usize, other: usize| [40, 80, 120][one + other - 1] * MILLISECOND;
     let (mut cluster, leader) = elected(Cluster::builder().round_trips(between));
     let position = cluster.nodes().iter().position(|node| *node == leader).expect("a founder");
@@ -51,6 +55,7 @@ fn a_write_takes_the_round_trip_to_the_nearest_quorum_also_after_healing() {
 
 #[test]
 fn a_large_write_takes_the_time_of_its_transmission() {
+    // The link carries 1 MB per second, so 200 kB take 200 ms.
     let (mut cluster, leader) = elected(Cluster::builder().bandwidth(8_000_000));
     assert!(write_ms(&mut cluster, leader, 1) < 10);
     assert!((200..220).contains(&write_ms(&mut cluster, leader, 200_000)));

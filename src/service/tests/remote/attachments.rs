@@ -1,4 +1,8 @@
 //! Calls that attach, or open again, a session that already has a handle.
+//!
+//! A session has one *attachment* at a time, whose *epoch* grows with each new one. A second call,
+//! with the session's key or with the secret that opened it, must replace the first handle, which
+//! then ends with `Detach::Moved`. That must also hold if responses are lost.
 
 use super::*;
 use crate::{client::Completion, id::Secret};
@@ -18,8 +22,9 @@ fn open_again(client: &Client, _: &Session) -> Completion<Session> {
     client.open_session_with(SECRET, TTL)
 }
 
-/// Returns a client and its session. Its random numbers descend, so that a holder that it draws
-/// later does not supersede an earlier one by luck.
+/// Returns a client and its session. The client's random numbers descend. They also name the
+/// holders of an attachment, so a later holder cannot supersede an earlier one just by having a
+/// higher number.
 fn holding_client() -> (RemoteClient, Session) {
     let mut out = RemoteClient::new();
     out.testbed.leader();
@@ -74,6 +79,7 @@ fn a_second_handle_is_returned_although_the_response_to_its_attach_is_lost() {
 #[test]
 #[ignore = "slow"]
 fn writes_of_a_replaced_handle_get_their_own_results_across_a_failover() {
+    // The connection breaks before the requests have been sent, or before their responses.
     for steps in 0..2 {
         let (mut out, old) = holding_client();
         let before = old.create(&path("/before"), "", CreateMode::Persistent);
@@ -127,6 +133,8 @@ fn a_repeated_open_gets_no_reply_to_a_write_of_the_earlier_handle() {
     let mut out = RemoteClient::new();
     out.testbed.leader();
     let mut case = 0;
+    // `None` stands for the remote client. If `is_left`, the first handle leaves its session open
+    // and detaches.
     for first in [Some(1), None] {
         for second in [Some(1), Some(2), None] {
             for is_left in [false, true] {

@@ -1,4 +1,8 @@
 //! Tests of claims that are removed while their holder hears nothing (docs/design/claims.md).
+//!
+//! A *claim* is the ephemeral znode by which a session holds a lock. A holder may act until the
+//! deadline that it was last *promised*. It must therefore learn of the removal of its claim before
+//! any renewal of the session moves that deadline, whichever messages are lost or late.
 
 use std::{convert::identity, time::Duration};
 
@@ -26,7 +30,8 @@ struct Holder {
 }
 
 impl Holder {
-    /// The history has a few changes, and a session may make few requests.
+    /// Connects with this `version` of the protocol. The history keeps only 8 changes, and the
+    /// session may make only 5 requests per second.
     fn new(version: u32) -> Self {
         let testbed = Testbed::configured(|config| {
             config.limits(Limits { history_count_max: 8, ..Limits::default() }).session_rate(5, 5)
@@ -41,6 +46,7 @@ impl Holder {
         Self { out, session, removed, kept }
     }
 
+    /// Deletes the claim of the first lock, through a member's own client.
     fn remove(&mut self) {
         let operator = self.out.testbed.client(1);
         self.out.wait(operator.delete(&self.removed.fence().path, None)).unwrap();
@@ -96,6 +102,7 @@ fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_fi
     out.told.clear();
     out.run(Duration::from_millis(50));
 
+    // The client's member misses the removal and the renewal, and then gets both at once.
     let paused = out.testbed.hosts[member as usize - 1].take();
     out.testbed.wait(out.testbed.client(leader).delete(&removed.fence().path, None)).unwrap();
     out.testbed.run(Duration::from_millis(600));
@@ -114,6 +121,7 @@ fn a_new_attachment_does_not_extend_a_claim_whose_removal_has_left_the_history()
         let promised = holder.removed.state();
         holder.remove();
         let writer = holder.out.testbed.client(1);
+        // These are more changes than the history keeps.
         for _ in 0..20 {
             holder.out.wait(writer.set(&path("/"), "", None)).unwrap();
         }
@@ -150,6 +158,8 @@ fn a_claim_that_was_removed_or_replaced_before_its_holder_heard_of_it_is_never_g
         if is_replaced {
             out.wait(session.create(&at, "", CreateMode::Ephemeral)).unwrap();
         }
+        // The contender takes over the znode, as if the response to its creation had only now
+        // arrived.
         let znode = OwnZnode { path: at, token: created.zxid };
         let mut acquire = session.contend(Start::Adopt(znode), identity);
         assert_eq!(out.until("a result", |_| acquire.try_take()).err(), Some(Error::PlaceLost));

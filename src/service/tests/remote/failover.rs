@@ -1,4 +1,8 @@
 //! Tests of the leases, queued writes and watches of a client that loses its connection.
+//!
+//! The client then resumes on another member. After a *rollback*, that member has an older state
+//! than the client has seen, as after a restore from a backup. The second argument of `Watch::of`
+//! is the number of events that the watch may deliver before its reader takes any.
 
 use std::time::Duration;
 
@@ -33,6 +37,7 @@ fn take_events(watcher: &mut Watcher) -> usize {
 #[test]
 #[ignore = "slow"]
 fn a_short_lease_of_a_long_session_outlives_a_silent_member() {
+    // The silence begins at different points between two keep-alives.
     for phase_ms in [0, 600, 1_200, 1_600] {
         let mut out = RemoteClient::new();
         let session = out.session(60);
@@ -41,6 +46,7 @@ fn a_short_lease_of_a_long_session_outlives_a_silent_member() {
         let silent_connection = out.lines;
         let end = out.now() + Duration::from_secs(7);
         while out.now() < end {
+            // Only this connection is silent, until the client leaves it.
             out.is_black_hole =
                 out.lines == silent_connection && out.host.link.reason_to_leave().is_none();
             out.step();
@@ -78,6 +84,7 @@ fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_or
         let mut calls = Vec::new();
         for _ in 0..12 {
             for _ in 0..per_second {
+                // Each write succeeds only if exactly the earlier ones were applied before it.
                 let version = calls.len().try_into().expect("small");
                 let write = session.set(&path("/n"), "", Some(version));
                 let read = session.exists(&path("/n"), Consistency::Local);
@@ -87,6 +94,8 @@ fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_or
         }
         out.go_online();
         let count = calls.len();
+        // Only the calls of the last second are checked. The outage of 12 s has outlasted the
+        // request timeout of the first ones.
         for (number, (write, read)) in calls.into_iter().enumerate().skip(count - per_second) {
             out.wait(write).expect("all earlier writes were applied");
             let stat = out.wait(read).expect("it is served").expect("it exists");
@@ -243,6 +252,7 @@ fn a_watch_that_cannot_keep_up_does_not_hold_requests_back_after_a_move() {
         events += take_events(&mut watcher);
         read.is_done().then_some(())
     });
+    // The watch may deliver its first 8 events, but the read must not wait for all 500.
     assert!((8..100).contains(&events), "{events} events came first");
 }
 
@@ -261,6 +271,7 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
         });
         states.collect::<Vec<_>>()
     };
+    // Member 1 has no known address, and 4 is not in the cluster yet.
     *queue.addresses.lock() = [2, 3, 4].map(|n| (super::id(n), format!("host-{n}"))).into();
     assert_eq!(announced(&mut out), [("host-2 host-3".to_owned(), 2)]);
     assert_eq!(announced(&mut out), []);
@@ -283,6 +294,7 @@ fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() 
     let mut watcher = out.wait(out.client.watch(Filter::Node(path("/quiet")), None)).unwrap();
     let member = out.line.as_ref().unwrap().member;
     let writer = Service::new(out.testbed.client(member % 3 + 1));
+    // These are three times as many changes as the history keeps.
     for _ in 0..30 {
         out.wait(writer.put("/elsewhere", "")).unwrap();
     }

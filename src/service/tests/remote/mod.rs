@@ -1,4 +1,10 @@
 //! Tests of remote clients while members fail and restart (docs/design/remote.md).
+//!
+//! The fixture `RemoteClient`, which the tests call `out` or `world`, joins a real `LinkLoop` to
+//! the members of a `Testbed`, and carries their messages in place of a socket. A test can drop
+//! chosen messages, or break the connection, after which the client connects to the next member. A
+//! step takes 10 ms. A session is *attached* to one member at a time, and each new attachment has a
+//! higher *epoch*.
 
 mod attachments;
 mod claims;
@@ -46,19 +52,25 @@ fn held(state: State) -> bool {
 /// A remote client, connected to one of three members.
 pub(super) struct RemoteClient {
     pub(super) testbed: Testbed,
+    /// The loop of the remote client, and not of a member.
     pub(super) host: LinkLoop,
     pub(super) client: Client,
+    /// The current connection.
     line: Option<Connection>,
+    /// The number of connections that have been made.
     lines: u64,
-    /// The members to connect to, in order.
+    /// The members to connect to, in order. Each moves to the end when it is tried.
     members: Vec<u64>,
     /// Returns whether a message from the member is lost.
     loses: fn(&ServerMessage) -> bool,
+    /// The identities with which the next connection is authenticated.
     who: Identities,
     /// Whether the connection silently drops everything.
     is_black_hole: bool,
-    /// The version of the protocol that the client takes its members to have, and so uses itself.
+    /// The version of the protocol that the members appear to have, and that the client therefore
+    /// uses.
     version: u32,
+    /// The messages that the client has received.
     pub(super) told: Vec<ServerMessage>,
 }
 
@@ -80,6 +92,7 @@ impl RemoteClient {
         let options =
             LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };
         let mut drawn = 0_u128;
+        // The client's random numbers must differ from those of the members.
         let draw = move || {
             drawn += 1 << 64;
             Ok((drawn + 77).to_le_bytes())
@@ -108,6 +121,7 @@ impl RemoteClient {
         *self.testbed.now.lock().unwrap()
     }
 
+    /// Passes events of a connection to its member, if that runs.
     fn connection_events(&self, line: &Connection, connection_events: Vec<ConnectionEvent>) {
         if let Some(host) = &self.testbed.hosts[line.member as usize - 1] {
             let (remote_queue, number) = (Arc::clone(&line.remote_queue), line.number);
@@ -140,6 +154,7 @@ impl RemoteClient {
         self.line = Some(line);
     }
 
+    /// Steps the members, reconnects if necessary, and carries the messages in both directions.
     pub(super) fn step(&mut self) {
         self.testbed.step();
         let now = self.now();
@@ -185,6 +200,7 @@ impl RemoteClient {
         }
     }
 
+    /// Steps until `done` returns a value. Panics with `what` after two minutes of virtual time.
     pub(super) fn until<T>(
         &mut self,
         what: &str,
@@ -210,11 +226,13 @@ impl RemoteClient {
         self.until("an answer", |_| answer.try_take())
     }
 
+    /// Acquires `/lock`.
     pub(super) fn lock(&mut self, session: &Session) -> LockGuard {
         let mut lock = session.lock(&path("/lock"));
         self.until("the lock", |_| lock.try_take()).expect("nobody has it")
     }
 
+    /// Opens a session with a TTL of this many seconds.
     pub(super) fn session(&mut self, ttl: u64) -> Session {
         let opened = self.client.open_session(Duration::from_secs(ttl));
         self.wait(opened).expect("the cluster is whole")
@@ -270,6 +288,7 @@ fn an_election_with_more_than_a_page_of_candidates_is_observed_during_constant_w
     let mut writes = Vec::new();
     for client in [member.clone(), out.client.clone()] {
         let mut observation = client.observe(&path("/election"));
+        // The tree changes between the pages of the listing.
         for _ in 0..20 {
             let other = path(&format!("/other-{}", writes.len()));
             writes.push(member.create(&other, "", CreateMode::Persistent));
@@ -299,6 +318,7 @@ fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/a", "/b", "/c"] {
+        // Together, these make an image of several chunks.
         let data = vec![7; 900_000];
         out.wait(client.create(&path(name), data, CreateMode::Persistent)).expect("a leader");
     }
@@ -334,6 +354,7 @@ fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
 fn a_member_without_a_leader_reports_its_status() {
     let mut out = RemoteClient::new();
     let leader = out.testbed.leader();
+    // Only one follower remains.
     for n in 1..=3 {
         if n != leader % 3 + 1 {
             out.testbed.hosts[n as usize - 1] = None;
@@ -428,6 +449,7 @@ fn a_guard_is_not_held_for_longer_than_its_session_lasts() {
     let mut left = false;
     for _ in 0..2_000 {
         out.step();
+        // Member 1 is the last in the list only while the client has not tried another.
         left |= !out.members.ends_with(&[1]);
         if let Some(taken) = next.try_take() {
             assert!(!held(lock.state()), "two hold it");
@@ -475,6 +497,7 @@ fn a_quiet_watch_outlives_its_member_and_the_history() {
             let set = busy.set(&path("/busy"), vec![round; 200_000], None);
             out.wait(set).expect("a leader");
         }
+        // This gives the member time to report the watch's progress.
         out.run(Duration::from_secs(25));
         out.disconnect();
         out.wait(client.set(&path("/quiet"), vec![round], None)).expect("a leader");
@@ -509,7 +532,7 @@ fn a_link_distinguishes_its_own_lost_attempts_from_another_client() {
     assert_eq!(taken.over(), None, "it is not taken back");
 }
 
-/// Write 5 is refused, with four more queued behind it.
+/// The second write is too large and is refused, with two more queued behind it.
 #[test]
 fn nothing_after_a_refused_write_takes_effect() {
     let mut out = RemoteClient::new();
@@ -539,6 +562,7 @@ fn nothing_after_a_refused_write_takes_effect() {
 fn a_member_with_a_full_disk_repeats_responses_and_is_left_for_new_writes() {
     let (mut testbed, disks) = on_disks();
     let (leader, mut out) = (testbed.leader(), RemoteClient::of(testbed));
+    // The client begins at a follower, and moves to the leader, whose disk will be full.
     out.members = [leader % 3 + 1, leader, (leader + 1) % 3 + 1].into();
     let session = out.session(6);
     out.loses = |tell| matches!(tell.what, ServerPayload::Reply { .. });
@@ -591,6 +615,7 @@ fn a_member_survives_any_input_from_a_client() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     out.wait(client.create(&path("/a"), "1", CreateMode::Persistent)).expect("a leader");
+    // A second connection sends valid messages with up to three flipped bits each.
     let line = Connection {
         member: 1,
         number: 1,
@@ -618,6 +643,7 @@ fn a_member_survives_any_input_from_a_client() {
             line.remote_queue.outgoing.take(&mut told);
         }
     }
+    // Otherwise too few frames have been decoded for the test to mean anything.
     assert!(taken > 5_000 && told.len() > 1_000, "{taken} were read, {} answered", told.len());
     out.connection_events(&line, vec![ConnectionEvent::Disconnected]);
     out.wait(client.set(&path("/a"), "2", None)).expect("it goes on");

@@ -1,4 +1,7 @@
 //! Observers of an election whose events an ACL hides.
+//!
+//! No event reports a change of an unreadable znode. The host therefore checks its observers every
+//! 5 s (docs/design/service.md, "Permissions and locks").
 
 use super::*;
 use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};

@@ -1,4 +1,8 @@
 //! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's record.
+//!
+//! A drain marker counts for a job only if those who can place it may also change that job
+//! (docs/design/operating.md, "The authority for a drain"). The *record* of a session is a znode
+//! that names its instance, and only that session may write it.
 
 use testkit::log::LogCapture;
 
@@ -35,6 +39,7 @@ impl Tenants {
         Self { fleet, log }
     }
 
+    /// Returns a new service of a tenant, of the superuser `admin`, or of `anonymous`.
     fn service(&self, user: &str) -> Service {
         let identities = match user {
             "admin" => Identities::superuser(),
@@ -44,6 +49,7 @@ impl Tenants {
         Service::new(self.fleet.client(0).with_identities(identities))
     }
 
+    /// Starts the jobs of `user` below `root`.
     fn start(&mut self, user: &str, root: &str) -> Work {
         let service = self.service(user);
         let terms = [Log::new(), Log::new(), Log::new()];
@@ -67,6 +73,7 @@ impl Tenants {
         self.fleet.wait(self.service(user).put(path, ""))
     }
 
+    /// Lets `user` set the ACL of `at`. A grant is for a tenant, or for `world`.
     fn set_acl(&mut self, user: &str, at: &str, grants: &[(&str, Rights)]) {
         let grant = |&(user, rights): &(&str, Rights)| {
             let principal =
@@ -94,18 +101,22 @@ impl Tenants {
         self.fleet.wait(self.service("admin").list("/quorate/sessions")).unwrap()
     }
 
+    /// Returns the path of the only record, after more than the 5 s within which a service repairs
+    /// it.
     fn await_record(&mut self) -> Path {
         self.fleet.run_for(7 * SECOND);
         let [name] = &self.records()[..] else { panic!("there must be one record") };
         path(&format!("/quorate/sessions/{name}"))
     }
 
+    /// Returns the number of times that the log has `text`.
     fn count(&self, text: &str) -> usize {
         self.log.text().matches(text).count()
     }
 }
 
 impl Work {
+    /// Returns the number of the three jobs that are running.
     fn held(&self) -> usize {
         self.terms.iter().filter(|terms| terms.entries().last().is_some_and(Term::is_held)).count()
     }
@@ -120,6 +131,7 @@ fn digest(user: &str) -> DigestId {
     DigestId::new(user, "hash").unwrap()
 }
 
+/// Returns the marker that drains this instance of the jobs below `scope`.
 fn marker(scope: &str) -> String {
     DrainScope::Subtree(path(scope)).marker(NAME).unwrap().to_string()
 }
@@ -143,6 +155,7 @@ fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
     test.fleet.run_for(12 * SECOND);
     assert!(protected.was_never_disturbed());
     assert_eq!(open.held(), 0);
+    // Each of the three protected jobs warns of both markers.
     assert_eq!(test.count("ignores a drain marker"), 2 * 3, "{}", test.log.text());
 }
 
@@ -182,6 +195,7 @@ fn securing_a_job_ends_a_drain_that_anyone_can_have_begun() {
     for at in ["/a", "/a/schedule"] {
         test.set_acl("admin", at, &[("a", Rights::ALL)]);
     }
+    // A drained job checks its marker every 5 s.
     test.fleet.expect(Duration::ZERO..=7 * SECOND, || work.held() == 3);
 }
 
@@ -195,6 +209,7 @@ fn an_instance_warns_once_of_a_marker_that_it_may_not_read() {
     test.put("admin", "/quorate/drained").unwrap();
     test.set_acl("admin", "/quorate/drained", &[("b", Rights::ALL)]);
     test.put("b", OPEN_MARKER).unwrap();
+    // The markers are checked every 10 s, so this covers two checks.
     test.fleet.run_for(22 * SECOND);
     assert!(work.was_never_disturbed());
     assert_eq!(test.count("may not read its drain marker"), 1, "{}", test.log.text());
@@ -234,6 +249,7 @@ fn an_eviction_awaits_the_promise_from_before_a_session_was_shortened() {
     let mut fleet = Fleet::of(Fleet::members().config(|config| config.fast_takeover(500 * MS)));
     let terms = Log::new();
     let _call = fleet.lead(&fleet.service(0), "/job", &terms);
+    // The session was opened with a TTL of 2 s, and its first deadline is still ahead.
     fleet.until(|| terms.len() == 1 && terms.last().ttl() == 500 * MS);
     let term = terms.last();
     let claim = fleet.wait(fleet.client(0).exists(&term.fence().path, Consistency::Local));
@@ -330,5 +346,7 @@ fn a_program_can_delete_each_child_of_the_root_after_a_job() {
     }
 }
 
+/// The name of the instance.
 const NAME: &str = "host";
+/// The marker that drains all jobs of the instance, in a place where any client may create it.
 const OPEN_MARKER: &str = "/quorate/drained/host";

@@ -1,4 +1,7 @@
 //! The work for jobs that do not change (docs/design/recipes.md, "Jobs at rest").
+//!
+//! The simulator counts units of work. A group with many more partitions must cost less than half a
+//! visit for each further one, over a whole TTL.
 
 use testkit::length;
 
@@ -13,6 +16,7 @@ fn a_partition_at_rest_is_not_visited() {
     assert!(many < few + Unit::Visit.time(u64::from(count) / 2), "{few:?} has become {many:?}");
 }
 
+/// Returns the counted work of a sole member in one TTL, while it owns this many partitions.
 fn work_at_rest(partitions: u32) -> Duration {
     let mut fleet = Fleet::of(Cluster::builder().nodes(1));
     let terms = Log::new();

@@ -1,5 +1,9 @@
 //! A participant of a barrier returns with the round that has counted it, whatever happens between
 //! its requests.
+//!
+//! A *round* ends when the last participant arrives, and rounds count from 0. A participant that
+//! waits has a znode below `waiting`. The loops over `steps` stop a call after each of its requests
+//! in turn, and disturb the barrier there.
 
 use super::{fixtures::*, operating::path, *};
 use crate::{
@@ -35,7 +39,7 @@ fn await_arrival(fleet: &mut Fleet, gate: &str) -> Path {
 }
 
 /// Gives the znode of a participant to a new session, as if an earlier session of that participant
-/// had created it, and had not expired yet.
+/// had created it, and had not expired yet. `also` joins the same transaction.
 fn hand_to_other_session(fleet: &mut Fleet, znode: &Path, also: Option<Op>) -> Session {
     let session = fleet.wait(fleet.client(0).open_session(Service::TTL)).unwrap();
     let delete = Op::Delete { path: znode.clone(), version: None };
@@ -191,6 +195,7 @@ fn an_arrival_whose_response_is_lost_with_its_session_returns_with_its_round() {
     let before = writes(&service);
     let call = fleet.spawn(service.barrier("/gate", 2));
     fleet.until(|| writes(&service) > before);
+    // The arrival is applied, but its response is dropped. The session then expires.
     fleet.cluster.cut_one_way(member, machine);
     await_arrival(&mut fleet, "/gate");
     fleet.cluster.cut(member, machine);

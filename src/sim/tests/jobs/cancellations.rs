@@ -1,5 +1,10 @@
 //! Calls that wait or are cancelled while nothing commits (docs/design/service.md, "Cancelled
 //! calls"). tests/outage.rs measures the cost of all calls together.
+//!
+//! A call that is cancelled before its request was sent must cost nothing further. A session sends
+//! the znodes of at most 512 locks during an outage, and the write queue has at most 1,024 writes
+//! in flight. The 600 locks and the 1,100 deletes below exceed these limits, so that later calls
+//! stay unsent.
 
 use testkit::log::LogCapture;
 
@@ -15,6 +20,7 @@ fn cut_off() -> (Fleet, Service) {
     (fleet, service)
 }
 
+/// Ends the outage, and waits until the service has worked off its calls.
 fn heal(fleet: &mut Fleet, service: &Service) {
     fleet.cluster.heal();
     fleet.wait(service.with_lock("/live", |_| async {})).unwrap();
@@ -31,6 +37,7 @@ fn only_the_locks_that_were_sent_are_written_and_a_waiting_caller_gets_its_lock(
     drop(calls);
     heal(&mut fleet, &service);
     assert!(last.take().is_ok());
+    // About 512 locks were sent, and each of those has left its parent behind.
     assert!(children(&fleet, "/orders") < 550);
     assert_eq!(children(&fleet, "/orders/0"), 0);
 }
@@ -109,6 +116,7 @@ fn the_log_names_a_few_locks_each_minute_in_turn_and_always_the_election() {
     let _calls: Vec<_> = locks.map(|lock| fleet.spawn(lock.acquire())).collect();
     let _leader = fleet.lead(&service, "/leader", &Log::new());
     let count = |text: &str| log.text().matches(text).count();
+    // The log names at most ten locks a minute. `wait` is in seconds, and `named` is the total.
     for (minutes, wait, named) in [(1, 20, 10), (2, 60, 15)] {
         fleet.run_for(wait * SECOND);
         assert_eq!(count("path=/orders"), named);
@@ -128,6 +136,7 @@ fn a_new_schedule_counts_from_its_call_even_if_its_first_requests_time_out() {
         started.push(due);
         async {}
     }));
+    // The outage outlasts two request timeouts.
     fleet.run_for(22 * SECOND);
     fleet.cluster.heal();
     fleet.until(|| !runs.is_empty());

@@ -1,4 +1,7 @@
 //! A claim ends on time, and no other claim ends with it (docs/design/claims.md).
+//!
+//! A holder must learn that its claim was removed without relying on a watch, so some tests make
+//! its host drop all events (`withholds_events`).
 
 use std::num::NonZeroU64;
 
@@ -109,6 +112,7 @@ fn a_member_that_misses_an_eviction_learns_of_it_from_a_snapshot() {
     fleet.isolate(0);
     fleet.wait(operator.delete(&evicted.fence().path, None)).unwrap();
     let writer = Service::new(operator);
+    // The leader drops the deletion from its short log, so the holder's member needs a snapshot.
     for _ in 0..200 {
         fleet.wait(writer.put("/filler", "")).unwrap();
     }
@@ -127,6 +131,7 @@ fn a_client_that_loads_thousands_of_followers_keeps_its_lock_and_can_write() {
         println!("{clients:?}");
         let mut fleet = Fleet::of(Cluster::builder().machines(MachineKind::Host));
         fleet.cluster.client_machines = clients;
+        // Otherwise the simulator breaks the connections of remote clients at random.
         fleet.cluster.break_ppm = 0;
         let machine = fleet.cluster.add_client_machine();
         fleet.cluster.network.links.narrow = Some((machine, NonZeroU64::new(10_000_000).unwrap()));

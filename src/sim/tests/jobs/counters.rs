@@ -1,4 +1,7 @@
 //! The counters of jobs (docs/observing.md, "Recipes").
+//!
+//! `Counters::show` prints a counter as `outcome=value`, so `=1` is a counter without that label.
+//! The schedules use the `Scene` of `outcomes`.
 
 use std::{future::ready, sync::atomic::Ordering};
 
@@ -32,6 +35,7 @@ impl Counters {
         sums
     }
 
+    /// Returns the sum of a counter for one kind of recipe, or `None` if it has no such series.
     fn get(&self, name: &str, recipe: &str) -> Option<u64> {
         self.by_label(name, "recipe").remove(recipe)
     }
@@ -74,6 +78,8 @@ fn a_restart_of_a_partition_counts_as_a_failure_and_not_as_a_move() {
         let mut scene = Scene::single();
         let service = scene.service(0).with_failure_policy(Log::new().policy());
         let _call = scene.fleet.spawn(service.partitions("/group", 1, async |_, _| {}));
+        // The job returns at once, which is a failure. It restarts after 100 ms, and next after
+        // 300 ms.
         scene.fleet.run_for(250 * MS);
     });
     assert_eq!(counters.show("quorate_partition_moves_total"), "=1");
@@ -132,6 +138,7 @@ fn counters_start_at_zero_and_tell_failed_attempts_from_times_that_are_given_up(
             term.fail("no database");
             ready(())
         }));
+        // These are two failed attempts, and the report that their time is given up.
         fleet.until(|| failures.len() == 3);
         assert_eq!(counters.get("quorate_job_failures_total", "schedule"), Some(2));
         assert_eq!(counters.get("quorate_schedule_given_up_total", "schedule"), Some(1));

@@ -1,5 +1,8 @@
 //! An eviction that finds other znodes than it expects, or whose requests fail
 //! (docs/design/operating.md, "Eviction").
+//!
+//! An eviction replaces a claim with a *placeholder*, which keeps the next holder out until the
+//! evicted one's lease has run out. `evict` returns the number of claims that it has replaced.
 
 use super::{fixtures::*, operating::TTL, *};
 use crate::{
@@ -11,6 +14,7 @@ use crate::{
     },
 };
 
+/// Acquires `/lock`, and returns its guard and the eviction of its claim.
 fn hold_with_data(fleet: &mut Fleet) -> (HeldLock, Vec<Eviction>) {
     let service = Service::with_ttl(fleet.client(0), TTL);
     let guard = fleet.wait(service.lock("/lock").data("the holder").acquire()).unwrap();
@@ -69,6 +73,7 @@ fn an_eviction_that_an_acl_denies_fails() {
 /// Taking a timeout for the end of the lease would let an eviction skip its wait.
 #[test]
 fn the_ttl_of_a_lease_is_unknown_if_either_read_times_out() {
+    // The link is cut after this many of the two reads have been answered.
     for answered in [0, 1] {
         let mut fleet = sole_member();
         let remote = add_remote_client(&mut fleet);

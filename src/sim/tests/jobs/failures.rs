@@ -1,4 +1,8 @@
 //! The failure policy, and schedules after a restore.
+//!
+//! A policy restarts a job that has failed, after a delay that doubles from 100 ms to 30 s. A due
+//! time of a schedule is *given up* after its last attempt. The schedules here are due each second,
+//! and the tests number their due times from 0.
 
 use std::{collections::BTreeSet, future::ready, panic::resume_unwind, time::SystemTime};
 
@@ -26,17 +30,20 @@ fn schedule<J: Future<Output = ()> + Send + 'static>(
     fleet.spawn(fleet.service(index).with_failure_policy(policy).schedule("/job", schedule, job))
 }
 
+/// Returns the number of the due time of each attempt.
 fn numbers(runs: &Runs) -> Vec<u64> {
     let runs = runs.entries();
     runs.iter().map(|(_, due)| due.duration_since(runs[0].1).unwrap().as_secs()).collect()
 }
 
+/// Describes each failure by its cause, the number of failures in a row, and the delay.
 fn reports(failures: &Log<JobFailure>) -> Vec<String> {
     let describe =
         |failure: JobFailure| format!("{} {} {:?}", failure.cause, failure.failures, failure.delay);
     failures.entries().into_iter().map(describe).collect()
 }
 
+/// A job that panics at the due time with number 1.
 fn panics_for_the_second(number: u64, _: Term) -> std::future::Ready<()> {
     if number == 1 {
         resume_unwind(Box::new("bad"));
@@ -155,6 +162,8 @@ fn the_delay_doubles_up_to_its_limit_and_starts_again_after_a_minute_of_work() {
         };
         fleet.until(|| terms.len() == 1);
         let doubling = [100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 30_000];
+        // Each step is the seconds for which the job works, and the delay in ms after it then
+        // fails.
         let steps =
             doubling.map(|ms| (0, ms)).into_iter().chain([(59, 30_000), (60, 100), (0, 200)]);
         for (count, (seconds_of_work, ms)) in (2..).zip(steps) {
@@ -229,6 +238,7 @@ fn a_restore_repeats_only_the_runs_that_are_due_at_least_once() {
         fleet.client(0).shared().set_logger(log.logger());
         let call = schedule(&mut fleet, 0, options.clone(), &runs, |_, _| ready(()));
         fleet.until(|| runs.len() > 4);
+        // The times 1 to 3 have run since the backup.
         assert_eq!(numbers(&runs)[4] > 3, is_at_most_once, "{:?}", numbers(&runs));
         assert_eq!(log.text().contains("before a restore"), is_at_most_once);
 
@@ -275,6 +285,7 @@ fn the_fence_of_a_failed_run_ends_before_its_delay() {
     let mut fleet = Fleet::new();
     let terms = Log::new();
     let _call = hanging(&mut fleet, Log::<JobFailure>::new().policy(), &Runs::new(), &terms);
+    // After the fourth failure, the delay is 800 ms.
     for count in 1..=4 {
         fleet.until(|| terms.len() == count);
         terms.last().fail("no database");
@@ -335,6 +346,7 @@ fn notice_for_a_full_disk_uses_up_no_attempt() {
     fleet.until(|| runs.len() == 1);
     let _healthy = schedule(&mut fleet, 1, options, &runs, |_, _| ready(()));
     fleet.set_full(0, true);
+    // A member notices a full disk only when it writes.
     drop(fleet.service(2).put("/fills-the-disk", vec![0; 100_000]));
     fleet.until(|| runs.len() >= 3);
     assert_eq!(numbers(&runs)[..3], [0, 0, 1]);
@@ -389,6 +401,7 @@ fn a_panic_in_the_destructor_of_a_job_does_not_end_its_call() {
         fleet.spawn(service.schedule("/run", Schedule::every(SECOND), |_, term| run(term))),
     ];
     fleet.run_for(2 * SECOND);
+    // Otherwise the jobs would panic when the test drops its calls.
     *is_armed.lock() = false;
     let paths: BTreeSet<_> = failures.entries().into_iter().map(|failure| failure.path).collect();
     assert_eq!(paths.len(), 3);

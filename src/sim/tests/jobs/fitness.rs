@@ -1,5 +1,8 @@
 //! An instance that is drained or cannot write, while its own requests fail as well
 //! (docs/design/service.md, "Instances that cannot write").
+//!
+//! Such an instance is *unfit*, and gives up its leaderships. A drained instance checks its marker
+//! every 5 s. A full disk counts after 1.5 s, and free space after 5 s.
 
 use testkit::log::LogCapture;
 
@@ -13,6 +16,7 @@ use crate::{
 const NAME: &str = "host";
 const MARKER: &str = "/quorate/drained/host";
 
+/// Returns a new service on a machine, whose instance `MARKER` drains.
 fn named(fleet: &Fleet, index: usize) -> Service {
     let service = fleet.service(index);
     service.set_name(NAME).unwrap();

@@ -1,4 +1,7 @@
 //! Small clusters, and the means to stop a call between any two of its requests.
+//!
+//! `step` polls a call once and lets the cluster answer, so each step takes the call one request
+//! further.
 
 use std::sync::atomic::Ordering;
 
@@ -16,6 +19,7 @@ pub(super) fn sole_member() -> Fleet {
 /// Adds a machine with a remote client, and returns its index.
 pub(super) fn add_remote_client(fleet: &mut Fleet) -> usize {
     fleet.cluster.client_machines = ClientKind::Remote;
+    // Otherwise the simulator breaks the connections of remote clients at random.
     fleet.cluster.break_ppm = 0;
     let machine = fleet.cluster.add_client_machine();
     fleet.nodes.push(machine);

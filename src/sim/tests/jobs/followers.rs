@@ -1,4 +1,8 @@
 //! Many followers in one process do not delay its jobs (docs/design/service.md, "Followers").
+//!
+//! A *follower* here is the local copy behind `Service::follow`. Those of one path share a watch,
+//! so the cost of a write must not grow with their number. The simulator charges virtual time for
+//! work here, so a host that does too much falls behind, and its job loses its lease.
 
 use std::time::Duration;
 
@@ -74,6 +78,7 @@ where
 
 /// Follows the subtrees at the first `depth` ancestors of [`HOT`].
 fn follow_trees(fleet: &mut Fleet, service: &Service, depth: usize) -> Vec<Reader> {
+    // Each component of the path takes two characters.
     let trees = start(fleet, |number| service.follow_tree(&HOT[..2 * (1 + number % depth)]));
     let mut readers = Vec::<Reader>::new();
     for tree in trees {
@@ -130,6 +135,7 @@ fn a_shared_watch_wakes_each_handle_and_ends_with_the_last() {
             // These tasks are polled only when they are woken.
             let mut waits = Vec::new();
             for value in &values {
+                // This marks the value as seen, so that `changed` waits for the next.
                 value.get();
                 let value = value.clone();
                 waits.push(service.client().run_cancellable(async move { value.changed().await }));
@@ -203,6 +209,7 @@ fn a_new_follower_does_not_inherit_an_unreadable_value_from_a_shared_watch() {
 }
 
 const CLIENTS: [ClientKind; 3] = [ClientKind::Local, ClientKind::Remote, ClientKind::Worker];
+/// The znode that is written all the time.
 const HOT: &str = "/a/b/c/d/e/f/g/h/hot";
 /// A simulated machine has a whole core, so this stands for 500 handles on a quarter of one.
 const HANDLES: usize = 2_000;

@@ -1,5 +1,8 @@
 //! What guards, candidates and the adapter for errors add to the rules in `table`, and the removal
 //! of a registration.
+//!
+//! A *guard* (`HeldLock`) holds a lock without a closure, and a *candidate* takes part in an
+//! election without one. The adapter is `Term::fail_on_error`.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -17,7 +20,8 @@ use crate::{
     },
 };
 
-/// Runs `test` on members, and then on remote clients. A read overtakes a release there.
+/// Runs `test` on members, and then on remote clients. Commits take 2 ms, so that a read can
+/// overtake a release.
 fn on_each_client(test: impl Fn(&mut Fleet)) {
     for is_remote in [false, true] {
         println!("remote: {is_remote}");
@@ -32,6 +36,7 @@ impl Fleet {
         self.wait(lock.acquire()).unwrap()
     }
 
+    /// Joins the election at `/leader`.
     #[track_caller]
     fn join(&mut self, service: &Service, value: &'static str) -> Candidate {
         self.wait(service.join_election("/leader", value)).unwrap()
@@ -43,10 +48,12 @@ impl Fleet {
         view.list(&List::of(path.parse().unwrap())).unwrap().children.len()
     }
 
+    /// Returns the number of writes that the host of a machine has submitted.
     fn count_writes(&self, index: usize) -> u64 {
         self.client(index).shared().test_hooks.submitted.lock().writes
     }
 
+    /// Replaces the ACL of `path` with one that grants `rights` to everyone.
     fn grant_only(&mut self, path: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
         self.wait(self.client(2).set_acl(&path.parse().unwrap(), acl, None)).unwrap();
@@ -136,6 +143,7 @@ fn an_uncontended_guard_needs_as_many_writes_as_with_lock() {
             fleet.wait(held.release()).unwrap();
         });
         let dropped = count(&|fleet| drop(fleet.acquire(&service.lock("/lock"))));
+        // One write creates the claim, and one deletes it.
         assert_eq!([closure, released, dropped], [2, 2, 2]);
     });
 }
@@ -232,6 +240,7 @@ fn a_guard_stays_within_a_job_after_the_lock_under_which_it_was_acquired() {
             let item = own.with_lock("/list", |_| own.lock("/item").acquire()).await;
             let item = item.unwrap().unwrap();
             acquired.push(item.term().clone());
+            // The job keeps the guard for a second after the lock `/list` has ended.
             own.sleep(SECOND).await.unwrap();
             drop(item);
             pending::<()>().await;
@@ -268,6 +277,7 @@ fn a_shutdown_gives_a_guard_a_long_notice_only_while_its_run_lasts() {
     fleet.until(|| guards.lock().len() == 2);
     drop(service.close());
     let is_held = |run: usize| guards.lock()[run].term().is_held();
+    // The guard of the first run, which has ended, gets only the ordinary notice.
     fleet.expect(about(5 * SECOND), || !is_held(0));
     assert!(is_held(1));
 }
@@ -379,7 +389,8 @@ fn a_candidate_warns_if_an_error_ends_its_campaign() {
 
 #[test]
 fn a_candidate_ends_with_its_service_or_its_host() {
-    // A simulated crash drops a `Host`, which stops its tasks. It only abandons those of a member.
+    // A simulated crash drops a plain `Host`, which stops its tasks. It would only abandon the
+    // tasks of a `Member`.
     let mut fleet = Fleet::of(Cluster::builder());
     let service = fleet.service(0);
     let invalid = fleet.wait(service.join_election("relative", ""));
@@ -447,6 +458,7 @@ fn a_removal_completes_when_the_registration_is_gone_or_times_out() {
             fleet.isolate(index);
         }
         let removed = fleet.spawn(registration.remove());
+        // This is the request timeout.
         fleet.expect(10 * SECOND..=11 * SECOND, || removed.is_finished());
         assert!(removed.take().unwrap_err().outcome_unknown());
     });

@@ -1,5 +1,9 @@
 //! Each recipe that waits for a deletion finds one that an ACL hides (docs/design/service.md,
 //! "Hidden changes").
+//!
+//! No event reports the deletion of an unreadable znode. The recipes find it by a periodic read:
+//! every 5 s for the previous owner of a partition or an unreadable registration, and every 10 s
+//! for the pause of a schedule. The waits below exceed those intervals.
 
 use testkit::log::LogCapture;
 
@@ -25,6 +29,7 @@ pub(super) fn on_each_host(test: impl Fn(&mut Fleet, &Service, &LogCapture)) {
     }
 }
 
+/// Takes the permission to read `at` from everyone.
 fn hide(fleet: &mut Fleet, at: &str) {
     let acl = everyone(Rights::CREATE | Rights::DELETE | Rights::WRITE);
     fleet.wait(fleet.client(0).set_acl(&path(at), acl, None)).unwrap();
@@ -38,7 +43,8 @@ fn create(at: &str, mode: CreateMode) -> Op {
     Op::Create { path: path(at).into(), data: "".into(), mode, acl: None }
 }
 
-/// Creates a group whose only partition has an owner, and returns that owner's service.
+/// Creates a group whose only partition has an owner, and returns that owner's service. The owner
+/// is only a claim at `OWNER`, without a job or a membership.
 fn group_with_a_previous_owner(fleet: &mut Fleet) -> Service {
     let previous = fleet.service(0);
     let call = fleet.spawn(previous.partitions("/group", 1, |_, _| pending::<()>()));
@@ -125,4 +131,5 @@ fn a_registration_that_its_service_may_not_read_is_created_again() {
     });
 }
 
+/// The claim of the group's only partition.
 const OWNER: &str = "/group/owners/0";

@@ -1,4 +1,9 @@
 //! A job that must move while the job of a lock runs within it (docs/jobs.md, "Locks within jobs").
+//!
+//! The outer job gets 5 s of notice, and may take no further lock after that. It ends with the last
+//! lock that it holds, and each lock gets 5 s of its own. In `Pair::each`, the notice begins 0.5 s
+//! after the job has started, and the expected times count from then. A payment that is `charged`
+//! but not `recorded` was cut off halfway.
 
 #![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
 
@@ -36,6 +41,7 @@ impl Move {
     const ALL: [Self; 4] =
         [Self::DrainedLeader, Self::DrainedRun, Self::DrainedPartition, Self::Rebalance];
 
+    /// Runs `job` as the kind of job that this reason moves.
     fn call<J: Future<Output = ()> + Send + 'static>(
         self,
         fleet: &mut Fleet,
@@ -56,7 +62,8 @@ impl Move {
 }
 
 impl Pair {
-    /// Runs `test` for each reason, half a second after `job` has started.
+    /// Runs `test` for each reason, half a second after `job` has started. `job` gets its service,
+    /// its term, and a log of its steps, which `test` also gets.
     fn each<J: Future<Output = ()> + Send + 'static>(
         job: impl FnOnce(Service, Term, Log<&'static str>) -> J + Clone + Send + 'static,
         test: impl Fn(&mut Self, &Log<&'static str>),
@@ -130,6 +137,7 @@ fn a_job_that_takes_a_lock_again_and_again_moves_between_two_of_them() {
     Pair::each(
         |service, _, steps| async move { pay(&service, "/invoices", &steps).await },
         |pair, steps| {
+            // The notice is over at 5.5 s of the job's time, during the payment that ends at 6 s.
             pair.expect_handover(5_500 * MS);
             assert_eq!([count(steps, "charged"), count(steps, "recorded")], [3, 3]);
         },
@@ -149,6 +157,7 @@ fn a_job_whose_locks_overlap_moves_when_those_of_its_notice_have_ended() {
             join(pay(&service, "/invoices", &steps), refunds).await;
         },
         |pair, steps| {
+            // The last refund began at 5 s of the job's time, and ends at 7 s.
             pair.expect_handover(6_500 * MS);
             assert_eq!([count(steps, "charged"), count(steps, "recorded")], [6, 6]);
         },
@@ -184,6 +193,7 @@ fn a_lock_keeps_its_own_time_when_a_lock_within_it_ends_after_the_notice() {
             let _ = service.with_lock("/batch", batch).await;
         },
         |pair, steps| {
+            // The batch began 4 s into the notice, and has 5 s from then.
             pair.expect_handover(9 * SECOND);
             assert_eq!(steps.entries(), ["started", "recorded"]);
         },
@@ -239,6 +249,7 @@ fn a_job_that_retries_a_lock_that_a_shutdown_refuses_is_still_dropped() {
     let service = fleet.service(0);
     let own = service.clone();
     let call = fleet.spawn(service.with_lock("/outer", async move |_| {
+        // By then, the notice of the shutdown is over and new locks are refused.
         own.sleep(5_500 * MS).await.unwrap();
         for _ in 0..1_000 {
             assert_eq!(own.with_lock("/inner", async |_| ()).await, Err(Error::ServiceClosed));
@@ -346,6 +357,7 @@ fn a_blocking_job_moves_if_its_lock_hangs_is_taken_again_or_is_never_granted() {
         rival.set_name("rival").unwrap();
         let _holder = fleet.spawn(rival.with_lock("/taken", |_| pending::<()>()));
         fleet.run_for(PROMPT);
+        // The handles of a simulated host otherwise panic on a blocking wait.
         own.client().signal().allow_blocking();
         let terms = Log::new();
         let results = Log::new();

@@ -3,6 +3,9 @@
 //!
 //! While the refusal lasts, a handle works, has ended with an error, or has the cause reported.
 //! After it, the handle works or has ended. Registrations and followers never end.
+//!
+//! `Scene::play` begins a refusal, checks every handle after 25 s, ends the refusal, and checks
+//! again after 35 s. All paths are below `/app`, which is the *parent*.
 
 use futures_util::FutureExt;
 use testkit::{length, log::LogCapture};
@@ -19,6 +22,7 @@ use crate::{
     service::{Followed, Schedule},
 };
 
+/// A cause for which the cluster keeps refusing requests. The first three are ACLs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Refusal {
     NoRead,
@@ -55,7 +59,9 @@ enum Condition {
     Down(Option<Error>),
 }
 
+/// One handle of the service, and the means to find its condition.
 struct Handle {
+    /// Its name in a report. The prefixes `source` and `follower` select further checks.
     kind: &'static str,
     /// The path that a warning must name.
     path: &'static str,
@@ -65,12 +71,14 @@ struct Handle {
 /// One service with all its handles, and an administrator on another machine.
 struct Scene {
     fleet: Fleet,
+    /// The index of the service's machine.
     host: usize,
     log: LogCapture,
     admin: Service,
     handles: Vec<Handle>,
     /// The sessions that use up the limit.
     sessions: Vec<Session>,
+    /// The watches that use up the limit.
     watchers: Vec<Watcher>,
 }
 
@@ -159,10 +167,11 @@ impl Scene {
             // The end of the session has made room.
             self.lose_session(|scene| scene.exhaust(refusal));
         }
-        // A quota or a limit may refuse these, too.
+        // These changes let a stale follower show. A quota or a limit may refuse them, too.
         let _ = self.fleet.wait(self.admin.delete("/app/tree/a/b"));
         let _ = self.fleet.wait(self.admin.txn(set("/app/value", "2")));
         self.exhaust(refusal);
+        // This covers the 10 s after which a service warns, and its periodic checks.
         self.fleet.run_for(25 * SECOND);
 
         let mut faults = Vec::new();
@@ -183,6 +192,7 @@ impl Scene {
         }
 
         self.end(refusal);
+        // The longest delay before a retry is 30 s.
         self.fleet.run_for(35 * SECOND);
         for Handle { kind, condition, .. } in &mut self.handles {
             if let Condition::Down(error) = condition(&mut self.fleet) {
@@ -447,6 +457,7 @@ fn a_follower_that_may_not_read_its_path_shows_that_from_the_start() {
         assert!(value.error().unwrap().to_string().contains("permission denied"));
         assert!(fleet.wait(service.living("/secret")).unwrap().error().is_some());
         assert_eq!(fleet.wait(service.follow("/absent")).unwrap().error(), None);
+        // It warns once a minute.
         fleet.run_for(50 * SECOND);
         assert_eq!(log.take_warnings().len(), 1);
 
@@ -458,7 +469,7 @@ fn a_follower_that_may_not_read_its_path_shows_that_from_the_start() {
 
 #[test]
 fn a_followed_tree_drops_a_descendant_whose_deletion_was_hidden() {
-    // The host does not walk the snapshot of a large tree.
+    // The host treats the snapshot of a large tree differently, and does not walk it.
     for size in [1, 300] {
         super::hidden::on_each_host(|fleet, service, _| {
             let puts: Vec<_> = (0..size).map(|n| service.put(format!("/tree/a/{n}"), "")).collect();
@@ -470,6 +481,8 @@ fn a_followed_tree_drops_a_descendant_whose_deletion_was_hidden() {
             fleet.wait(fleet.client(0).set_acl(&path("/tree/a/0"), acl, None)).unwrap();
             fleet.wait(service.delete("/tree/a/0")).unwrap();
             fleet.until(|| !tree.latest().contains_key(&path("/tree/a/0")));
+            // The two further znodes are `/tree` and `/tree/a`. `/tree/later` makes up for the
+            // deleted one.
             assert_eq!(tree.latest().len(), size + 2);
 
             // Nothing is loaded again after that.
@@ -490,6 +503,7 @@ fn an_update_of_a_registration_that_is_being_refused_gets_the_error() {
         };
         set_rights(fleet, Rights::READ);
         fleet.wait(admin.delete_tree("/instances")).unwrap();
+        // By now the retries are far apart, and the update must not wait for the next.
         fleet.run_for(40 * SECOND);
         let updated = fleet.spawn(here.update("new"));
         fleet.expect(Duration::ZERO..=PROMPT, || matches!(updated.output(), Some(Err(_))));
@@ -511,6 +525,7 @@ fn a_dropped_registration_whose_deletion_is_denied_warns_and_goes_with_the_cause
         fleet.run_for(SECOND);
         assert!(log.text().contains("a registration cannot be deleted"));
         fleet.wait(admin.set_acl(&path("/instances"), everyone(Rights::ALL), None)).unwrap();
+        // The deletion is tried again every 30 s.
         fleet.run_for(31 * SECOND);
         assert_eq!(children(fleet, "/instances"), 0);
     });
@@ -523,6 +538,7 @@ fn a_registration_without_a_watch_returns_after_a_deletion() {
     let _watchers = use_up_watches(&mut fleet, 0);
     let _here = fleet.wait(service.register("/instances", "here")).unwrap();
     fleet.wait(service.delete_tree("/instances")).unwrap();
+    // A registration is looked up every 10 s.
     fleet.run_for(11 * SECOND);
     assert_eq!(children(&fleet, "/instances"), 1);
 }
@@ -535,6 +551,7 @@ fn a_remote_follower_says_that_no_member_has_room_for_its_watch_and_then_resumes
     let log = LogCapture::default();
     service.client().shared().set_logger(log.logger());
     let value = fleet.wait(service.follow("/value")).unwrap();
+    // The member restarts without the watch, and its room is used up before the client returns.
     fleet.isolate(host);
     fleet.cluster.crash(fleet.nodes[0], None, SECOND);
     fleet.run_for(10 * SECOND);
@@ -559,6 +576,7 @@ fn a_distant_follower_of_an_absent_path_starts_whenever_the_path_is_created() {
     let mut fleet = Fleet::of(Cluster::builder().nodes(1).round_trips(|_, _| 300 * MS));
     let host = add_remote_client(&mut fleet);
     let (writer, service) = (fleet.service(0), fleet.service(host));
+    // The creation is moved through the follower's start in steps of 50 ms.
     for step in 0..24 {
         let at = format!("/value-{step}");
         let _earlier = fleet.wait(service.follow(&at)).unwrap();
@@ -576,6 +594,7 @@ fn fleet_with_few_watches() -> Fleet {
     Fleet::of(Cluster::builder().nodes(1).config(move |config| config.limits(limits.clone())))
 }
 
+/// Opens watches on a machine until its member refuses one. Dropping them makes room again.
 fn use_up_watches(fleet: &mut Fleet, host: usize) -> Vec<Watcher> {
     let client = fleet.client(host);
     let mut watchers = Vec::new();

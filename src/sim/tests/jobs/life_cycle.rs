@@ -1,4 +1,6 @@
 //! The startup and the shutdown of a service.
+//!
+//! The stages of a shutdown are listed in docs/jobs.md, "The time of a shutdown".
 
 use super::*;
 use crate::{
@@ -20,6 +22,7 @@ fn a_tenant_that_may_not_read_the_root_is_ready_when_the_cluster_has_a_quorum() 
         // The session is still open, and the member could deny the read by itself.
         (0..3).for_each(|index| fleet.isolate(index));
         let ready = fleet.spawn(service.ready());
+        // This is longer than the request timeout.
         fleet.run_for(12 * SECOND);
         assert!(!ready.is_finished());
         fleet.cluster.heal();
@@ -45,6 +48,7 @@ fn the_slowest_shutdown_ends_within_the_documented_bound() {
         fleet.until(|| early.poll().is_pending() && terms.len() == 1);
         let start = fleet.cluster.now();
         let closed = fleet.spawn(service.close());
+        // Stage 1 is almost over, and this lock gets its own 5 s in stage 2.
         fleet.run_for(4_800 * MS);
         let mut late = Polled::new(service.with_lock("/late", hang));
         fleet.until(|| late.poll().is_pending() && terms.len() == 2);
@@ -53,16 +57,20 @@ fn the_slowest_shutdown_ends_within_the_documented_bound() {
         // The write of a term has no timeout of its own.
         drop(terms.last().put("/progress", "1"));
         fleet.expect(Duration::ZERO..=SECOND / 2, || !terms.last().is_held());
+        // Stage 3 waits up to 5 s for the blocked calls.
         fleet.run_for(4_800 * MS);
         drop((early, late));
         fleet.until(|| closed.is_finished());
         let took = fleet.cluster.now() - start;
+        // The three stages of 5 s are followed by two request timeouts, for the write and the
+        // close.
         assert!((34 * SECOND..=36 * SECOND).contains(&took), "{took:?}, remote: {is_remote}");
         assert!(closed.take().is_err());
         assert!(took <= documented_bound());
     }
 }
 
+/// Reads the bound from the manual, so that the two cannot drift apart.
 fn documented_bound() -> Duration {
     let manual = include_str!("../../../../docs/jobs.md");
     let (_, rest) = manual.split_once("A shutdown takes at most ").expect("it states the bound");

@@ -1,4 +1,8 @@
 //! The znodes that a lock creates for its path, and leaves behind (docs/sharing.md).
+//!
+//! A lock creates the missing ancestors of its claim, and they go when their last child does,
+//! unless a client has made them its own. An empty container that a client has created stays for a
+//! *grace period* of 60 s, which the waits of 59 s and 65 s lie on either side of.
 
 use super::{
     fixtures::{add_remote_client, children, everyone, sole_member, writes},
@@ -23,6 +27,7 @@ const KINDS: [(&str, Kind); 5] = [
 
 const LOCK: &str = "/orders/17/payment";
 
+/// A way in which the holding of a lock ends.
 #[derive(Clone, Copy, Debug)]
 enum Ending {
     Released,
@@ -59,15 +64,18 @@ fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
         }
     }
     for (name, kind) in KINDS {
+        // Each needs a new machine, because the previous one stays cut off.
         let machine = add_remote_client(&mut fleet);
         end_lock(&mut fleet, machine, [kind; 2], Expired);
         assert_eq!(znodes_of_locks(&fleet), [""; 0], "{name}");
     }
 }
 
+/// Acquires a lock of `kind` on a machine, and ends it. A second caller asks for a `rival` lock.
 fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending: Ending) {
     let service = fleet.service(machine);
     let held = fleet.wait(kind(&service, LOCK).acquire()).unwrap();
+    // These are the three znodes of the path, and at least one claim.
     assert!(znodes_of_locks(fleet).len() > 3);
     match ending {
         Ending::Released => fleet.wait(held.release()).unwrap(),
@@ -110,6 +118,7 @@ fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending:
         }
         Ending::Expired => {
             fleet.isolate(machine);
+            // This is longer than the TTL.
             fleet.run_for(12 * SECOND);
         }
     }
@@ -222,7 +231,8 @@ fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
         let service = fleet.service(machine);
         let semaphore = service.semaphore(LOCK, 2);
         let check_rounds = |fleet: &mut Fleet| {
-            // A remote client may guess wrong once.
+            // A remote client may guess wrong once whether the semaphore exists, so this round is
+            // not counted.
             fleet.wait(semaphore.run(|_| async {})).unwrap();
             let before = writes(&service);
             for _ in 0..3 {
@@ -233,6 +243,7 @@ fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
         check_rounds(&mut fleet);
         let other = fleet.wait(semaphore.acquire()).unwrap();
         check_rounds(&mut fleet);
+        // These are the parents of the permits and of the waiters' places.
         assert_eq!(children(&fleet, LOCK), 2);
         fleet.wait(other.release()).unwrap();
         check_rounds(&mut fleet);

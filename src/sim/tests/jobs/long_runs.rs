@@ -1,4 +1,7 @@
 //! The time that a scheduled run gets to succeed, and to finish (docs/schedules.md).
+//!
+//! A run can have a longer notice than the 5 s of other jobs, and a policy can set the delays
+//! between its attempts. The tests use the `Scene` of `outcomes`, and its times.
 
 use std::future::ready;
 
@@ -48,6 +51,7 @@ fn a_successor_waits_for_the_rest_of_the_delay() {
         if !times_out {
             scene.terms.last().fail("no database");
         }
+        // Two instances leave in turn. Of the delay of 10 s, 4 s remain for the third.
         for service in &services[..2] {
             scene.fleet.run_for(3 * SECOND);
             drop(service.close());
@@ -98,6 +102,7 @@ fn a_run_and_its_locks_finish_within_a_long_notice() {
             scene.run_to(23);
         } else {
             let closed = service.close();
+            // The run takes 18 s, of which one had passed.
             scene.fleet.expect(17 * SECOND..=17 * SECOND + 3 * PROMPT, || closed.is_done());
         }
         assert_eq!(scene.entries(), [(5, 5, Done)]);
@@ -153,12 +158,14 @@ fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
     scene.fleet.expect(Duration::ZERO..=PROMPT, || calls.iter().all(Task::is_finished));
     let refused = scene.fleet.wait(service.with_lock("/late", |_| ready(())));
     assert_eq!(refused, Err(Error::ServiceClosed));
+    // The run's notice of 12 s began 5 s ago.
     scene.fleet.expect(about(7 * SECOND), || !scene.terms.last().is_held());
     scene.fleet.expect(Duration::ZERO..=PROMPT, || closed.is_done() && run.is_finished());
     assert_eq!(scene.reported(), [(5, 5, GivenUp)]);
 }
 
-/// The runs outlast the minute after which a permission that is not renewed expires.
+/// The runs outlast the minute after which a member's permission to stop expires, unless it is
+/// renewed.
 #[test]
 #[ignore = "slow"]
 fn three_voters_that_are_told_to_stop_during_long_runs_stop_in_turn() {

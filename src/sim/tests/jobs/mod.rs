@@ -1,4 +1,27 @@
 //! The rules that docs/jobs.md states for every kind of job, on simulated members.
+//!
+//! # The fixture
+//!
+//! A `Fleet` is a simulated cluster, and an executor for the futures of a test. Its methods take
+//! the index of a machine: 0 and 1 are followers, and 2 is the first Raft leader. Each call of
+//! `Fleet::service` creates a new service, with a session of its own. `Builder::outside` makes the
+//! clients remote.
+//!
+//! Virtual time passes only in `wait`, `until`, `expect` and the `run` methods. A spawned task is
+//! cancelled when it is dropped, which is why tests keep a `_call`. A test polls a `Polled` call
+//! itself. By not polling it, the test imitates a job that blocks its thread.
+//!
+//! # Words
+//!
+//! - A *claim* is the ephemeral znode by which a session holds a lock, a leadership or a partition.
+//! - A *term* is the period in which a job may work. Its *notice* is the warning that it will end,
+//!   by default 5 s ahead.
+//! - The *record* of a session is a znode below `/quorate/sessions` that names its instance.
+//! - An instance is *drained* while a *marker* with its name exists, as at `/quorate/drained/NAME`.
+//!   Its leaderships, scheduled runs and partitions then move elsewhere.
+//! - To *evict* a holder is to replace its claim with a *placeholder*, until its lease has run out.
+//!
+//! By default, a service has a TTL of 10 s, and a request times out after 10 s.
 
 mod access;
 mod at_rest;
@@ -65,6 +88,7 @@ struct Fleet {
     cluster: Cluster,
     /// Two followers, and then the first Raft leader.
     nodes: Vec<NodeId>,
+    /// The client of each machine's current process.
     clients: Rc<RefCell<BTreeMap<NodeId, Client>>>,
     executor: Executor,
 }
@@ -74,10 +98,12 @@ impl Fleet {
         Self::of(Self::members())
     }
 
+    /// Returns a builder for machines that run a `Member` instead of a plain `Host`.
     fn members() -> Builder {
         Cluster::builder().machines(MachineKind::Member)
     }
 
+    /// Builds the cluster, and runs it until 2 s after its first election.
     fn of(builder: Builder) -> Self {
         let clients = Rc::<RefCell<BTreeMap<_, _>>>::default();
         let started = Rc::clone(&clients);
@@ -119,6 +145,7 @@ impl Fleet {
         }))
     }
 
+    /// Runs until `future` completes, and returns its output.
     #[track_caller]
     fn wait<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> T {
         let task = self.spawn(future);
@@ -147,6 +174,7 @@ impl Fleet {
         assert!(range.contains(&took), "{took:?} is not in {range:?}");
     }
 
+    /// Runs the cluster and the tasks until `condition` holds. Panics after `limit`.
     #[track_caller]
     fn run(&mut self, limit: Duration, mut condition: impl FnMut(&Cluster) -> bool) {
         let result = self.cluster.run_until(limit, |cluster| {
@@ -158,10 +186,12 @@ impl Fleet {
         }
     }
 
+    /// Cuts all links of a machine, until the cluster is healed.
     fn isolate(&mut self, index: usize) {
         self.nodes.iter().for_each(|other| self.cluster.cut(self.nodes[index], *other));
     }
 
+    /// Fills or frees a machine's disk. Its member notices that only at its next write.
     fn set_full(&self, index: usize, is_full: bool) {
         self.cluster.machine(self.nodes[index]).unwrap().disk.set_full(is_full);
     }
@@ -183,6 +213,7 @@ impl Fleet {
         self.until(|| clients.borrow().contains_key(&node));
     }
 
+    /// Returns an image of the state of the first Raft leader.
     fn backup(&self) -> Vec<bytes::Bytes> {
         self.cluster.node(self.nodes[2]).unwrap().image().chunks().collect()
     }
@@ -239,7 +270,8 @@ async fn run_as_candidate<J: Future>(
     }
 }
 
-/// Returns the times that count as exactly `time`.
+/// Returns the times that count as exactly `time`. The range allows for the requests before and
+/// after the wait that is measured.
 fn about(time: Duration) -> RangeInclusive<Duration> {
     time.saturating_sub(PROMPT / 2)..=time + PROMPT
 }

@@ -1,4 +1,7 @@
 //! A sample of the swarm's check that a job never stops without saying why.
+//!
+//! An *obstacle* is something that keeps a job from running, such as a full quota.
+//! `sim::swarm::obstacles` has the scenarios.
 
 use crate::sim::swarm::run_obstacles;
 

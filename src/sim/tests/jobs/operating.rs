@@ -1,4 +1,9 @@
 //! What an operator sees of jobs, and does to them (docs/on-call.md).
+//!
+//! This covers evictions, drains, the record of a session, and the log. In a `Pair`, the instance
+//! on machine 0 runs one job of each kind, and the one on machine 1 waits for them. A job is
+//! *promised* its term until a deadline, and two instances overlap if both have a promise for the
+//! same job.
 
 use std::time::SystemTime;
 
@@ -25,6 +30,7 @@ pub(super) enum Kind {
     WriteLock,
     Permit,
     Partition,
+    /// A run of a schedule.
     Run,
 }
 
@@ -81,6 +87,7 @@ impl Jobs {
         }
     }
 
+    /// Returns the evictions of all six claims, and of the instance's membership in the group.
     fn evictions(&self, fleet: &mut Fleet) -> Vec<Eviction> {
         let client = fleet.client(2);
         let mut eviction = |kind: Kind| {
@@ -133,6 +140,7 @@ impl Pair {
     }
 
     /// Runs until `is_done`. If `are_blocked`, the jobs of the first instance do not see their end.
+    /// They then keep every promise that they have ever had.
     #[track_caller]
     pub(super) fn run(&mut self, are_blocked: bool, mut is_done: impl FnMut(&[Jobs; 2]) -> bool) {
         let Self { fleet, jobs, promised } = self;
@@ -153,14 +161,17 @@ impl Pair {
         });
     }
 
+    /// Blocks the jobs of the first instance, and begins to evict them.
     pub(super) fn evict(&mut self) -> Task<Result<usize, Error>> {
         let evictions = self.jobs[0].evictions(&mut self.fleet);
         // The calls of a holder that hangs are not polled, so they do not contend again.
         self.fleet.executor.stall_oldest(KINDS.len());
+        // This records their last promises.
         self.run(true, |_| true);
         self.fleet.spawn(evict(&self.fleet.client(1), evictions, TTL))
     }
 
+    /// Runs until the second instance has all jobs.
     pub(super) fn await_takeover(&mut self) {
         self.run(true, |jobs| KINDS.iter().all(|kind| jobs[1].holds(*kind)));
     }
@@ -170,6 +181,7 @@ pub(super) fn path(text: &str) -> Path {
     text.parse().unwrap()
 }
 
+/// Runs `test` with a builder for each seed. The odd seeds have remote clients.
 pub(super) fn each_way(test: impl Fn(Builder, u64)) {
     for seed in 0..length::pick(2, 24) {
         println!("seed {seed}");
@@ -190,7 +202,9 @@ fn an_eviction_fences_at_once_and_hands_over_after_the_lease() {
         assert!(pair.fleet.wait(pair.jobs[0].service.txn(write)).is_err());
         pair.await_takeover();
         pair.run(true, |_| eviction.is_finished());
+        // These are the six claims and the membership.
         assert_eq!(eviction.take(), Ok(7));
+        // A placeholder stays for five quarters of the TTL.
         assert!(pair.fleet.cluster.now() - start < TTL * 5 / 4 + 3 * SECOND);
     });
 }
@@ -201,6 +215,7 @@ fn an_eviction_causes_no_overlap_if_the_holder_is_cut_off_and_the_raft_leader_fa
     each_way(|builder, seed| {
         let mut pair = Pair::new(builder.nodes(5));
         let _eviction = pair.evict();
+        // The failures come 0 to 11 ms into the eviction.
         let end = pair.jobs[1].service.now() + MS * (seed * 7 % 12) as u32;
         pair.run(true, |jobs| jobs[1].service.now() >= end);
         pair.fleet.isolate(0);
@@ -235,6 +250,7 @@ fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than
     let followers: Vec<_> = (1..=16).map(follow).collect();
     let evictions = pair.jobs[0].evictions(&mut pair.fleet);
     let writer = pair.fleet.service(2);
+    // With 16 followers, these events take about 10 s on the link.
     for number in 1..=8 {
         pair.fleet.wait(writer.put(&busy, vec![number; 100_000])).unwrap();
     }
@@ -276,6 +292,7 @@ fn a_drained_instance_takes_no_work_when_it_starts_and_returns_without_probation
     fleet.wait(operator.put(marker, "")).unwrap();
     let jobs = Jobs::start(&mut fleet, 0);
     fleet.run_for(3 * SECOND);
+    // In the order of `KINDS`: only the three locks run.
     assert_eq!(jobs.terms.each_ref().map(Log::len), [0, 1, 1, 1, 0, 0]);
     for _ in 0..2 {
         fleet.wait(operator.delete(marker)).unwrap();
@@ -296,12 +313,14 @@ fn a_drained_instance_takes_no_work_when_it_starts_and_returns_without_probation
 #[test]
 fn a_name_must_fit_into_a_path_and_a_record() {
     let service = Fleet::new().service(0);
+    // A name has at most 128 bytes.
     for name in ["", ".", "a/b", "a\nttl 1", "a\tb", &"x".repeat(129)] {
         assert!(matches!(service.set_name(name), Err(Error::InvalidArgument { .. })), "{name:?}");
     }
     service.set_name("x".repeat(128)).unwrap();
 }
 
+/// Returns the record of the session that holds `term`, if that has been written.
 fn record(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::Stat)> {
     let client = fleet.client(2);
     let claim = fleet.wait(client.exists(&term.fence().path, Consistency::Linearizable));
@@ -358,6 +377,7 @@ fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
     let granted_ms = fleet.service(1).system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     fleet.run_for(2 * SECOND);
     let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
+    // The record stores the age that a claim had when the record was written.
     let since = Duration::from_millis(stat.mtime_ms) - record.held[&terms.last().token()];
     assert!(since.abs_diff(granted_ms) < 2 * PROMPT, "{since:?} is not {granted_ms:?}");
     assert!(terms.last().ttl() == 500 * MS && record.ttl >= 2 * SECOND, "{record:?}");
@@ -404,6 +424,7 @@ fn the_last_failure_stays_until_a_minute_after_the_restart() {
     assert_eq!(fleet.wait(service.get("/job.quorate-failure")), Ok(None));
 }
 
+/// Returns a fleet, and the log of its first machine.
 fn logged() -> (Fleet, LogCapture) {
     let log = LogCapture::default();
     let fleet = Fleet::new();
@@ -452,6 +473,7 @@ fn the_log_says_what_has_happened_to_each_job_and_nothing_of_ordinary_locks() {
             log.text()
         );
     }
+    // These are the lock, the write lock and the permit.
     assert_eq!(count("lost a lock why=the session was not renewed"), 3);
     fleet.cluster.heal();
     fleet.until(|| jobs.holds(Kind::Lead));

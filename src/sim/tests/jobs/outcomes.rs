@@ -1,4 +1,15 @@
 //! The outcomes of due times, and the reports of their losses (docs/schedules.md).
+//!
+//! Every due time gets one outcome, and an *entry* is a period of times with the same one. A *loss*
+//! is an entry whose outcome is not `Done`.
+//!
+//! The other tests of schedules share the `Scene` of this file. Its times are seconds from the
+//! start of the simulation. The first due time is usually 5, and `run_to(7)` stops at 7.5 s,
+//! between two due times. `(5, 6, Done)` is an entry for the times 5 and 6.
+//!
+//! The znodes below `/job` are `last`, the latest time that has been passed; `quorate-times`, the
+//! *notes* with the upcoming times; `quorate-outcomes`; and `quorate-runs`, the list of the latest
+//! attempts. The first three are the *record*.
 
 use std::{future::ready, time::SystemTime};
 
@@ -19,6 +30,7 @@ pub(super) struct Scene {
     /// The due time of each attempt, in seconds after [`START`].
     pub(super) starts: Log<u64>,
     pub(super) terms: Log<Term>,
+    /// The losses that the schedule has reported to the application.
     pub(super) losses: Log<ScheduleEntry>,
     pub(super) log: LogCapture,
     pub(super) control: ScheduleControl,
@@ -100,23 +112,28 @@ impl Scene {
         self.fleet.until(|| self.starts.len() >= count);
     }
 
+    /// Returns the stored entries.
     pub(super) fn entries(&mut self) -> Vec<Summary> {
         summarize(&self.fleet.wait(self.control.status()).unwrap().entries)
     }
 
+    /// Returns the losses that have been reported.
     pub(super) fn reported(&self) -> Vec<Summary> {
         summarize(&self.losses.entries())
     }
 
+    /// Returns the number of log lines about the schedule that contain `text`.
     pub(super) fn count_lines(&self, text: &str) -> usize {
         let log = self.log.text();
         log.lines().filter(|line| line.contains(text) && line.contains("path=/job")).count()
     }
 
+    /// Writes the child `name` of `/job`.
     pub(super) fn put(&mut self, name: &str, data: impl Into<bytes::Bytes>) {
         self.fleet.wait(self.operator().put(format!("/job/{name}"), data)).unwrap();
     }
 
+    /// Replaces the ACL of `path` with one that grants `rights` to everyone.
     pub(super) fn set_rights(&mut self, path: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
         self.fleet
@@ -128,6 +145,7 @@ impl Scene {
         self.fleet.wait(self.operator().delete(path)).unwrap();
     }
 
+    /// Reads the child `name` of `/job`, which must exist.
     pub(super) fn get(&mut self, name: &str) -> bytes::Bytes {
         self.fleet.wait(self.operator().get(format!("/job/{name}"))).unwrap().unwrap()
     }
@@ -141,6 +159,7 @@ pub(super) fn from_5_every(interval: u64) -> Schedule {
     })
 }
 
+/// Returns the time that is `seconds` after the start of the simulation.
 pub(super) fn at(seconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(START + seconds)
 }
@@ -149,6 +168,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(at(0)).unwrap().as_secs()
 }
 
+/// Like `at`, in milliseconds since the Unix epoch, as the znodes store it.
 pub(super) fn millis(seconds: u64) -> u64 {
     (START + seconds) * 1_000
 }
@@ -273,6 +293,7 @@ fn a_successor_reports_a_loss_whose_leader_has_failed_after_storing_it() {
     let mut call = Polled::new(scene.service(0).schedule("/job", reporting, |_, _| ready(())));
     let path = "/job/quorate-outcomes".parse().unwrap();
     let nodes = scene.fleet.nodes.clone();
+    // The call is polled until the loss is stored, and dropped before it can report that.
     scene.fleet.run(SECOND, |cluster| {
         let (data, _) = cluster.view(nodes[0]).unwrap().read(&path).unwrap();
         let is_stored = !crate::service::operating::schedule_entries(&data, &[]).is_empty();
@@ -342,6 +363,7 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
 #[test]
 #[ignore = "slow"]
 fn only_the_old_times_that_a_change_drops_are_missed() {
+    // The record lists the 16 old times from 6 to 21. Those that are overdue still run.
     for (restart, expected) in
         [(15, vec![(5, 15, Done)]), (25, vec![(5, 21, Done), (21, 25, Missed)])]
     {
@@ -425,6 +447,7 @@ fn a_schedule_whose_outcomes_do_not_fit_its_quota_warns_and_goes_on() {
         scene.delete("/job/quorate-outcomes");
         let used =
             ["last", "quorate-times", "quorate-runs"].map(|name| scene.get(name).len() as u64);
+        // This leaves room for the other znodes to grow, but not for the outcomes.
         let quota = Quota { bytes_hard: Some(used.iter().sum::<u64>() + 300), ..Quota::default() };
         let path = "/job".parse().unwrap();
         scene.fleet.wait(scene.fleet.client(0).set_quota(&path, Some(quota))).unwrap();
@@ -460,6 +483,7 @@ fn the_last_time_of_a_calendar_is_run_after_a_restart_and_the_call_then_stays() 
 #[test]
 fn an_instance_that_starts_while_its_function_returns_past_times_runs_the_next() {
     let mut scene = Scene::new();
+    // A function in local time can return past times while the clocks go back.
     let repeats_an_hour = Schedule::new(|after| if after < at(3_000) { at(0) } else { at(86_400) });
     let call = scene.call_on(0, repeats_an_hour);
     scene.fleet.run_for(SECOND);
@@ -472,7 +496,10 @@ fn an_instance_that_starts_while_its_function_returns_past_times_runs_the_next()
 fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
     type Znode = (&'static str, Vec<u8>);
     let last = millis(5);
+    // The notes are the last time, the gap of a leap, the time of a change, the count of rewinds,
+    // two times for each rewind, and the upcoming times (`Record::notes`).
     let notes = |rest: String| ("quorate-times", format!("quorate:times {last} 0 0 {rest}").into());
+    // Each case has a znode with its data, and the warning if that stops the schedule.
     let cases: [(Znode, Option<&str>); 7] = [
         (("last", millis(1_000).to_be_bytes().to_vec()), Some("omits its next times")),
         (notes(format!("0 1 {last} {}", u64::MAX)), Some("omits its next times")),

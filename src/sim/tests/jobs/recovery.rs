@@ -1,4 +1,9 @@
 //! Jobs that are kept from running, and either resume or say why.
+//!
+//! A call that cannot run for 10 s warns with the cause, and then once a minute. Under a failure
+//! policy, it outlasts a temporary cause such as a full quota
+//! (docs/design/recipes.md, "Failed requests"). A waiter's *place* is its znode in the queue of a
+//! lock.
 
 use std::{future::ready, sync::atomic::Ordering};
 
@@ -12,6 +17,7 @@ use crate::{
     service::{FailureCause, Partitioning, Schedule},
 };
 
+/// Returns one log for all three machines.
 fn capture_log(fleet: &Fleet) -> LogCapture {
     let log = LogCapture::default();
     for index in 0..3 {
@@ -20,6 +26,7 @@ fn capture_log(fleet: &Fleet) -> LogCapture {
     log
 }
 
+/// Returns the number of lines that contain all of `texts`.
 fn count_lines(log: &LogCapture, texts: &[&str]) -> usize {
     log.text().lines().filter(|line| texts.iter().all(|text| line.contains(text))).count()
 }
@@ -29,6 +36,7 @@ fn lose_quorum(fleet: &mut Fleet) {
     fleet.isolate(1);
 }
 
+/// Sets or removes the quota of `/app`.
 fn set_quota(fleet: &mut Fleet, quota: Option<Quota>) {
     fleet.wait(fleet.client(2).set_quota(&"/app".parse().unwrap(), quota)).unwrap();
 }
@@ -130,6 +138,7 @@ fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
     let is_frequent = Arc::new(Mutex::new(false));
     let frequent = Arc::clone(&is_frequent);
     let times = Schedule::new(move |after| {
+        // This is 10 s into the simulation. A record lists only one time that is over a year ahead.
         let is_listed = *frequent.lock() || after < std::time::UNIX_EPOCH + 1_700_000_010 * SECOND;
         after + if is_listed { 2 * SECOND } else { 400 * 86_400 * SECOND }
     });
@@ -162,7 +171,7 @@ fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
         let service = fleet.service(index).with_failure_policy(Log::new().policy());
         schedule(&mut fleet, &service, &runs)
     });
-    // The first handover.
+    // The first handover, which comes after 32 runs, needs the deletion.
     fleet.expect(31 * SECOND..=33 * SECOND, || calls.iter().any(Task::is_finished));
     let ended = calls.iter().find(|call| call.is_finished()).unwrap().take();
     assert!(matches!(ended, Err(Error::NotReleased(_))), "{ended:?}");
@@ -191,6 +200,7 @@ fn a_member_that_may_no_longer_read_its_plan_warns_and_resumes_with_the_permissi
     let _successor = join(&mut fleet, 1);
     fleet.run_for(SECOND);
     set_rights(&mut fleet, Rights::ADMIN);
+    // A member checks its plan every 10 s. Both members warn.
     fleet.run_for(10 * SECOND);
     assert_eq!(count_lines(&log, &["path=/group", "permission denied"]), 2, "{}", log.text());
     assert!(terms.last().is_held());
@@ -252,6 +262,7 @@ fn a_waiter_that_has_lost_its_place_and_cannot_join_again_warns() {
     let lock = Path::new("/lock").unwrap();
     let view = fleet.cluster.view(fleet.nodes[2]).unwrap();
     let places = view.list(&List::of(lock.clone())).unwrap().children;
+    // The waiter's znode has the sequence number 1.
     let last = places.iter().find(|place| place.name.ends_with('1')).unwrap();
     fleet.wait(fleet.client(2).delete(&lock.join(&last.name).unwrap(), None)).unwrap();
     fleet.expect(9 * SECOND..=11 * SECOND, || count_lines(&log, &["path=/lock", "disk"]) == 1);
@@ -278,6 +289,7 @@ fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
     };
     let holders = join(&mut fleet, 0);
     let _forgotten = join(&mut fleet, 1);
+    // The calls so far are not polled again. Those of machine 1 are next in every queue.
     fleet.executor.stall_all();
     let _polled = join(&mut fleet, 2);
     drop(holders);
@@ -353,6 +365,7 @@ fn with_distant_machine(round_trip: Duration) -> Fleet {
     let mut fleet =
         Fleet::of(builder.round_trips(move |_, other| if other == 2 { round_trip } else { MS }));
     fleet.nodes = fleet.cluster.nodes();
+    // The Raft leader must not be the distant machine.
     fleet.wait(fleet.client(0).transfer_leader(fleet.nodes[0])).unwrap();
     fleet
 }
@@ -395,7 +408,7 @@ fn an_instance_returns_to_its_short_ttl_without_an_interruption_once_writes_are_
     fleet.run_for(15 * SECOND);
     let term = terms.last();
     assert!(term.is_held() && term.ttl() == 2 * SECOND);
-    // A probe finds the link as slow as before.
+    // The service times one write a minute, and this probe finds the link as slow as before.
     fleet.run_for(60 * SECOND);
     assert_eq!(term.ttl(), 2 * SECOND);
     let log = capture_log(&fleet);

@@ -1,4 +1,7 @@
 //! A call with a timeout is not refused by a lock that its own service has given up.
+//!
+//! A call that fails or is cancelled cannot wait for its release, so its znode remains for a moment
+//! (docs/design/service.md, "Releases").
 
 use super::*;
 
@@ -14,6 +17,7 @@ enum End {
 }
 
 impl End {
+    /// Makes a call for `lock`, and ends it in this way.
     fn perform(self, fleet: &mut Fleet, lock: &Lock) {
         let terms = Log::new();
         let started = terms.clone();

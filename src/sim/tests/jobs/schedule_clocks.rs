@@ -1,4 +1,10 @@
 //! Schedules under wrong clocks, and on a cluster whose disks are all full.
+//!
+//! The schedule is due each second. A *skew* is the error of one machine's wall clock, in seconds.
+//! Clocks within 10 s of each other agree, and a majority *outvotes* another clock. A leader whose
+//! time is over a minute away from the *record*, the schedule's stored progress, waits 4 s for a
+//! correction. It may then set the record back (docs/design/schedules.md, "Clocks"). The runs of
+//! 7 s and 8 s below outlast that wait.
 
 use std::time::SystemTime;
 
@@ -14,7 +20,7 @@ struct Scene {
     calls: BTreeMap<usize, Task<Result<(), Error>>>,
     /// Further calls on members that already make one.
     twins: Vec<Task<Result<(), Error>>>,
-    /// The due times of the runs, in seconds of true time.
+    /// The due times of the runs, in seconds after `START`.
     runs: Log<i64>,
     terms: Log<Term>,
 }
@@ -33,6 +39,7 @@ impl Scene {
         }
     }
 
+    /// Starts the schedule on a machine, and drops the call that was there.
     fn call(&mut self, index: usize) {
         let runs = self.runs.clone();
         let terms = self.terms.clone();
@@ -119,6 +126,7 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
             (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
             let mut runs = scene.run(8);
             assert!(runs.len() <= 11, "{runs:?}");
+            // The runs by the wrong clock are left out.
             runs.retain(|due| (due - skew).abs() > 60);
             assert!(!runs.is_empty(), "{nodes} members, {skew} s");
             scene.assert_on_time(&runs);
@@ -130,6 +138,7 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
 #[ignore = "slow"]
 fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
+    // Each list has the skews of successive leaps. The clock is corrected after each.
     for skews in [&[80][..], &[80, 80], &[100, 70, 90]] {
         let mut scene = Scene::new(1, &schedule);
         scene.call(0);
@@ -140,6 +149,7 @@ fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
         }
         let resumed = scene.run(2);
         scene.assert_on_time(&resumed);
+        // True time now passes the times that have run early.
         all.extend(resumed.into_iter().chain(scene.run(100)));
         all.sort_unstable();
         assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "{all:?}");
@@ -208,6 +218,7 @@ fn a_suspension_loses_no_run_that_is_due_at_least_once() {
         let indices = 0..scene.fleet.nodes.len();
         indices.clone().for_each(|index| scene.call(index));
         let mut runs = scene.run(3);
+        // After a suspension, all wall clocks have moved on, and the monotonic ones have not.
         indices.for_each(|index| scene.fleet.set_skew(index, 100));
         runs.extend(scene.run(15));
         scene.assert_on_time(&runs.iter().map(|due| due - 100).collect::<Vec<_>>());
@@ -227,6 +238,7 @@ fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs
         }
         (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
         let mut runs = scene.run(8);
+        // The runs by the wrong clock are left out.
         runs.retain(|due| (due - skew).abs() > 60);
         scene.assert_on_time(&runs);
     }
@@ -257,6 +269,7 @@ fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
         (1..3).for_each(|index| scene.call(index));
         scene.run(1);
         scene.fleet.set_skew(0, skew);
+        // A clock that counts makes nine further times due.
         assert_eq!(scene.run(2).len() > 5, counts, "{skew} s");
     }
 }

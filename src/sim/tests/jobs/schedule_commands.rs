@@ -1,4 +1,9 @@
 //! An operator's commands to a schedule (docs/on-call.md).
+//!
+//! The commands are znodes below `/job`, which these tests write directly. An empty
+//! `quorate-paused` pauses the schedule. Writing `RESUME` to it skips the times of the pause, and
+//! deleting it catches up with them. `quorate-run` requests one run now. One test is about the
+//! causes of Raft elections instead, which an operator also sees.
 
 use std::time::SystemTime;
 
@@ -18,12 +23,13 @@ use crate::{
 struct Scheduled {
     fleet: Fleet,
     operator: Service,
-    /// The due time of each run, in milliseconds.
+    /// The due time of each run in milliseconds, or 0 if it has overlapped with another.
     runs: Log<u64>,
     _calls: [Task<Result<(), Error>>; 2],
 }
 
 impl Scheduled {
+    /// Returns once the second run has begun.
     fn new(builder: Builder, schedule: Schedule) -> Self {
         let mut fleet = Fleet::of(builder);
         let runs = Log::new();
@@ -52,6 +58,7 @@ impl Scheduled {
         })
     }
 
+    /// Writes the command `quorate-<name>`.
     fn put(&mut self, name: &str, data: &'static [u8]) {
         self.fleet.wait(self.operator.put(format!("/job/quorate-{name}"), data)).unwrap();
     }
@@ -115,6 +122,7 @@ fn requested_runs_never_overlap_others_also_during_a_failover() {
     each_way(|builder, seed| {
         let mut test = Scheduled::new(builder, Schedule::every(SECOND));
         for request in 0..8 {
+            // The requests fall at varying points between two due times.
             test.fleet.run_for(MS * (50 + 137 * (request + seed) % 900) as u32);
             test.put("run", b"");
             if request == 3 {
@@ -125,6 +133,7 @@ fn requested_runs_never_overlap_others_also_during_a_failover() {
         test.fleet.run_for(3 * SECOND);
         let runs = test.runs.entries();
         assert!(!runs.contains(&0), "{runs:?}");
+        // A requested run has the time of its request, which is not a whole second.
         let (due, requested): (Vec<u64>, Vec<u64>) = runs.iter().partition(|due| *due % 1_000 == 0);
         assert!(requested.len() >= 6 && requested.is_sorted_by(|one, next| one < next), "{runs:?}");
         assert!(due.windows(2).all(|pair| pair[1] - pair[0] <= 1_000), "{runs:?}");
@@ -176,6 +185,7 @@ fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
 #[test]
 #[ignore = "slow"]
 fn each_member_knows_why_it_has_lost_its_leader() {
+    // Returns the first election that each running member has recorded after `fault`.
     let causes = |fault: fn(&mut Fleet)| {
         let mut fleet = Fleet::new();
         fault(&mut fleet);

@@ -1,4 +1,7 @@
 //! The control of a schedule from code (docs/schedules.md).
+//!
+//! The tests use the `Scene` of `outcomes`, and its times. `control.run` requests a further run of
+//! a past due time.
 
 use std::future::ready;
 
@@ -75,6 +78,7 @@ fn a_resumption_that_cannot_be_deleted_is_recorded_once() {
     let _call = scene.call_on(0, from_5_every(3));
     scene.run_to(5);
     scene.fleet.wait(scene.control.pause()).unwrap();
+    // A znode with a child cannot be deleted.
     scene.put("quorate-paused/child", "");
     scene.run_to(8);
     scene.fleet.wait(scene.control.resume()).unwrap();
@@ -122,6 +126,7 @@ fn a_lost_time_is_run_again_on_request_and_keeps_its_outcome() {
     scene.await_starts(4);
     scene.fleet.run_for(2 * SECOND);
     assert_eq!(scene.starts.entries(), [5; 4]);
+    // These are the regular run, and then the requested ones that failed, crashed and succeeded.
     assert_eq!(scene.entries(), [(5, 5, GivenUp), (5, 5, GivenUp), (5, 5, Unknown), (5, 5, Done)]);
     let requested: Vec<_> = scene.losses.entries().iter().map(|loss| loss.is_requested).collect();
     assert_eq!(requested, [false, true, true]);
@@ -139,6 +144,7 @@ fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it()
     let other_use = scene.service(1).schedule_control("/job/last");
     assert!(matches!(scene.fleet.wait(other_use.status()), Err(Error::Conflict { .. })));
 
+    // A candidate of release 0.5 announces itself with this data.
     let old = scene.service(1).lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(()));
     let old = scene.fleet.spawn(old);
     scene.fleet.run_for(PROMPT);
@@ -164,6 +170,7 @@ fn a_schedule_that_may_not_read_its_pause_warns_and_finds_its_end() {
             scene.fleet.wait(scene.service(2).delete("/job/quorate-paused")).unwrap();
         } else {
             scene.put("quorate-paused", crate::service::operating::RESUME);
+            // The pause is checked every 10 s.
             scene.fleet.expect(Duration::ZERO..=11 * SECOND, || {
                 scene.log.text().contains("permission denied")
             });

@@ -1,4 +1,9 @@
 //! Semaphores whose znodes are missing, hidden or changed while callers arrive and wait.
+//!
+//! A holder has a *permit* below `leases`. A waiter has a *place* below `locks`, a queue that
+//! Curator and kazoo use as a *mutex*. The waiters of a service share one *copy* of both. A
+//! *distant* waiter is one with over 16 places ahead of it, which does not keep that copy current
+//! (docs/design/recipes.md, "Semaphore"). `permits(path, limit, count)` asks for `count` permits.
 
 use super::{fixtures::*, operating::path, thresholds::hold, *};
 use crate::{
@@ -107,6 +112,7 @@ fn a_repaired_semaphore_is_deleted_after_a_whole_grace_period_and_that_of_kazoo_
     let holder = fleet.wait(service.semaphore("/slots", 2).acquire()).unwrap();
     fleet.run_for(1_500 * MS);
 
+    // The next caller repairs this, which starts the grace period of 2 s again.
     fleet.wait(service.delete("/slots/locks")).unwrap();
     fleet.wait(service.semaphore("/slots", 2).run(async |_| ())).unwrap();
     fleet.wait(holder.release()).unwrap();
@@ -152,6 +158,7 @@ fn a_waiter_fails_if_it_may_no_longer_list_the_permits_or_the_places() {
         let waiter = test.add_waiter();
         let acl = everyone(Rights::CREATE | Rights::DELETE);
         test.fleet.wait(test.service.client().set_acl(&path(part), acl, None)).unwrap();
+        // A waiter lists the znodes again every 5 s.
         test.fleet.expect(Duration::ZERO..=6 * SECOND, || waiter.is_finished());
         assert!(matches!(waiter.take().unwrap_err().op(), Some(OpError::NoAuth { .. })), "{part}");
     }
@@ -234,6 +241,7 @@ fn a_hidden_release_is_found_within_30_s_although_events_keep_arriving() {
     let hide = Op::SetAcl { path: permit.clone(), acl: everyone(Rights::ADMIN), version: None };
     let delete = Op::Delete { path: permit, version: None };
     test.fleet.wait(test.service.txn(Txn::all([hide, delete]))).unwrap();
+    // These 33 s of events must not keep the copy from being loaded again.
     for _ in 0..11 {
         test.fleet.wait(test.service.put("/slots/notes", "")).unwrap();
         test.fleet.run_for(3 * SECOND);
@@ -266,11 +274,13 @@ fn a_waiter_whose_turn_has_come_gets_its_permit_although_that_outlasts_its_timeo
     let remote = add_remote_client(&mut test.fleet);
     let permit = test.fleet.service(remote).semaphore("/slots", 1).timeout(SECOND);
     let mut waiter = Polled::new(permit.acquire());
+    // The waiter has its place after these steps, and over half of its timeout has passed.
     for _ in 0..12 {
         step(&mut test.fleet, &mut waiter);
     }
     drop(test.holder.take());
     test.fleet.run_for(PROMPT);
+    // The write that takes the permit now outlasts the timeout.
     test.fleet.cluster.pause(test.fleet.nodes[0], SECOND);
     assert!(test.fleet.wait(waiter.into_inner()).is_ok());
 }

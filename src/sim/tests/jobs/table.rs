@@ -3,6 +3,10 @@
 //!
 //! A blocking job has a thread of its own. The cluster waits for each of its steps, so that virtual
 //! time applies to it too.
+//!
+//! The holder of each cell runs on machine 0, and its rival waits on machine 1. A test gives all
+//! holders one `Order`, or causes one event, and checks all cells together. Every step also checks
+//! that no holder overlaps with its rival.
 
 #![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
 
@@ -22,6 +26,7 @@ use crate::{
     service::{FailureCause, Schedule},
 };
 
+/// A kind of job. `Run` is a run of a schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Lead,
@@ -37,6 +42,7 @@ enum Kind {
     Candidate,
 }
 
+/// The way in which a row makes its calls. Only the full length includes blocking calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Way {
     Member,
@@ -51,6 +57,7 @@ enum Order {
     Heed,
     /// It returns only when its term has ended.
     Work,
+    /// It never returns.
     Hang,
     Return,
     Panic,
@@ -68,13 +75,14 @@ enum Outcome {
     Closed,
 }
 
-/// The jobs of one call.
+/// The jobs of one call. It carries the test's order to them, and records what they have seen.
 #[derive(Clone)]
 struct Probe(Arc<Mutex<Seen>>);
 
 struct Seen {
     order: Order,
     terms: Vec<Term>,
+    /// The number of jobs that exist.
     running: usize,
     steps: u64,
     /// Whether a job has seen its notice while its term was held.
@@ -83,8 +91,10 @@ struct Seen {
     promised: Duration,
 }
 
+/// Counts a job as running until it is dropped.
 struct Running(Probe);
 
+/// One call of a service.
 struct Call {
     service: Service,
     probe: Probe,
@@ -119,6 +129,7 @@ impl Kind {
         Self::Candidate,
     ];
 
+    /// Returns whether the call starts its job again after an interruption, unlike that of a lock.
     fn repeats(self) -> bool {
         matches!(self, Self::Lead | Self::Partition | Self::Run | Self::Candidate)
     }
@@ -142,6 +153,7 @@ impl Kind {
         }
     }
 
+    /// Makes the async call of this kind, and catches its panic.
     fn call(self, service: &Service, path: &str, probe: Probe) -> LocalBoxFuture<'static, Outcome> {
         let timer = service.client().clone();
         let job = move |term: Term| async move {
@@ -165,6 +177,7 @@ impl Kind {
         caught.map(outcome).boxed_local()
     }
 
+    /// Makes the blocking call of this kind.
     fn block(self, service: &Service, path: &str, probe: &Probe) -> Result<(), Error> {
         let job = |term: Term| {
             let _running = probe.begin(&term);
@@ -301,6 +314,7 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
+        // A blocking job that hangs would otherwise keep its thread for ever.
         self.probe.0.lock().order = Order::Work;
     }
 }
@@ -318,6 +332,7 @@ impl Row {
         }
     }
 
+    /// Starts the holder of each cell, and then its rival.
     fn start(&mut self, order: Order, has_policy: bool) {
         self.cells.clear();
         for kind in Kind::ALL {
@@ -352,10 +367,12 @@ impl Row {
         self.cells.iter().for_each(|cell| cell.holder.probe.0.lock().order = order);
     }
 
+    /// Begins the shutdown of all holders.
     fn close(&self) {
         self.cells.iter().for_each(|cell| drop(cell.holder.service.close()));
     }
 
+    /// Runs the cluster for one step, and waits until each blocking job has taken one too.
     fn step(&mut self) {
         self.fleet.run_for(STEP);
         for Cell { kind, holder, rival, .. } in &self.cells {
@@ -485,6 +502,8 @@ fn a_job_panics_or_fails_under_a_policy() {
 #[test]
 fn a_job_hangs() {
     Row::each(Order::Hang, true, |row| {
+        // `Row::start` has already run the jobs for a second, so this stops a second before the
+        // timeout.
         row.run_for(RUN_TIMEOUT - 2 * SECOND);
         row.assert("it holds", |cell| cell.holder.is_working() && cell.failures.is_empty());
         let start = row.fleet.cluster.now();
@@ -589,6 +608,7 @@ fn the_future_of_a_job_is_dropped() {
 fn the_instance_of_a_job_cannot_write() {
     Row::each(Order::Heed, false, |row| {
         row.fleet.set_full(0, true);
+        // A member notices a full disk only when it writes.
         drop(row.fleet.service(2).put("/fills-the-disk", vec![0; 100_000]));
         let is_remote = row.way == Way::Remote;
         let moves = |cell: &Cell| cell.kind.repeats() && !is_remote;
@@ -618,7 +638,8 @@ fn the_cluster_of_a_job_is_restored() {
     });
 }
 
-/// The virtual and the real time between two steps of a job.
+/// The virtual time between two steps of a job.
 const STEP: Duration = Duration::from_millis(50);
+/// The real time between two steps of a blocking job.
 const PAUSE: Duration = Duration::from_micros(500);
 const RUN_TIMEOUT: Duration = Duration::from_secs(8);

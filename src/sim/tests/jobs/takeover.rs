@@ -1,4 +1,8 @@
 //! The times of a fast takeover, with syncs of 5 ms (docs/jobs.md, "Fast takeover").
+//!
+//! A *fast takeover* gives a session a TTL below the cluster's minimum of 2 s. The session is
+//! opened with that minimum and then shortened, so its first deadline is still 2 s away. Machine 0
+//! is a follower, and machine 2 the Raft leader.
 
 use testkit::{length, log::LogCapture};
 
@@ -30,6 +34,7 @@ fn takeover(ttl: Duration, index: usize, fault: fn(&mut Cluster, NodeId)) -> Dur
         let (term, _holder) = hold(&mut fleet, &service, "/job");
         let next = Log::new();
         let _next = fleet.lead(&fleet.service(1), "/job", &next);
+        // The faults are spread over the interval of the keep-alives, which is a third of the TTL.
         fleet.run_for(SECOND + ttl / 3 * phase / phases);
         let LeaseState::Held { until } = term.state() else { panic!("it was interrupted") };
         assert_eq!(term.ttl(), ttl);
@@ -42,10 +47,12 @@ fn takeover(ttl: Duration, index: usize, fault: fn(&mut Cluster, NodeId)) -> Dur
     (0..phases).map(time).max().unwrap()
 }
 
+/// Ends a process, which its peers notice at once.
 fn kill(cluster: &mut Cluster, node: NodeId) {
     cluster.crash(node, None, 60 * SECOND);
 }
 
+/// Pauses a process, which its peers notice only by a timeout.
 fn silence(cluster: &mut Cluster, node: NodeId) {
     cluster.pause(node, 60 * SECOND);
 }
@@ -66,6 +73,7 @@ fn the_job_of_a_silent_raft_leader_moves_after_an_election() {
     for ttl in TTLS {
         let time = takeover(ttl, 2, silence);
         println!("{ttl:?}: {time:?}");
+        // The further time is for the election timeout and the election.
         assert!(time <= ttl + 1_100 * MS, "{ttl:?}: {time:?}");
     }
 }
@@ -98,6 +106,7 @@ fn no_healthy_job_is_interrupted_while_raft_leaders_are_killed() {
                 let service = fleet.service(index);
                 hold(&mut fleet, &service, &format!("/job-{index}"))
             });
+            // The kills fall at varying points between two keep-alives.
             phase = (phase + 37 * MS).checked_sub(ttl).unwrap_or(phase + 37 * MS);
             fleet.run_for(phase);
             fleet.cluster.crash(leader, None, SECOND);
@@ -124,6 +133,7 @@ fn only_a_session_that_asks_is_short_and_only_then_does_the_leader_write_more() 
     let regular = Service::with_ttl(fleet.client(0), TTLS[0]);
     let (term, _job) = hold(&mut fleet, &regular, "/regular");
     assert_eq!(term.ttl(), 2 * SECOND);
+    // The leader logs its time twice a second, and ten times per TTL for a short session.
     assert!((9..=12).contains(&entries_in_5_s(&mut fleet)));
     for (asked, granted, entries) in [(MS, TTLS[0], 100), (SECOND, SECOND, 50)] {
         let short = Service::with_fast_takeover(fleet.client(1), asked);

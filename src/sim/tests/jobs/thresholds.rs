@@ -1,5 +1,9 @@
 //! The documented times of the recipes, from both sides, and each way in which a waiter is woken.
-//! Those of wrong clocks are in `schedules`, and those of failures in `failures`.
+//! Those of wrong clocks are in `schedule_clocks`, and those of failures in `failures`.
+//!
+//! An instance that has failed recently is on *probation*, and must wait for its share of the
+//! partitions. A *turn* is the time for which one instance leads a schedule. It ends after 32 runs,
+//! and lasts at least 5 s. A *distant* waiter of a semaphore has over 16 others ahead of it.
 
 use std::{future::ready, time::SystemTime};
 
@@ -10,6 +14,7 @@ use crate::{
     service::{Lock, Partitioning, Schedule},
 };
 
+/// Runs a job under `lock` that logs its term and never returns.
 pub(super) fn hold(fleet: &mut Fleet, lock: &Lock, terms: &Log<Term>) -> Task<Result<(), Error>> {
     let terms = terms.clone();
     fleet.spawn(lock.run(move |term| {
@@ -30,6 +35,7 @@ fn join(
     }))
 }
 
+/// Returns the number of partitions of `/group` that `service` owns.
 fn share(service: &Service) -> usize {
     (0..2).filter_map(|partition| service.partition_term("/group", partition)).count()
 }
@@ -83,6 +89,7 @@ fn a_shutdown_waits_5_s_more_for_a_job_whose_term_has_ended() {
     let mut blocked = Polled::new(blocked);
     fleet.until(|| blocked.poll().is_pending() && has_started.get());
     let closed = fleet.spawn(service.close());
+    // These are 5 s of notice, and 5 s more.
     fleet.expect(about(10 * SECOND), || closed.is_finished());
 }
 
@@ -146,6 +153,7 @@ fn a_failure_is_remembered_for_ten_minutes() {
 fn the_second_member_plans_after_2_s() {
     let mut fleet = Fleet::new();
     let [stalled, second] = [0, 1].map(|index| fleet.service(index));
+    // The oldest member would write the plan, but its call is not polled after this.
     let mut call = Polled::new(stalled.partitions("/group", 1, |_, term| term.stopping()));
     fleet.until(|| call.poll().is_pending() && share(&stalled) == 1);
     fleet.wait(second.grow_partitions("/group", 2)).unwrap();
@@ -185,9 +193,11 @@ fn a_time_is_run_up_to_its_max_delay_and_skipped_after_it() {
         fleet.until(|| runs.len() == 1);
         fleet.run_for(SECOND);
         drop(first);
+        // The second instance starts `late_ms` after the next due time.
         fleet.run_for(9 * SECOND + late_ms * MS - runs.last().1);
         let _second = schedule(&mut fleet, 0, options, &runs);
         fleet.until(|| runs.len() == 2);
+        // If that time is skipped, the second run is a later one, and is punctual.
         assert_eq!(runs.last().1 > 2 * SECOND, is_run, "{:?}", runs.entries());
     }
 }
@@ -201,6 +211,7 @@ fn an_outage_during_the_record_extends_the_max_delay_by_a_second() {
         let every = Schedule::every(10 * SECOND).at_most_once().max_delay(SECOND);
         let _call = schedule(&mut fleet, 0, ("/job", every), &runs);
         fleet.until(|| runs.len() == 1);
+        // The pause begins 20 ms before the next due time, and so delays the write before its run.
         fleet.run_for(10 * SECOND - runs.last().1 - 20 * MS);
         // With every member paused, there is no election.
         let pause = 20 * MS + stall_ms * MS;
@@ -288,6 +299,7 @@ fn a_waiter_gives_up_at_its_timeout_and_10_s_later_without_a_quorum() {
     }
     fleet.isolate(0);
     let waiter = hold(&mut fleet, &service.lock("/free").timeout(2 * SECOND), &terms);
+    // These are the lock's timeout and the request timeout.
     fleet.expect(12 * SECOND..=13 * SECOND, || waiter.is_finished());
     assert_eq!(waiter.take(), Err(RequestError::TimedOut.into()));
 }
@@ -315,6 +327,7 @@ fn a_waiter_is_woken_by_a_deletion_or_else_by_its_own_check() {
                 fleet.wait(first.txn(both)).unwrap();
             }
             drop(holder);
+            // A waiter checks for a hidden deletion every 5 s.
             let limit = if is_hidden { 5 * SECOND + PROMPT } else { PROMPT };
             fleet.expect(Duration::ZERO..=limit, || terms.len() == 2);
         }
@@ -401,6 +414,7 @@ fn a_shutdown_does_not_drop_the_job_of_a_lock_with_the_job_around_it() {
         };
         fleet.until(|| steps.len() == 1 + usize::from(is_leader));
         drop(service.close());
+        // The leader ends with its payment. The partition's job begins one 4 s into its notice.
         fleet.expect(about(if is_leader { 3 * SECOND } else { 7 * SECOND }), || call.is_finished());
         assert_eq!(steps.entries(), ["started", "charged", "recorded"]);
     }

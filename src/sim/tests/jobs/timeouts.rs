@@ -1,4 +1,7 @@
 //! The times at which calls give up while writes are slow or do not commit.
+//!
+//! Waiters whose timeouts end at about the same time give up in one batch, whose period depends on
+//! the time that a write takes (`service/recipes/timeout.rs`).
 
 use std::collections::BTreeSet;
 

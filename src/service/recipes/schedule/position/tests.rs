@@ -1,4 +1,10 @@
 //! The stored form of a position, and the choice of the schedules that get a place.
+//!
+//! A *position* is a short form of a schedule's state. The *anchor*, a record outside the cluster,
+//! carries it to the next cluster if all members are lost, and has *places* for 128 of them. The
+//! next cluster *inherits* the position. It is *exact* if the schedule is known not to have moved
+//! since it was taken. A *survey* takes the positions from a tree. Times are in milliseconds since
+//! the Unix epoch.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -55,7 +61,8 @@ fn troubled_position() -> Position {
     position
 }
 
-/// Returns the number of characters that `position` takes in the anchor's record.
+/// Returns the number of characters that `position` takes in the anchor's record. Those are a
+/// prefix of two characters, and the base64 of an 8-byte key and the encoding.
 fn characters(position: &Position) -> usize {
     " ?".len() + ((8 + position.encode().len()) * 4).div_ceil(3)
 }
@@ -70,6 +77,7 @@ fn a_position_keeps_what_the_next_leader_acts_on() {
     assert_eq!(read.record.notes(), position.record.notes());
     assert_eq!(read.record.failing_time(), Some(position.attempts.due));
     assert_eq!(read.record.outcomes.restored_at, position.record.outcomes.restored_at);
+    // A position that was not exact gives up its requested run, whose outcome is then unknown.
     assert_eq!(Position::decode(&read.encode()).as_ref(), Some(&read), "a second trip");
 
     read.give_up_requests();
@@ -85,16 +93,19 @@ fn the_format_is_stable_and_all_places_fit_in_the_record() {
     let hex: Vec<String> = data.iter().map(|byte| format!("{byte:02x}")).collect();
     let record = "809890edb7342081f0b25280b899290080f0bdd40c0000";
     let outcomes = "00010000010080d0c69d0c01";
+    // The zeros at the end are the rest of an untroubled position: no attempts, pauses or requests.
     assert_eq!(hex.concat(), [record, outcomes, "0000000000"].concat());
     data.extend(b"a later release");
     assert!(Position::decode(&data).is_some());
 
+    // `StoredPosition::PLACES` assumes these sizes.
     assert!(characters(&position_of(&daily())) <= 66);
     assert!(characters(&troubled_position()) <= 100, "{}", characters(&troubled_position()));
 }
 
 #[test]
 fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
+    // It is due at 0 s and 3 s of every 10 s. A position keeps only evenly spaced times.
     let uneven = Schedule::new(|after| {
         let after = super::super::unix_ms(after);
         let next = after / 10_000 * 10_000 + if after % 10_000 < 3_000 { 3_000 } else { 10_000 };
@@ -116,6 +127,8 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
 
 #[test]
 fn a_position_keeps_the_times_that_ran_early_and_a_change_in_progress() {
+    // The numbers are the last time, the start and the end of the gap, the time of a change, the
+    // count of rewinds, two times for each rewind, and the upcoming times (`Record::notes`).
     for numbers in ["50 10 20 0 2 60 70 80 90", "50 0 0 65 0 60", "50 0 0 75 0 60 70"] {
         let notes = format!("quorate:times {numbers}");
         let record = Record::new(50, &Stat::default(), notes.as_bytes(), None);
@@ -171,6 +184,7 @@ fn a_damaged_position_is_refused_or_leaves_a_record_that_works() {
     }
 }
 
+/// Returns the start of a cluster that an anchor has named, and that inherits `position`.
 fn start_with(position: StoredPosition) -> AnchoredStart {
     AnchoredStart {
         positions: vec![position],
@@ -191,6 +205,7 @@ fn key(path: &str) -> u64 {
 fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
     let mut testbed = sole_member();
     let service = Service::new(testbed.client(1));
+    // There are two more schedules than places.
     let paths: Vec<String> = (0..StoredPosition::PLACES + 2).map(|it| format!("/{it}")).collect();
     let keys = |paths: &[String]| -> BTreeSet<u64> { paths.iter().map(|it| key(it)).collect() };
     for path in &paths {
@@ -199,6 +214,8 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
         drop(service.put(format!("{path}/quorate-times"), ""));
     }
     let mut has_left = false;
+    // The `running` schedules get a candidate, and the `placed` ones have a place already. Returns
+    // the keys that get a place, and the number of running schedules that get none.
     let mut survey_with_candidates = |running: &[String], placed: &[String]| {
         for path in running {
             drop(service.put(format!("{path}/leader/candidate"), ""));
@@ -207,6 +224,7 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
             // The only candidate has just left, as in a shutdown.
             drop(service.delete(format!("{}/leader/candidate", running[0])));
         }
+        // Writes apply in order, so this waits for all earlier ones.
         testbed.wait(service.put("/last", "")).unwrap();
         let view = testbed.wait(service.client().on_node(|node| node.view())).unwrap();
         let survey = Survey::take(&view, &keys(placed));
@@ -242,6 +260,7 @@ fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_conti
         assert!(position.commands.pauses.is_open());
         assert_eq!((survey.positions[0].is_exact, survey.obsolete), (is_exact, vec![]));
 
+        // A leader has continued the schedule once it has written this znode.
         let survey = survey_after("/job/quorate-times", Bytes::new());
         let position = Position::decode(&survey.positions[0].data).unwrap();
         assert_eq!(position.record.last(), NOW + 99 * DAY);

@@ -43,12 +43,14 @@ pub(super) struct Injector {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
+    /// The instance has not submitted the case's request yet.
     Armed,
     /// The request is held back until the fault is in place.
     Beginning,
     Lasting {
         until: Duration,
     },
+    /// The quota or the ACL is being removed.
     Ending,
     Over,
 }
@@ -67,6 +69,7 @@ impl Fault {
         Self::LostSession,
     ];
 
+    /// Returns whether the fault is also tried at requests that only read.
     pub(super) fn strikes_reads(self) -> bool {
         !(self.precedes_request() || matches!(self, Self::Quota | Self::NoWrite | Self::NoDelete))
     }
@@ -88,10 +91,12 @@ impl Fault {
         }
     }
 
+    /// Returns whether the cause is an ACL, which may end even a call with a failure policy.
     pub(super) fn is_permanent(self) -> bool {
         self.granted() != Rights::ALL
     }
 
+    /// Returns the rights that everyone has during the fault.
     fn granted(self) -> Rights {
         match self {
             Self::NoWrite => Rights::READ | Rights::DELETE,
@@ -126,6 +131,7 @@ impl Injector {
                 self.advance(cluster, requests);
             }
             Phase::Beginning if self.has_changed_tree(cluster, true) => {
+                // For these faults, the links were cut only to hold the request back.
                 if self.case.fault == Fault::Quota || self.case.fault.is_permanent() {
                     self.mend(cluster);
                 }

@@ -12,6 +12,7 @@ pub(super) struct Instance {
     pub(super) is_blocked: bool,
     make_call: Call,
     call: Option<Polled<'static, Result<(), Error>>>,
+    /// A call that has ended is made again only after a second.
     next_call_at: Duration,
 }
 
@@ -19,6 +20,7 @@ pub(super) struct Instance {
 #[derive(Clone, Default)]
 pub(super) struct Job {
     state: Arc<Mutex<JobState>>,
+    /// Wakes the job when it gets an order.
     ordered: Notify,
 }
 
@@ -30,12 +32,14 @@ struct JobState {
     tokens: Vec<Zxid>,
 }
 
+/// The way in which the test ends a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Order {
     Return,
     Fail,
 }
 
+/// Marks a job as running until it is dropped.
 struct Running(Job);
 
 impl Instance {

@@ -1,4 +1,8 @@
 //! The life of a job on two instances, and the checks that hold at each of its steps.
+//!
+//! A *life* takes the job through each way of ending in turn: it returns, fails, is drained,
+//! blocks, is evicted, is cancelled, and is shut down. The *subject* holds the job at the start of
+//! each stage, while the *rival* waits for it.
 
 use testkit::log::LogCapture;
 
@@ -30,6 +34,7 @@ struct Scene {
     injector: Option<Injector>,
     /// The subject's requests so far, after each turn that has submitted any.
     turns: Vec<RequestCounts>,
+    /// The number of jobs that have started on either instance.
     starts: usize,
     newest_token: Zxid,
     /// The time since which the job has been wanted, and has been held by nobody.
@@ -65,6 +70,7 @@ impl Life {
     }
 
     fn new(kind: Kind, is_remote: bool, case: Option<Case>) -> Self {
+        // A tick takes 50 ms.
         let request_ticks_max = (REQUEST_TIMEOUT.as_millis() / 50) as u32;
         let limits = Limits { request_ticks_max, ..Limits::default() };
         let builder = Cluster::builder().outside(is_remote);
@@ -217,6 +223,7 @@ impl Life {
         });
     }
 
+    /// Runs until `condition` holds, and checks each step. A failure names the stage by `what`.
     fn until(&mut self, what: &str, mut condition: impl FnMut(&Cluster, &Scene) -> bool) {
         let Self { cluster, scene, operator } = self;
         let result = cluster.run_until(STAGE_MAX, |cluster| {
@@ -282,14 +289,17 @@ impl Scene {
         }
     }
 
+    /// Returns whether a job should be running.
     fn is_due(&self, now: Duration) -> bool {
         (self.subject.is_wanted || self.rival.is_wanted) && now >= self.evicted_until
     }
 
+    /// Returns whether the fault is in effect now.
     fn has_fault(&self) -> bool {
         self.injector.as_ref().is_some_and(Injector::is_active)
     }
 
+    /// Returns the fault if it has begun, even if it is over.
     fn fault(&self) -> Option<Fault> {
         self.injector.as_ref().filter(|injector| injector.has_begun()).map(Injector::fault)
     }
@@ -342,4 +352,5 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(16);
 const LINE_UP: Duration = Duration::from_millis(200);
 /// The longest fault, the longest delay of a retry after it, and a lease.
 const STAGE_MAX: Duration = Duration::from_secs(60);
+/// The time after which a life that keeps losing its job fails the test.
 const LIFE_MAX: Duration = Duration::from_secs(300);

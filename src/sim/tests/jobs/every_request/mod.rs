@@ -4,6 +4,10 @@
 //! An undisturbed [`Life`] counts the requests of one instance. It is then repeated for each of
 //! them and each [`Fault`], which begins while that request is on its way. Requests that leave in
 //! the same turn fail together. To cover another kind of job, add a row to [`KINDS`].
+//!
+//! The instance whose requests fail is the *subject*, and the other one is its *rival*. Whatever
+//! fails, their jobs must not overlap, and the job must either run or have its cause named in a
+//! warning or an error.
 
 mod fault;
 mod instance;
@@ -34,6 +38,7 @@ struct Kind {
     repeats: bool,
     /// Whether the policy's timeout ends a job that blocks its thread.
     times_out: bool,
+    /// Returns the eviction of a claim of this kind, from its path and its czxid.
     eviction: fn(Path, Zxid) -> Eviction,
 }
 

@@ -1,4 +1,13 @@
 //! The members of a group of partitions, their probations and their plans (docs/design/recipes.md).
+//!
+//! A *member* here is an instance in the group, and not a member of the cluster. The oldest one
+//! writes the *plan*, which assigns the partitions. A member's *share* is the number of partitions
+//! that it owns. An instance has an *identity* that survives its restarts, and its *presence* znode
+//! stays behind if it fails. It is then on *probation* when it returns, and waits two TTLs for its
+//! share, or four after a repeated failure.
+//!
+//! Most tests run all instances on a sole member, each with a service of its own. A number in place
+//! of a `Partitioning` is the number of partitions.
 
 mod owners;
 mod plans;
@@ -43,6 +52,7 @@ impl Instance {
         Self { service: service.clone(), path, terms, call }
     }
 
+    /// Returns the number of partitions that the instance owns. No group here has more than 8.
     fn share(&self) -> usize {
         (0..8).filter_map(|partition| self.service.partition_term(self.path, partition)).count()
     }
@@ -60,6 +70,7 @@ impl Instance {
     }
 }
 
+/// Returns the options of an instance with this identity, in a group of two partitions.
 fn named(identity: &'static str) -> Partitioning {
     Partitioning::new(2).identity(identity)
 }

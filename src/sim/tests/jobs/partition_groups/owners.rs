@@ -1,4 +1,6 @@
 //! The claims and the jobs of partitions, and the ways in which they end a call.
+//!
+//! The claim of a partition is the ephemeral znode `owners/<number>` below its group.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -16,6 +18,8 @@ fn a_persistent_znode_in_the_place_of_a_claim_is_a_conflict() {
 
 #[test]
 fn a_join_a_plan_or_a_release_that_is_denied_ends_a_call() {
+    // Each case restricts one path while a second instance joins. Either that newcomer ends, or the
+    // first instance, which writes the plan and releases a partition.
     for (path, rights, has_policy, ends_newcomer) in [
         ("/group/members", Rights::READ, false, true),
         ("/group/plan", Rights::READ, false, false),
@@ -64,6 +68,8 @@ fn the_first_panic_takes_precedence_over_a_failure_and_over_later_panics() {
     for (first_panics, expected) in [(false, 1), (true, 0)] {
         let mut scene = Scene::single();
         let timer = scene.fleet.client(0);
+        // Partition 0 ends first, with a failure or a panic. The others then get notice, and panic
+        // with their numbers.
         let call = scene.service(0).partitions("/group", 3, async move |partition, term: Term| {
             if partition > 0 {
                 term.stopping().await;
@@ -95,6 +101,7 @@ fn a_claim_that_is_granted_just_before_a_shutdown_starts_no_job() {
     scene.fleet.run(SECOND, |cluster| {
         cluster.view(node).unwrap().read(&plan).is_ok_and(|(data, _)| !data.is_empty())
     });
+    // The claim's write of 50 ms is in flight. It completes while the call is not polled.
     scene.fleet.run_for(25 * MS);
     scene.while_stalled(|scene| scene.fleet.run_for(PROMPT));
     scene.fleet.wait(instance.service.close()).unwrap();

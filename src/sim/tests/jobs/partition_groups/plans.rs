@@ -1,4 +1,7 @@
 //! The number of partitions, and the revisions of the plan.
+//!
+//! A strategy is called between the read of the plan and its write, so the tests use one to cause a
+//! race.
 
 use super::*;
 
@@ -53,6 +56,7 @@ fn the_oldest_member_moves_a_partition_half_a_second_after_its_load_elsewhere_ha
     // The load of a group that has been left does not count.
     drop(Instance::join(&mut scene, &service, "/left", 4));
     let oldest = Instance::join(&mut scene, &service, "/group", 1);
+    // This member has no partition in any group.
     let idle = Instance::start(&mut scene, 1);
     scene.fleet.run_for(SECOND);
     assert_eq!(oldest.share(), 1);

@@ -1,4 +1,7 @@
 //! The identity of an instance, and its probation after a failure.
+//!
+//! The znodes below `members` end with `-member` for a membership, `-probation` for a probation,
+//! and `-instance` for the presence of an identity.
 
 use super::*;
 
@@ -66,6 +69,7 @@ fn a_presence_that_has_been_rewritten_after_a_failure_is_deleted_by_an_orderly_e
     Instance::join(&mut scene, &service, "/group", named("web")).fail(&mut scene);
     let _instance = Instance::join(&mut scene, &service, "/group", named("web"));
     scene.fleet.cluster.poll_interval = SECOND;
+    // The presence is rewritten every 180 s.
     scene.fleet.run_for(185 * SECOND);
     scene.fleet.wait(service.close()).unwrap();
     assert_eq!(find_members(&mut scene, "-instance").len(), 0);

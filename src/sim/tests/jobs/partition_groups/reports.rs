@@ -27,6 +27,7 @@ fn a_member_does_not_warn_while_it_waits_for_the_previous_owner() {
     scene.fleet.run_for(PROMPT);
     let waiter = Instance::join(&mut scene, &new, "/group", 2);
     scene.fleet.cluster.poll_interval = SECOND / 2;
+    // A call that cannot run would have warned after 10 s.
     scene.fleet.run_for(65 * SECOND);
     assert_eq!(waiter.share(), 0);
     assert!(!scene.log.text().contains("a job cannot run"), "{}", scene.log.text());

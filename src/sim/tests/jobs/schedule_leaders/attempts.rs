@@ -1,4 +1,7 @@
 //! The count of the attempts at a due time, and the delay between them.
+//!
+//! An attempt is counted before it starts, because it may crash its process. It is *taken back* if
+//! a shutdown, a drain or a dropped call ends its run (docs/design/schedules.md, "Attempts").
 
 use super::*;
 
@@ -55,6 +58,7 @@ fn an_attempt_and_its_delay_are_not_affected_by_a_requested_run_of_the_same_time
     scene.run_to(7);
     drop(call);
     let _next = scene.call_with_policy(&policy);
+    // The delay of 4 s began at 5.5 s, and it is now 7.5 s.
     scene.fleet.expect(about(2 * SECOND), || scene.starts.len() == 3);
     scene.terms.last().fail("no database");
     scene.fleet.run_for(PROMPT);
@@ -87,6 +91,7 @@ fn an_attempt_is_stored_so_that_a_successor_does_not_report_that_the_job_has_not
 #[test]
 fn an_attempt_whose_write_takes_too_long_is_not_made_and_does_not_count() {
     let hourly = from_5_every(3_600).max_delay(SECOND);
+    // `attempts` is the number that are made before the slow write.
     for (schedule, attempts, expected) in [
         (hourly.clone().at_most_once(), 0, Missed),
         (hourly.clone(), 0, Missed),
@@ -109,6 +114,7 @@ fn an_attempt_whose_write_takes_too_long_is_not_made_and_does_not_count() {
 
 #[test]
 fn only_a_successful_request_for_the_failing_time_ends_its_attempts() {
+    // The first `failures` runs fail. A run of the time `requested` is asked for at 6.5 s.
     for (requested, failures, expected) in
         [(5, 1, &[5, 5, 6, 7, 8][..]), (5, 2, &[5, 5, 5, 6, 7, 8]), (6, 1, &[5, 6, 5, 6, 7, 8])]
     {

@@ -1,4 +1,8 @@
 //! Instances with different times at one path.
+//!
+//! A waiting candidate compares its times with the leader's every five minutes. It warns at the
+//! second difference in a row, because a rolling update can explain one
+//! (docs/design/schedules.md, "Changed times").
 
 use super::*;
 
@@ -6,6 +10,7 @@ use super::*;
 #[ignore = "slow"]
 fn a_change_is_logged_once_and_a_lasting_difference_is_a_warning() {
     let mut scene = Scene::single();
+    // Most steps would only poll applications.
     scene.fleet.cluster.poll_interval = SECOND;
     let service = Service::with_ttl(scene.fleet.client(0), 30 * SECOND);
     let [leader, same, _other] = [3_600, 3_600, 7_200].map(|interval| {

@@ -1,4 +1,9 @@
 //! The comparison of clocks.
+//!
+//! A leader asks other candidates, its *witnesses*, for the time by writing their znodes, so
+//! `count_candidate_writes` counts comparisons. Clocks within 10 s of each other agree. A *glitch*
+//! is a wrong time that is corrected within 4 s. `set_skew` takes a machine and its error in
+//! seconds, and machine 2 is the Raft leader (docs/design/schedules.md, "Clocks").
 
 use super::*;
 
@@ -43,6 +48,7 @@ fn a_clock_that_one_of_three_witnesses_confirms_waits_for_the_other_two() {
     let _calls =
         [0, 1, 2, 3].map(|index| scene.call_named(index, 'a', from_5_every(1), MS, &names));
     scene.run_to(5);
+    // Machines 0 and 1 agree on a wrong time, and the two right ones answer late.
     for (wrong, slow) in [(0, 2), (1, 3)] {
         scene.fleet.set_skew(wrong, 30);
         scene.fleet.cluster.pause(scene.fleet.nodes[slow], 800 * MS);
@@ -78,6 +84,7 @@ fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_con
 #[ignore = "slow"]
 fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
     let mut scene = Scene::new();
+    // This puts the clock before 1970.
     scene.fleet.set_skew(2, -2_000_000_000);
     let _call = scene.call_on(0, from_5_every(1));
     scene.run_to(5);

@@ -1,4 +1,7 @@
 //! The errors of calls and commands, and their races with the leader.
+//!
+//! A *command* is a pause, a resumption or a request for a run, each of which is a write to a znode
+//! below `/job`.
 
 use super::*;
 

@@ -1,4 +1,6 @@
 //! A leader that shuts down, stalls or stops just before or during a run.
+//!
+//! With slow writes, a write is in flight for 50 ms, so a step of 25 ms stops in the middle of it.
 
 use super::*;
 

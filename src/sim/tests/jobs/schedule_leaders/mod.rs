@@ -1,4 +1,9 @@
 //! The leader of a schedule: its handovers, clocks, attempts and writes (docs/design/schedules.md).
+//!
+//! The tests use the `Scene` of `outcomes`, and its times: `run_to(7)` stops at 7.5 s, and `(5, 6,
+//! Done)` is an entry for the due times 5 and 6. The *leader* is the instance that runs the
+//! schedule, and need not be the Raft leader. The other instances are *candidates*. `while_stalled`
+//! keeps the calls from being polled.
 
 mod attempts;
 mod changes;
@@ -61,7 +66,8 @@ impl Scene {
         self.run_to(4);
     }
 
-    /// Runs until the write for the first due time is in flight.
+    /// Runs until the write for the first due time is in flight. The scene must have slow writes,
+    /// which take 50 ms.
     fn run_into_first_write(&mut self) {
         self.fleet.run_for(5 * SECOND + 25 * MS - self.fleet.cluster.now());
     }
@@ -80,6 +86,7 @@ impl Scene {
     }
 }
 
+/// Returns a policy that restarts a job after a constant delay.
 fn with_delay(delay: Duration) -> FailurePolicy {
     Log::new().policy().delays(delay, delay)
 }

@@ -1,4 +1,8 @@
 //! Pauses while earlier times are still to be run.
+//!
+//! A pause skips only the times that fall within it. `quorate-paused` holds the current pause, and
+//! `quorate-pauses` lists the dates of pauses and resumptions, so that a second pause does not
+//! erase the first (docs/design/schedules.md, "Pauses").
 
 use super::*;
 
@@ -103,6 +107,7 @@ fn a_successor_does_not_give_up_a_time_that_began_to_fail_after_the_resumption()
     scene.set_rights("/job/quorate-pauses", Rights::READ);
     scene.pause_between(6, 7);
     let service = scene.service(0).with_failure_policy(with_delay(60 * SECOND));
+    // Each call is dropped at the end of its round, so the second one is a successor.
     for second in [9, 11] {
         let _call = scene.call(&service, from_5_every(1), async |_, term| term.fail("no database"));
         scene.run_to(second);

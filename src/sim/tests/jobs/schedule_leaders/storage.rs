@@ -1,4 +1,7 @@
 //! The writes of the record, and the reports of its losses.
+//!
+//! A leader stores a loss as unreported, reports it to the application, and then *marks* it as
+//! reported (docs/design/schedules.md, "Reports").
 
 use super::*;
 
@@ -9,6 +12,7 @@ fn a_loss_is_reported_before_a_long_run_and_is_marked_without_waiting_for_one() 
         let schedule = from_5_every(interval).max_delay(2 * SECOND);
         scene.abandon(schedule.clone());
         scene.run_to(7);
+        // The second leader must not report the loss again.
         for round in 1..=2 {
             let _call = scene.call(&scene.service(0), schedule.clone(), |_, _| pending());
             scene.fleet.run_for(PROMPT);
@@ -27,7 +31,8 @@ fn a_loss_that_is_unmarked_is_reported_although_the_record_was_set_back() {
     let call = scene.call_on(0, schedule);
     scene.run_to(7);
     drop(call);
-    // These are the flags of the first entry, as a crash before the report leaves them.
+    // Byte 84 holds the flags of the first entry. 2 is `UNREPORTED`, as a crash before the report
+    // leaves it.
     let mut outcomes = scene.get("quorate-outcomes").to_vec();
     outcomes[84] = 2;
     scene.put("quorate-outcomes", outcomes);
@@ -42,7 +47,8 @@ fn a_loss_that_does_not_fit_into_the_outcomes_is_reported_too() {
     let mut scene = Scene::single();
     scene.abandon(from_5_every(1));
     scene.run_to(22);
-    // A leader of release 0.5 has listed every second time.
+    // A leader of release 0.5 has listed every second time. That makes 18 entries, and the outcomes
+    // keep 16.
     let line = |due| format!("{0}\t{0}\t1\tgiven_up\tdue\told\t\n", millis(due));
     let lines: String = (6..=22).step_by(2).map(line).collect();
     scene.put("quorate-runs", format!("quorate:runs\n{lines}"));

@@ -1,4 +1,9 @@
 //! The handover to another instance.
+//!
+//! A *turn* is the time for which one instance leads. It lasts at least 5 s. It ends after 32 runs
+//! or 5 s of work, or if the host leads more than its *share* of the schedules. A schedule is
+//! *heavy* if its last run took 5 s (docs/design/schedules.md, "Terms and turns"). The instances
+//! are named `a` and `b`, and `names` logs the one that has made each run.
 
 use super::*;
 
@@ -7,6 +12,8 @@ use super::*;
 fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
     let schedule = from_5_every(6);
     let punctual = schedule.clone().max_delay(SECOND);
+    // Each case has the schedules of `a` and `b`, the error of `b`'s clock in seconds, and the
+    // instance that makes the second run.
     for (own, other, skew, expected) in [
         (&schedule, &schedule, 3, 'b'),
         (&schedule, &schedule, 11, 'a'),
@@ -35,6 +42,7 @@ fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
         scene.run_to(4);
         let _first = scene.call_named(0, 'a', from_5_every(1), MS, &names);
         let _second = scene.call_named(0, 'b', from_5_every(1), MS, &names);
+        // A candidate of release 0.5 announces itself with this data.
         let _old = has_old_release.then(|| {
             let service = scene.service(0);
             scene
@@ -74,6 +82,7 @@ fn a_busy_leader_does_not_hand_over_if_that_would_skip_a_time() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     let names = Log::new();
     let schedule = from_5_every(60).max_delay(100 * MS);
+    // A run leaves only 150 ms before the next due time.
     let duration = 60 * SECOND - 150 * MS;
     let _calls =
         ['a', 'b'].map(|name| scene.call_named(0, name, schedule.clone(), duration, &names));
@@ -94,6 +103,7 @@ fn heavy_schedules_spread_evenly_beside_short_ones_and_then_stay() {
             let timer = scene.fleet.client(index);
             let runs = runs.clone();
             let run = async move |due, _| {
+                // Six of the nine schedules are heavy.
                 if job < 6 {
                     runs.push((due, index, job));
                     timer.sleep(5 * SECOND + 50 * job * MS).await;

@@ -1,4 +1,8 @@
 //! The runs that fall between two calendars (docs/design/schedules.md, "Changed times").
+//!
+//! A *calendar* is the set of due times of a schedule. A nightly job that moves from 04:00 to
+//! 02:00, and is deployed at 03:00, runs by neither calendar on that day. A *rollback* is a change
+//! back to the earlier calendar.
 
 use super::*;
 
@@ -13,7 +17,8 @@ fn today(hour: u64) -> u64 {
 
 #[test]
 fn a_change_reports_a_run_only_if_neither_calendar_makes_it() {
-    // The first hour of the job, each new hour with that of its deployment, and the missed hour.
+    // Each case has the hour at which the job first runs, the changes as `(new hour, hour of the
+    // deployment)`, and the hour of the run that is reported as missed.
     for (first, changes, missed) in [
         (4, vec![(2, 3)], Some(2)),
         (4, vec![(2, 1)], None),
@@ -78,6 +83,7 @@ fn a_leader_whose_times_have_ended_has_other_times_than_a_schedule_that_goes_on(
 
 #[test]
 fn a_rollback_reports_every_time_since_the_last_run_unless_the_change_has_had_a_run() {
+    // The first of these schedules has no run before the rollback, and the second has one.
     for (changed, missed) in
         [(every(100_000), Some((today(3), today(27), Missed))), (daily_at(1), None)]
     {

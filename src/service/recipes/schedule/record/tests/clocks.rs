@@ -1,4 +1,8 @@
 //! The corrections of a record after a wrong clock (docs/design/schedules.md, "Clocks").
+//!
+//! A *leap* is a jump forward by a minute or more, and the *gap* is the period that it passes over.
+//! *Early runs* are those by a clock that is ahead. A *rewind* sets the record back once the clock
+//! is right again. A time is *confirmed* if the clocks of two machines agree on it.
 
 use super::*;
 
@@ -34,6 +38,7 @@ fn punctual() -> Schedule {
     every(1).at_most_once().max_delay(minutes(1))
 }
 
+/// Returns the step of a clock that has jumped forward by this many minutes.
 fn step_of(minutes: u64) -> ClockStep {
     ClockStep { ms: ms(minutes), ..STEADY }
 }
@@ -57,7 +62,8 @@ fn a_lead_is_excessive_only_beyond_an_hour() {
 
 #[test]
 fn a_record_is_set_back_only_with_evidence_and_if_that_repeats_no_at_most_once_run() {
-    // The last two are the results for an at-least-once and an at-most-once schedule.
+    // The schedule has leapt from 602 to 620, and has run until `reached`. `expected` says whether
+    // a clock that shows `now` sets it back, for an at-least-once and for an at-most-once schedule.
     for (reached, now, is_confirmed, expected) in [
         // One clock can undo a leap of the last hour.
         (625, 610, false, [true, true]),
@@ -93,6 +99,7 @@ fn a_new_schedule_is_set_back_to_any_time_unless_a_restore_may_have_lost_its_run
 
 #[test]
 fn a_record_that_is_too_far_ahead_for_a_clock_is_not_set_back() {
+    // The limit is 1,000 years (`AHEAD_MAX_MS`).
     for (years, expected) in [(999, true), (1_001, false)] {
         let mut job = Job::new(every(1));
         job.reload(ms(years * YEAR), &[]);
@@ -185,10 +192,12 @@ fn a_change_applies_from_its_own_moment_although_an_earlier_one_is_recent() {
 fn an_at_most_once_schedule_keeps_16_periods_of_early_runs() {
     let mut job = Job::new(punctual());
     for leap in 1..=17 {
+        // Each leap is shorter than the one before, so its early run is a period of its own.
         let early = 2_000 - 10 * leap;
         assert_eq!(job.run_at(early), [early]);
         assert_eq!(job.sets_back(600 + leap, true), leap <= 16, "leap {leap}");
     }
+    // 1,840 has run early, and is omitted.
     job.fail_over();
     assert_eq!(job.run_through(1_839..=1_841), [1_839, 1_841]);
 }
@@ -205,6 +214,9 @@ fn the_periods_of_early_runs_that_have_passed_do_not_count_towards_the_limit() {
 
 #[test]
 fn a_clock_that_jumps_forward_again_returns_the_schedule_to_where_it_was() {
+    // The record is set back from 625 to `back_to`. The clock then jumps by `step` minutes, and
+    // shows `now`. `skipped` is the time to which the record then skips, and the outcome of that
+    // period.
     for (schedule, back_to, now, step, skipped) in [
         (every(1), 605, 630, 25, Some((625, Unknown))),
         (punctual(), 605, 630, 25, Some((619, Missed))),
@@ -230,6 +242,8 @@ fn a_clock_that_jumps_forward_again_returns_the_schedule_to_where_it_was() {
 
 #[test]
 fn a_schedule_that_began_on_a_slow_clock_skips_the_step_of_that_clock_only_with_evidence() {
+    // `own` is a step of the clock on which the record began. If it is `refuted`, other machines
+    // have also outvoted the time before the step.
     let own = |step| ClockStep { has_begun_record: true, ..step_of(step) };
     let refuted = |step| ClockStep { is_refutation: true, ..own(step) };
     for (schedule, reached, step, expected) in [
@@ -257,6 +271,8 @@ fn a_schedule_that_began_on_a_slow_clock_skips_the_step_of_that_clock_only_with_
 #[test]
 fn a_schedule_skips_to_the_creation_of_its_record_only_with_evidence() {
     let refuted = ClockStep { ms: ms(300), is_refutation: true, has_begun_record: true };
+    // `created` is the ctime of the record, by the Raft leader's clock. `expected` is the record's
+    // last time after the correction, so 600 means that nothing is skipped.
     for (schedule, created, now, step, is_confirmed, expected) in [
         (every(1), 900, 905, STEADY, true, 900),
         (every(1).at_most_once(), 900, 905, STEADY, false, 900),

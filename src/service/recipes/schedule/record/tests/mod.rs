@@ -1,6 +1,12 @@
 //! Tests of the record, which take the steps of a leader without its requests.
 //!
 //! The times in these tests are minutes since the Unix epoch, so that 600 is 10:00.
+//!
+//! The *record* is the stored progress of a schedule. Its *notes* list the upcoming due times, and
+//! its *entries* give the outcome of each period of past ones. A *change* is the deployment of a
+//! schedule with other times. `record.rs` defines the words for wrong clocks. In `next_due` and
+//! `skip_pauses`, the last two arguments are the time up to which due times are too late to run,
+//! and the current time.
 
 mod changes;
 mod clocks;
@@ -49,13 +55,15 @@ impl Job {
         Self { schedule, record, stat: Stat { version: 1, ..stat } }
     }
 
-    /// Stores the record with this `last`, and reads it as the next leader does.
+    /// Stores the record with this `last`, and reads it as the next leader does. `runs` are the
+    /// runs that the schedule's znodes list.
     fn reload(&mut self, last_ms: u64, runs: &[Run]) {
         let outcomes = Outcomes::parse(&self.record.outcomes.encode());
         self.record = Record::new(last_ms, &self.stat, &self.record.notes(), outcomes);
         self.record.reconcile(&self.schedule, runs);
     }
 
+    /// Lets a new leader read the record as it is.
     fn fail_over(&mut self) {
         self.reload(self.record.last(), &[]);
     }
@@ -92,6 +100,7 @@ impl Job {
         minutes.flat_map(|now| self.run_at(now)).collect()
     }
 
+    /// Ends a pause at `now`, which skips the times up to then.
     fn resume(&mut self, now: u64) {
         self.record.skip_pause(&self.schedule, ms(now));
     }
@@ -129,6 +138,7 @@ fn every(interval: u64) -> Schedule {
     Schedule::every(minutes(interval))
 }
 
+/// Returns the line that a leader has stored for its attempt at the time `due`.
 fn listed_run(due: u64, outcome: RunOutcome) -> Run {
     Run {
         due_ms: ms(due),
@@ -174,6 +184,7 @@ fn a_time_is_missed_from_its_max_delay_on() {
 
 #[test]
 fn new_answers_of_a_function_replace_the_listed_times_unless_one_is_due() {
+    // The listed time is 610. With the new interval of 7, the next would be 607.
     for (now, expected) in [(609, 607), (610, 610), (611, 610)] {
         let interval = Arc::new(AtomicU64::new(10));
         let setting = Arc::clone(&interval);
@@ -204,6 +215,7 @@ fn a_change_keeps_the_old_times_up_to_its_moment_through_a_failover() {
 
 #[test]
 fn a_change_misses_a_period_only_if_all_listed_times_are_overdue() {
+    // The 16 listed times end at 760.
     for (now, expected) in [
         (759, vec![(610, 750, Done)]),
         (760, vec![(610, 760, Done)]),
@@ -246,6 +258,7 @@ fn a_skip_within_the_old_times_of_a_change_enters_only_those() {
 #[test]
 fn a_change_that_a_wrong_clock_has_dated_applies_from_the_true_time() {
     let mut job = Job::new(every(10));
+    // The first deployment is dated by a clock that is almost five hours ahead.
     job.deploy(every(3), 900);
     job.deploy(every(3), 615);
     assert_eq!(job.run_at(621), [610, 618, 621]);
@@ -264,6 +277,7 @@ fn the_times_that_were_passed_without_outcomes_get_those_of_their_listed_runs() 
         // This time remains to be run.
         listed_run(607, RunOutcome::Failed),
     ];
+    // An older release has advanced `last` to 606 and listed its runs, but stored no outcomes.
     job.reload(ms(606), &runs);
     let unknown = [(602, 603, Unknown), (605, 605, Unknown)];
     let expected =
@@ -297,6 +311,7 @@ fn an_open_run_gets_only_the_result_of_its_own_listed_run() {
 
 #[test]
 fn a_skipped_time_is_given_up_if_an_earlier_leader_has_attempted_it() {
+    // The earlier leader has `started` attempts at `due`. The record has already passed 601.
     for (due, started, is_pending) in [(602, 2, true), (602, 0, false), (601, 2, false)] {
         let mut job = Job::new(every(1));
         job.run_at(601);
@@ -334,6 +349,7 @@ fn the_skipped_times_up_to_a_restore_are_unknown() {
 #[test]
 fn a_run_of_a_listed_time_gets_its_outcome_although_a_rewind_covers_it() {
     let mut job = Job::new(every(1));
+    // These notes have one rewind, which omits the times after 600 up to 605. The next time is 601.
     let notes = format!("{MARKER}{0} 0 0 0 1 {0} {1} {2}", ms(600), ms(605), ms(601));
     job.record = Record::new(ms(600), &job.stat, notes.as_bytes(), None);
     assert_eq!(job.run_at(601), [601]);
@@ -343,6 +359,7 @@ fn a_run_of_a_listed_time_gets_its_outcome_although_a_rewind_covers_it() {
 #[test]
 fn notes_are_ignored_unless_their_times_ascend_from_the_last_run() {
     for (times, expected) in [("6 7", &[6, 7][..]), ("5 7", &[]), ("6 6", &[]), ("7 6", &[])] {
+        // The record is at 5 ms, and has no gap, change or rewind.
         let notes = format!("{MARKER}5 0 0 0 0 {times}");
         assert_eq!(upcoming_times(&5_u64.to_be_bytes(), notes.as_bytes()), expected, "{times}");
     }

@@ -1,9 +1,14 @@
 //! Records that start before their creation (docs/design/schedules.md, "A lost tree").
+//!
+//! After the loss of all members, a schedule starts with a new record. The *downtime* is the period
+//! from that loss to the start of the next cluster. A schedule may also *look back*, and run the
+//! times shortly before its creation.
 
 use super::*;
 
 impl Job {
-    /// Starts a schedule at 600, and lets a second leader check it against a confirmed clock.
+    /// Starts a schedule at 600, and lets a second leader check it against a confirmed clock. If
+    /// the previous tree was lost, the downtime lasts from `lost_since` to 600.
     fn after_loss(schedule: Schedule, lost_since: Option<u64>) -> Self {
         let mut job = Self::new(schedule);
         let downtime =
@@ -21,6 +26,8 @@ fn a_new_record_runs_the_times_that_it_looks_back_on_and_reports_the_rest_of_a_d
     let looking = plain.clone().look_back(minutes(20));
     let limited = looking.clone().max_delay(minutes(10));
     let once = looking.clone().at_most_once();
+    // The times end in 5, so none is lost in a downtime that follows 595. A downtime from 9,000 on
+    // comes from a clock that was ahead.
     for (schedule, lost_since, expected) in [
         (&plain, None, vec![]),
         (&plain, Some(595), vec![]),
