@@ -1,4 +1,11 @@
 //! Tests of the transport on loopback: ordering, lost, invalid and slow peers, and shutdown.
+//!
+//! A `Member` here is only a transport and its inbox, without a node. `a` has the id 1, and `b` the
+//! id 2. Each member *dials* its peers, and sends its frames on those connections. The *initiator*
+//! of a connection sends a *hello*, answers a *challenge* if there is a secret, and gets a
+//! *welcome* that accepts or refuses it (docs/design/frames.md, "Over TCP").
+//!
+//! `until` polls a condition, and fails after `DEADLINE`. `NEVER` is a time that no test reaches.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -37,6 +44,7 @@ fn cluster() -> ClusterId {
 /// The frames in a member's inbox.
 struct Frames {
     inbox: Inbox,
+    /// The frames that were taken from the inbox, but not yet returned.
     taken: RefCell<VecDeque<(NodeId, Bytes)>>,
 }
 
@@ -60,6 +68,7 @@ impl Frames {
     }
 }
 
+/// Returns an inbox for `capacity` frames, and a reader of it.
 fn inbox(capacity: usize) -> (Inbox, Frames) {
     let inbox = Inbox::bounded(capacity, usize::MAX, 0);
     let frames = Frames { inbox: inbox.clone(), taken: RefCell::default() };
@@ -111,10 +120,12 @@ impl Member {
         self.transport.flush();
     }
 
+    /// Waits for the next frame from any peer.
     fn next(&self) -> Bytes {
         self.arrived.recv_timeout(DEADLINE).expect("a frame arrives").1
     }
 
+    /// Returns the status of the outgoing connection to `id`.
     fn peer(&self, id: u64) -> PeerStatus {
         let peers = self.transport.handle().status().peers;
         let found = peers.into_iter().find(|peer| peer.peer == node(id));
@@ -143,7 +154,8 @@ struct Initiator {
 }
 
 impl Initiator {
-    /// Connects to `member`, and sends a hello that offers to prove a secret.
+    /// Connects to `member`, and sends a hello that offers to prove a secret. It comes from the
+    /// arbitrary id 77, and is meant for `to`. With `ANY_NODE`, a member makes a discovery request.
     fn start(member: &Member, to: NodeId, is_member: bool) -> Self {
         Self::start_on(TcpStream::connect(member.transport.local_addr()).unwrap(), to, is_member)
     }
@@ -158,6 +170,7 @@ impl Initiator {
         Self { stream, hello }
     }
 
+    /// Connects to `member` as a remote client.
     fn client(member: &Member) -> Self {
         Self::start(member, discovery::ANY_NODE, false)
     }
@@ -332,6 +345,7 @@ fn a_full_host_loses_frames_and_nothing_else() {
 #[test]
 fn dropping_closes_every_connection_and_frees_the_port() {
     let members: Vec<_> = (1..=5).map(|id| member(id, patient())).collect();
+    // These are all ordered pairs of two members.
     for (from, to) in (0..25).map(|at| (at / 5, at % 5)).filter(|(from, to)| from != to) {
         members[from].dial(&members[to]);
     }
@@ -403,6 +417,7 @@ fn carries_its_load() {
 fn cpu_us() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    // The user and system times are the 12th and 13th fields after the name, in ticks of 10 ms.
     let ticks: u64 = fields.skip(11).take(2).filter_map(|it| it.parse::<u64>().ok()).sum();
     ticks * 10_000
 }

@@ -1,4 +1,8 @@
 //! Tests of the handles and their dispatcher, on a link whose member the test plays.
+//!
+//! A response repeats the *number* of its request, and 0 is that of a message that answers none. A
+//! *contender* is a position in the queue of a lock. Its *claim* is its znode, whose presence the
+//! member must *check* before the lock is granted (docs/design/claims.md).
 
 use std::{
     sync::{
@@ -131,6 +135,7 @@ impl Host {
         ClientMessage::all(frame).flatten().filter(|message| message.number != 0).collect()
     }
 
+    /// Delivers a message from the member, and runs a turn.
     fn tell(&mut self, number: u64, what: ServerPayload) {
         self.receive(number, what);
         self.turn();
@@ -154,6 +159,7 @@ impl Host {
         self.link.submit(Request::KeepAlive { session: SESSION, epoch: 1, acked: 0 }).unwrap().0
     }
 
+    /// Returns the lease `LEASE` of `session`, which ends long before the session does.
     fn lease(&mut self, session: &Session) -> Lease {
         let mut granted = session.grant_lease(TTL / 3);
         self.answer(reply(Ok(Outcome::Granted { lease: LEASE, ttl: TTL / 3 })));
@@ -197,6 +203,7 @@ fn reply(result: Result<Outcome, OpError>) -> ServerPayload {
     ServerPayload::Reply { zxid: Zxid::ZERO, result: result.map(Some).map_err(Into::into) }
 }
 
+/// Returns the response that attaches `SESSION` with `epoch`.
 fn attached(epoch: u64) -> ServerPayload {
     let until = Duration::ZERO;
     ServerPayload::Attached(Attachment {
@@ -357,6 +364,7 @@ fn a_release_that_is_denied_or_refused_fails_and_is_tried_again_later() {
         let is_write = |message: &ClientMessage| {
             matches!(message.what, ClientPayload::Request(Request::SessionTxn { .. }))
         };
+        // The ticks of 100 ms cover a minute.
         let is_repeated = (1..=600).any(|ticks| {
             host.set_time(ticks * SECOND / 10);
             host.dispatcher.tick(&mut host.link);
@@ -381,6 +389,7 @@ fn the_calls_of_a_handle_fail_once_another_handle_has_its_session() {
     let mut write = old.create(&path("/a"), "", mode);
     let mut acquire = old.lock(&path("/lock"));
     host.receive(0, detached(Detach::Moved));
+    // This is the first epoch of the next holder of the session.
     host.receive(number, attached(1 << 20));
     assert_eq!(host.sent(), []);
     let _new = attach.try_take().unwrap().unwrap();
@@ -399,6 +408,7 @@ fn only_a_write_that_succeeds_measures_the_latency() {
         let number = host.sent().pop().unwrap().number;
         host.set_time(SECOND);
         host.tell(number, reply(result));
+        // The allowance is twice the measured time.
         assert_eq!(host.dispatcher.shared.write_latency.allowance(1), 2 * SECOND);
     }
 }

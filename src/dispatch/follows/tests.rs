@@ -1,4 +1,8 @@
 //! The rules for merging, with the outputs of a remote client's watches in a chosen order.
+//!
+//! A *follower* is a local copy of some znodes. It starts as a *group* of one with its own watch,
+//! and groups are *merged* when their watches have delivered the same transaction. The helpers take
+//! the id of a follower, and then a zxid.
 
 use super::*;
 use crate::{
@@ -32,10 +36,12 @@ impl Pair {
         pair
     }
 
+    /// Gives follower `id` an empty snapshot at `zxid`.
     fn load(&mut self, id: u64, zxid: u64) {
         self.follows.load_znodes(id, Zxid::new(zxid), Vec::new(), Duration::ZERO);
     }
 
+    /// Lets the watch of follower `id` deliver the transaction `zxid`.
     fn deliver(&mut self, id: u64, zxid: u64) {
         let zxid = Zxid::new(zxid);
         let event = Event {

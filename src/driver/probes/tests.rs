@@ -1,4 +1,8 @@
 //! The conclusions that the probes draw from the status and from the reports of other voters.
+//!
+//! These are the probes of a `Host` for an orchestrator. One voter at a time holds the *permission*
+//! to stop, and gets it only if the *remainder*, which is the other voters, is a quorum. A member
+//! whose disk hangs cannot write the permission, and *withdraws* from the cluster instead.
 
 use super::*;
 use crate::{ClusterId, Config, Host, node::MemberEntry, store::MemoryStore};
@@ -33,6 +37,7 @@ fn a_voter_counts_if_it_has_answered_and_the_leader_reports_it_as_synced() {
     let (probes, now) = of_follower();
     let since = probes.client.now();
     let nonce = probes.shared.state.lock().status.incarnation.boot.nonce;
+    // Delivers the answer of member `from`. Only the leader's has a list of the synced voters.
     let report = |from, synced: Option<&[u64]>| {
         let synced = synced.map(|voters| voters.iter().copied().map(id).collect());
         probes.receive(ReportMessage {
@@ -114,6 +119,7 @@ fn a_member_that_has_withdrawn_acknowledges_no_write_that_completes_later() {
             turn(second, first);
         }
     }
+    // The leader sorts last.
     hosts.sort_by_key(|host| host.node().is_leader());
     let [follower, leader] = &mut hosts;
 

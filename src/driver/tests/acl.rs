@@ -1,4 +1,8 @@
 //! ACL checks for handles with identities, and the redaction of secrets.
+//!
+//! The user `ann` owns `/ann`, whose ACL admits only its creator. `owner` and `session` have her
+//! identity, and `world` and `stranger` have none. "Hers" in an `expect` means that she has the
+//! right, and "open" that everybody has it.
 
 use testkit::log::LogCapture;
 
@@ -28,6 +32,7 @@ fn no_auth(at: &str, right: Rights) -> OpError {
     OpError::NoAuth { path: path(at), right }
 }
 
+/// Returns the error with which the state machine has rejected a request.
 fn refusal<T: std::fmt::Debug>(answer: Result<T, Error>) -> OpError {
     answer.expect_err("it is not allowed").op().expect("refused by its rights").clone()
 }
@@ -92,7 +97,7 @@ fn a_handle_has_the_permissions_of_its_identities() {
             assert_eq!(refusal(refused), denied(Rights::ADMIN));
             let refused = ask!(testbed, $other, delete_tree(&below));
             assert_eq!(refusal(refused), denied(Rights::DELETE));
-            // The published view, and one from the node.
+            // The published view, and one from the node, which stops publishing while none is read.
             assert!(view(&mut testbed, || $owner.view()).read(&at).is_ok());
             testbed.run(Duration::from_secs(1));
             assert!(view(&mut testbed, || $owner.view()).read(&at).is_ok());
@@ -114,10 +119,12 @@ fn a_handle_has_the_permissions_of_its_identities() {
     }
 }
 
+/// Converts the error of a view to that of a request.
 fn op(error: OpError) -> Error {
     crate::node::RequestError::Op(error).into()
 }
 
+/// Runs the hosts for 100 ms, and returns the watcher's next changes, if there are any.
 fn take(testbed: &mut Testbed, watcher: &mut Watcher) -> Option<Changes> {
     testbed.run(Duration::from_millis(100));
     watcher.next_timeout(Duration::ZERO).map(|changes| changes.expect("it goes on"))
@@ -212,6 +219,7 @@ fn a_rate_limited_request_gets_a_retry_delay_and_is_not_overtaken() {
     let config = Config::founding(ClusterId::named("alone"), id(1), [id(1)])
         .found_at_once(true)
         .tick_interval(Duration::from_millis(10))
+        // Ten operations a second, in bursts of two, so the third waits for up to 100 ms.
         .session_rate(10, 2);
     let inbox = Inbox::new();
     let line = board.connect(id(1), inbox.clone());
@@ -293,6 +301,7 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     let logged = logged.text();
     assert!(!logged.is_empty(), "something was logged");
     for (what, text) in [("shown", shown), ("logged", logged)] {
+        // The last two are the start of the secret as a list of bytes, and in hexadecimal.
         for secret in [HASH, "0123456789abcdef", "48, 49, 50", "30313233"] {
             assert!(!text.contains(secret), "{secret} is {what}");
         }

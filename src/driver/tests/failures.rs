@@ -1,4 +1,10 @@
 //! Hosts under disk failure, a full disk, corruption and overload.
+//!
+//! `arm` sets the faults of a disk in memory, and an empty list repairs it. The number in a fault
+//! says which of the following operations it hits.
+//!
+//! After a session's write is refused, its later writes are *withheld* until the application has
+//! read that refusal. They would otherwise leave a *hole* in the order of its writes.
 
 use std::path::Path as FsPath;
 
@@ -12,6 +18,9 @@ use crate::{
 
 pub(super) const DIR: &str = "/data";
 
+/// Opens the log of member `n`. `draw` varies its random bytes, and must differ at each reopening.
+///
+/// The segments are small, so that a few writes fill one.
 pub(super) fn open(fs: &MemoryFs, n: u64, draw: u64) -> (Log, Restored) {
     let mut options = WalOptions::default();
     let mut entropy = [n as u8; 32];
@@ -38,10 +47,12 @@ pub(crate) fn on_disks() -> (Testbed, [MemoryFs; 3]) {
     (testbed, disks)
 }
 
+/// Returns why the node of member `n` has ended, if it has.
 pub(super) fn ended(testbed: &Testbed, n: u64) -> Option<Ended> {
     testbed.hosts[n as usize - 1].as_ref()?.node().ended().cloned()
 }
 
+/// Steps until the disk of member `n` has failed, and returns the message.
 fn reason(testbed: &mut Testbed, n: u64) -> String {
     match testbed.until("it ends", |it| ended(it, n)) {
         Ended::DiskFailed { why, .. } => why,
@@ -49,6 +60,7 @@ fn reason(testbed: &mut Testbed, n: u64) -> String {
     }
 }
 
+/// Creates the znode `name` with `bytes` bytes of data.
 pub(super) fn make(client: &Client, name: &str, bytes: usize) -> Completion<Written> {
     client.create(&path(name), vec![7; bytes], CreateMode::Persistent)
 }
@@ -168,6 +180,7 @@ fn a_nearly_full_disk_refuses_growth_and_accepts_deletes() {
 fn corruption_at_rest_stops_an_idle_node() {
     let (mut testbed, disks) = on_disks();
     let client = testbed.client(1);
+    // 160 kB fill several segments. The bit flips in the oldest, which only a scrub reads again.
     for n in 0..40 {
         testbed.wait(make(&client, &format!("/n{n}"), 4000)).expect("fine");
     }
@@ -265,6 +278,7 @@ fn a_full_inbox_leaves_no_hole_in_a_session() {
     let host = |n| {
         let boot = Boot { counter: 1, nonce: n };
         let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
+        // The mailbox has room for two calls.
         let inbox = Inbox::bounded(16_384, 256 << 20, 2);
         Some(host_in(inbox, (Log::Memory, restored), n, (&board, &now), |config| config))
     };
@@ -353,6 +367,7 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
         (*mono, host.turn(Now { mono: *mono, wall_ms: 7 }))
     };
     while !host.node().is_blocked() {
+        // Each turn comes just after the default tick of 50 ms.
         turn_after(&mut host, 60);
     }
     let mut write = make(&client, "/a", 1);
@@ -387,6 +402,7 @@ fn every_call_ends_within_the_request_timeout_while_the_disk_hangs() {
     let closing = testbed.session(leader);
     let mut locking = session.lock(&path("/l"));
     let guard = testbed.until("the lock", |_| locking.try_take()).expect("it is free");
+    // This is the request timeout, at 10 ms per tick.
     let timeout = Duration::from_millis(10) * Limits::default().request_ticks_max;
     // Nothing works on this queue.
     let _queue = testbed.hosts[leader as usize - 1].as_mut().expect("it runs").offload_disk();

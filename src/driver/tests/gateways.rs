@@ -1,4 +1,8 @@
 //! Tests that gateway clients and handles share one session table.
+//!
+//! A *gateway* lets an adapter, such as the ZooKeeper listener, run the sessions of its own clients
+//! on a host. It numbers them freely, and 7 is the usual one here. Each attachment of a session has
+//! a higher *epoch* than the last.
 
 use super::*;
 use crate::{
@@ -155,7 +159,8 @@ fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one
     gateway.send(vec![(7, open)]);
     next_response(&mut sole, &gateway, 7);
 
-    // These reads crowd the member until they time out.
+    // A member is crowded above half of `pending_count_max`. These reads keep it so until they time
+    // out after 300 ms.
     let client = sole.client(1);
     let never = Consistency::AtLeast(Zxid::new(1 << 40));
     let reads = Vec::from_iter((0..2_100).map(|_| client.get(&Path::root(), never)));

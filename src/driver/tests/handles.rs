@@ -84,6 +84,7 @@ fn founders_are_named_once() {
     assert_eq!(twice.err(), Some(ConfigError::NamedTwice { id: id(2) }));
 }
 
+/// A waker that sets its flag, and then panics.
 struct PanickingWaker(AtomicBool);
 
 impl Wake for PanickingWaker {
@@ -207,6 +208,7 @@ fn a_sequential_create_numbers_whatever_the_mode() {
         let prefix = Path::sequential_prefix("/n-").expect("valid");
         let made = testbed.wait(client.create_sequential(prefix, "", mode)).expect("made");
         let name = made.path().expect("made").as_str();
+        // The sequence number has ten digits.
         assert!(name.len() == "/n-".len() + 10, "{name}");
     }
     assert_eq!(path("/").join(""), Err(crate::PathError::EmptyName));

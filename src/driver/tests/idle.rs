@@ -11,8 +11,10 @@ use super::*;
 const MS: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(10);
 
+/// Turns the hosts of a testbed only when a driver would, in steps of 1 ms.
 struct IdleHosts {
     testbed: Testbed,
+    /// The time until which each host sleeps unless it gets input.
     wake_at: [Duration; 3],
     /// The number of wakeups of each host.
     wakes: [u32; 3],
@@ -27,6 +29,7 @@ impl IdleHosts {
         for _ in 0..ms {
             *self.testbed.now.lock().unwrap() += MS;
             let mut woke = [false; 3];
+            // Eight rounds over the three hosts, so that messages are answered within the step.
             for at in (0..3).cycle().take(24) {
                 woke[at] |= self.turn(at);
             }
@@ -34,6 +37,7 @@ impl IdleHosts {
         }
     }
 
+    /// Turns the host at index `at` if it would be awake, and returns whether it was.
     fn turn(&mut self, at: usize) -> bool {
         let mono = *self.testbed.now.lock().unwrap();
         let Some(host) = &mut self.testbed.hosts[at] else { return false };
@@ -66,6 +70,7 @@ fn an_idle_member_wakes_once_for_each_heartbeat() {
     all.run(100);
     all.wakes = [0; 3];
     all.run(1_000);
+    // A heartbeat is sent every two ticks, which is 20 ms.
     assert_eq!(all.wakes, [50; 3]);
 }
 
@@ -88,6 +93,7 @@ fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
 #[test]
 #[ignore = "slow"]
 fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
+    // The result is the time in milliseconds until the session's znode is deleted. Its TTL is 3 s.
     let lives = [1, 7, 17, u32::MAX].map(|woken_each_ms| {
         let mut testbed = Testbed::new();
         let leader = testbed.leader();
@@ -112,6 +118,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
 #[test]
 #[ignore = "slow"]
 fn the_first_tick_after_an_entry_has_the_true_time() {
+    // The range covers every phase of the heartbeat interval of 20 ms.
     for ms in 100..120 {
         let mut all = IdleHosts::new(Testbed::new());
         let leader = all.testbed.leader();
@@ -136,6 +143,7 @@ fn an_alarm_that_is_set_while_the_member_sleeps_is_a_tick_late_at_most() {
     }
     let mut all = IdleHosts::new(Testbed::new());
     for ms in 1..50 {
+        // The pause varies the phase within the heartbeat interval at which the alarm is set.
         all.run(60 + ms * 7 % 20);
         let rung = Arc::new(WakeFlag(AtomicBool::new(false)));
         let waker = Waker::from(Arc::clone(&rung));

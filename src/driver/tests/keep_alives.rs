@@ -1,4 +1,7 @@
 //! A keep-alive that is refused or lost is repeated long before the next regular one.
+//!
+//! Regular keep-alives are a third of the TTL apart. The tests run until 100 ms before one is due,
+//! disturb the next 200 ms, and check at every tick how long the lease is still guaranteed.
 
 use super::*;
 use crate::{
@@ -7,6 +10,7 @@ use crate::{
 };
 
 const TTL: Duration = Duration::from_secs(3);
+/// One tick.
 const STEP: Duration = Duration::from_millis(10);
 /// The least guarantee that may be left. After a dropped keep-alive, less than a third is.
 const LEFT_MIN: Duration = Duration::from_millis(1_100);
@@ -41,6 +45,8 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
     let mut host = host.simulated(Clock::new(move || *clock.lock().unwrap()), || [7; 16]);
     let mut writer = host.simulated_writer().expect("it has a store");
     let client = host.client();
+    // Takes one tick, in which the disk works unless `is_stalled`. Returns whether the node waits
+    // for its disk.
     let mut step = |is_stalled: bool| {
         *now.lock().unwrap() += STEP;
         for _ in 0..4 {
@@ -61,6 +67,7 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
     // The stalls repeat after 99 ticks and the keep-alives after 100, so each phase occurs.
     for _ in 0..110 {
         drop(client.set(&Path::root(), "", None));
+        // A stall of 13 ticks exceeds the election timeout of 10.
         for tick in 0..99 {
             let is_paused = step(tick < 13);
             assert!(is_paused || tick != 12, "the stall must pause the member");
@@ -111,6 +118,7 @@ fn a_refused_keep_alive_of_a_gateway_client_is_repeated_until_it_is_accepted() {
     gateway.send(vec![(7, GatewayRequest::KeepAlive)]);
     testbed.run(10 * STEP);
     testbed.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
+    // The client sends no further keep-alive, so its session expires after the repeated one.
     testbed.run(2 * TTL);
     let mut events = Vec::new();
     gateway.take(&mut events);

@@ -1,4 +1,7 @@
 //! Tests of the handles of additional leases.
+//!
+//! A session can grant leases with TTLs of their own, which own znodes and end with it. A lease is
+//! *suspended* while its holder cannot be sure that it lives, and *lost* once it has ended.
 
 use super::*;
 use crate::client::{Lease, LeaseState, SessionKey};
@@ -138,6 +141,7 @@ fn a_session_or_lease_that_was_granted_late_is_renewed_in_time() {
     testbed.board.heal();
     let session = testbed.wait(session).expect("opened");
     let lease = testbed.wait(lease).expect("granted");
+    // 4 s are twice the TTL.
     for _ in 0..400 {
         testbed.step();
         assert!(is_held(&lease) && session.client().now() < session.until());

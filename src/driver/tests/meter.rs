@@ -28,6 +28,8 @@ impl Recording {
         Arc::clone(self.0.lock().unwrap().entry(key).or_default())
     }
 
+    /// Returns the samples of the series `quorate_{name}` of `member`. `labels` has the values of
+    /// its other labels, separated by spaces.
     fn samples(&self, name: &str, member: u64, labels: &str) -> Vec<f64> {
         let key = format!("quorate_{name} {member} {labels}");
         self.0.lock().unwrap()[key.trim_end()].0.lock().unwrap().clone()
@@ -96,6 +98,7 @@ fn the_metrics_follow_a_slow_commit_a_removal_and_the_end_of_each_member() {
     let absent = testbed.leader();
     testbed.hosts[absent as usize - 1] = None;
     let leader = testbed.leader();
+    // The ids are 1, 2 and 3, so this is the third.
     let follower = 1 + 2 + 3 - absent - leader;
     testbed.run(Duration::from_millis(100));
     assert_eq!(recording.samples("election_seconds", leader, "").len(), 1);

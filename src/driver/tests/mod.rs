@@ -1,4 +1,12 @@
 //! Tests of hosts in one process, both under drivers and turned manually.
+//!
+//! Most tests use a `Testbed`: hosts with the ids 1 to 3, turned on one thread in virtual time. A
+//! tick is 10 ms, so a request times out after 2 s. An argument `n` is a member id, and `leader % 3
+//! + 1` is the id of a follower. Setting an entry of `hosts` to `None` is a crash, and taking it
+//! out for a while is a stall.
+//!
+//! `board` is the network in memory, and a `line` one host's transport on it. The wall-clock time,
+//! `wall_ms: 7`, is arbitrary. The text of an `expect` says why the call must succeed or fail.
 
 mod acl;
 pub(crate) mod failures;
@@ -56,22 +64,26 @@ fn sole_founder() -> crate::ConfigBuilder {
 
 /// One host or three in one thread, on virtual time.
 pub(crate) struct Testbed {
+    /// The host of member `n` is at index `n - 1`.
     pub(crate) hosts: Vec<Option<Host>>,
     pub(crate) board: MemoryNetwork,
     pub(crate) now: Arc<Mutex<Duration>>,
 }
 
 impl Testbed {
+    /// Returns three hosts after 3 s, in which they have bootstrapped their cluster.
     pub(crate) fn new() -> Self {
         Self::configured(|config| config)
     }
 
+    /// Like `new`, with the configuration of each host changed by `set`.
     pub(crate) fn configured(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
         let mut testbed = Self::unturned(set);
         testbed.run(Duration::from_secs(3));
         testbed
     }
 
+    /// Returns three hosts at time 0, before their first turn.
     fn unturned(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
         let board = MemoryNetwork::new();
         let now = Arc::new(Mutex::new(Duration::ZERO));
@@ -93,6 +105,7 @@ impl Testbed {
         Self::of_one_on(MemoryStore::new(), config, set)
     }
 
+    /// Like `of_one`, on the given storage.
     fn of_one_on(
         storage: impl Into<Storage>,
         config: crate::ConfigBuilder,
@@ -141,6 +154,7 @@ impl Testbed {
             *now = now.saturating_add(Duration::from_millis(10));
             *now
         };
+        // Eight rounds let messages go back and forth several times within the tick.
         for _ in 0..8 {
             for host in self.hosts.iter_mut().flatten() {
                 for task in host.turn(Now { mono, wall_ms: 7 }).housework {
@@ -152,6 +166,7 @@ impl Testbed {
         }
     }
 
+    /// Steps until `done` returns a value. Panics with `what` after a minute of virtual time.
     pub(crate) fn until<T>(
         &mut self,
         what: &str,
@@ -166,6 +181,7 @@ impl Testbed {
         panic!("never: {what}");
     }
 
+    /// Steps until a host leads, and returns its id.
     pub(crate) fn leader(&mut self) -> u64 {
         self.until("a leader", |testbed| {
             let hosts = testbed.hosts.iter().flatten();
@@ -179,6 +195,7 @@ impl Testbed {
         host.expect("it runs").client()
     }
 
+    /// Opens a session with a TTL of 3 s on member `n`.
     pub(crate) fn session(&mut self, n: u64) -> Session {
         let mut session = self.client(n).open_session(Duration::from_secs(3));
         let opened = self.until("a session", |_| session.try_take());
@@ -190,6 +207,7 @@ impl Testbed {
     }
 }
 
+/// Returns founder `n` of three, with its log in memory.
 fn host_with(
     n: u64,
     board: &MemoryNetwork,
@@ -201,6 +219,7 @@ fn host_with(
     host_on((Log::Memory, restored), n, board, now, set)
 }
 
+/// Like `host_with`, on an opened store.
 fn host_on(
     store: (Log, Restored),
     n: u64,
@@ -211,6 +230,7 @@ fn host_on(
     host_in(Inbox::new(), store, n, (board, now), set)
 }
 
+/// Like `host_on`, with the given inbox.
 fn host_in(
     inbox: Inbox,
     (log, restored): (Log, Restored),
@@ -225,6 +245,7 @@ fn host_in(
     let config = set(config).build().expect("in range");
     let line = board.connect(id(n), inbox.clone());
     let now = Arc::clone(now);
+    // The random bytes are predictable, but differ between hosts and between draws.
     let mut draws = n;
     Host::new(config, log, restored, line, inbox).expect("what it wrote opens").simulated(
         Clock::new(move || *now.lock().unwrap()),
@@ -387,6 +408,7 @@ fn an_election_is_observed_through_a_proclamation_and_a_succession() {
 fn after_a_refusal_nothing_is_sent_until_the_application_has_read_it() {
     let mut testbed = Testbed::new();
     let session = testbed.session(1);
+    // This exceeds the limit of a payload.
     let big = vec![0; 2 << 20];
     let create =
         |name: &str, data: Vec<u8>| session.create(&path(name), data, CreateMode::Persistent);
@@ -437,7 +459,7 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
             testbed.wait(write).expect("set");
         }
         if round % 15 == 14 {
-            // The reader is slow, and more events have accumulated than its buffer holds.
+            // The reader is slow: 1,500 events have accumulated, and its buffer holds 1,024.
             while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
                 let changes = changes.expect("open");
                 assert!(changes.zxid > last, "in order");
@@ -447,6 +469,7 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
             }
         }
     }
+    // The one further event is the creation of `/w`.
     assert_eq!(seen, count + 1, "none left out");
 }
 
@@ -510,6 +533,7 @@ fn everything_that_waits_ends_with_the_host() {
     let read = client.get(&path("/x"), Consistency::Linearizable);
     let wait = session.lock(&path("/locks/c"));
     testbed.step();
+    // The host never takes this call from its mailbox, so its outcome is known.
     let untaken = client.set(&path("/x"), "", None);
     testbed.hosts[away as usize - 1] = None;
     for (answer, unknown) in [(write, true), (sequenced, true), (untaken, false)] {

@@ -1,4 +1,11 @@
-//! The decisions of a numbered server, and their effect on its directory.
+//! The decisions of a numbered server, and their effect on its directory (docs/design/identity.md,
+//! "Servers that lose their store").
+//!
+//! A *server* keeps its number, which is also its first member id. After the loss of its store it
+//! takes a new id, its *successor*, that is equal modulo `MODULUS`. An *observer* is configured as
+//! a learner, an *applicant* waits to be added, and a *synced* member has caught up.
+//!
+//! Most tests build a `Scene` in which a change is due, and then edit one fact at a time.
 
 use std::{collections::BTreeSet, io, path::Path as FsPath};
 
@@ -20,6 +27,7 @@ fn ids<const N: usize>(numbers: [u64; N]) -> BTreeSet<NodeId> {
     numbers.map(id).into()
 }
 
+/// Returns the address of the server of `member`, which all its ids share.
 fn address(member: u64) -> String {
     format!("server-{}:1", member % MODULUS)
 }
@@ -42,6 +50,7 @@ fn ensemble() -> Ensemble {
 struct Scene {
     status: Status,
     connections: Vec<Connection>,
+    /// The addresses that the cluster has recorded for its members.
     recorded: Addresses,
 }
 
@@ -66,7 +75,8 @@ impl Scene {
         self.status.members.insert(id(member), MemberEntry::new(is_voter, None));
     }
 
-    /// Sets the state of the connection to `peer`.
+    /// Sets the state of the connection to `peer`. `answered_by` is the id of the member that has
+    /// answered at its address instead.
     fn connect(&mut self, peer: u64, is_established: bool, answered_by: Option<u64>) {
         self.connections.retain(|connection| connection.peer != id(peer));
         self.connections.push(Connection {
@@ -87,6 +97,7 @@ impl Scene {
         supervisor.observe(&self.status, &self.connections, &self.recorded, Duration::ZERO)
     }
 
+    /// Checks each case on its own copy of this scene.
     fn check(&self, cases: &[Case]) {
         for (description, edit, expected) in cases {
             let mut scene = self.clone();
@@ -179,6 +190,7 @@ fn an_applicant_is_added_only_as_a_configured_observer_or_to_rebuild_a_restored_
         ("an observer", |_| {}, Some(Change::Add(id(4)))),
         ("no handshake", |scene| scene.connect(4, false, None), None),
         ("it was removed", |scene| scene.status.removed_applicants = ids([4]), None),
+        // `NEW + 2` is a later id of server 4.
         ("its server has a member", |scene| scene.add_member(NEW + 2, false), None),
     ]);
 
@@ -252,6 +264,8 @@ fn an_empty_server_bootstraps_only_if_nothing_suggests_that_a_cluster_exists() {
 
 #[test]
 fn a_store_with_data_counts_itself_and_the_servers_that_it_joins_as_voters() {
+    // Each case has the member, the servers that it joins, whether it has data, and then the
+    // expected founders and number of voters. The configured voters are 1 to 3.
     for (member, join, has_state, founders, voters) in [
         (1, None, true, ids([1, 2, 3]), 3),
         (7, None, true, ids([7]), 4),
@@ -303,6 +317,7 @@ fn a_change_of_the_files_that_fails_leaves_no_store() {
     assert_eq!(dir.open(id(3)).expect("a new store is created").id, id(3));
 }
 
+/// A marked directory also has the file `INCOMPLETE`, so neither file may ever be alone.
 #[test]
 fn a_power_cut_leaves_the_files_of_a_change_complete_or_marked() {
     let fs = MemoryFs::new();

@@ -3,10 +3,12 @@
 use super::*;
 use crate::node::Unknown;
 
+/// A TTL with which no session expires during a test.
 const LONG: Duration = Duration::from_secs(30);
 /// The request timeout of these hosts: 200 ticks.
 const CALL: Duration = Duration::from_secs(2);
 
+/// Opens a session on member `n`, which takes the lock `/l`.
 fn locked(testbed: &mut Testbed, n: u64) -> (Session, crate::client::LockGuard) {
     let opening = testbed.client(n).open_session(LONG);
     let session = testbed.wait(opening).expect("the cluster is whole");
@@ -52,6 +54,7 @@ fn a_graceful_shutdown_does_not_delay_other_members() {
     while leaves(&mut testbed) {
         testbed.step();
         steps += 1;
+        // Ten steps are one election timeout.
         assert!(steps < 10, "it goes on for an election timeout");
     }
     testbed.hosts[first as usize - 1] = None;

@@ -1,4 +1,8 @@
 //! The contract of a turn with the application's own loop.
+//!
+//! A *worker* is a `ClientHost`: a remote client on the application's transport, here with frames
+//! of at most 1,200 bytes. With *disk jobs*, the application runs the host's disk operations
+//! itself. The time of a loop may have any origin, for which 2^30 s stands.
 
 use std::{
     pin::pin,
@@ -28,6 +32,7 @@ fn a_turn_that_leaves_a_write_asks_for_the_next_one_after_a_yield() {
 fn frames_beyond_the_bound_of_a_turn_are_taken_by_the_next_one() {
     let mut sole = Testbed::sole_voter(|config| config);
     let host = sole.host(1);
+    // A turn takes at most 4,096 frames.
     assert_eq!(host.inbox().deliver_all(id(2), vec!["invalid".into(); 5_000]), 5_000);
     assert!(host.turn(host.now()).more);
     host.turn(host.now());
@@ -116,6 +121,7 @@ fn wal(fs: &MemoryFs) -> (Wal, Restored) {
     }
 }
 
+/// The disk jobs that a host has spawned and that have not run yet.
 type Jobs = Arc<Mutex<Vec<Box<dyn FnOnce() + Send>>>>;
 
 /// Returns a sole voter whose disk jobs wait in the returned list.
@@ -133,6 +139,7 @@ fn run_jobs(jobs: &Jobs) {
     }
 }
 
+/// Returns a sole founder that takes a snapshot, in several chunks, after a write of 10,000 bytes.
 fn with_early_snapshots() -> crate::ConfigBuilder {
     let limits = Limits::default();
     sole_founder().limits(Limits { snapshot_log_bytes: 4_096, snapshot_chunk_bytes: 512, ..limits })
@@ -143,7 +150,7 @@ fn with_disk_jobs_no_turn_touches_the_disk() {
     let fs = MemoryFs::new();
     let (mut sole, jobs) = with_disk_jobs(&fs, with_early_snapshots());
     let _write = sole.client(1).set(&Path::root(), vec![0; 10_000], None);
-    // This includes a snapshot, and the first scrub after it.
+    // These 1.1 s include a snapshot, and the first scrub after it, which comes after a second.
     for _ in 0..110 {
         let operations = fs.operations();
         sole.step();
@@ -226,6 +233,7 @@ fn the_handles_read_no_older_tree_from_the_next_host() {
 #[test]
 fn the_exit_of_a_process_waits_for_a_worker_whose_mailbox_is_full() {
     let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
+    // A call that is refused completes at once, so this fills the mailbox.
     while !worker.client().get(&Path::root(), Consistency::Local).is_done() {}
     let (flushed, promise) = crate::client::Completion::pair();
     worker.inbox().mailbox.call(crate::client::call::Call::Flush(promise));

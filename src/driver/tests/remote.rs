@@ -1,4 +1,8 @@
 //! A member's responses to the messages of remote clients.
+//!
+//! The tests pass messages straight to a host, without a link or sockets. A *claim* is the
+//! ephemeral znode by which a session holds a lock, whose removal the member must report
+//! (docs/design/claims.md). A client of release 0.5 tracks one with a watch.
 
 use super::*;
 use crate::{
@@ -16,6 +20,7 @@ const TTL: Duration = Duration::from_secs(3);
 const SECRET: Secret = Secret::from_bytes([7; 16]);
 /// The connection that has the session, if there is one.
 const OWNER: u64 = 1;
+/// A connection without the session.
 const OTHER: u64 = 2;
 
 /// A host, and the queue of a transport whose clients are played by the test.
@@ -99,6 +104,7 @@ impl Server {
         paths.map(|path| Claim { session, path, as_of })
     }
 
+    /// Requests the report on the load of each client.
     fn loads(&mut self) -> ClientLoads {
         match &self.ask(OWNER, ClientPayload::Admin(AdminRequest::Loads))[..] {
             [ServerPayload::Chunk { data, last: true }] => {
@@ -108,6 +114,7 @@ impl Server {
         }
     }
 
+    /// Sets the address that the transport knows for member 1.
     fn set_address(&self, address: &str) {
         self.queue.addresses.lock().insert(id(1), address.to_owned());
     }
@@ -125,6 +132,8 @@ fn delete(claim: &Claim) -> Op {
     Op::Delete { path: claim.path.clone(), version: None }
 }
 
+/// Returns the request for a watch. `content` is whether it begins with its znodes, and `is_claim`
+/// whether it stands for a claim.
 fn watch(watch: Watch, content: bool, is_claim: bool) -> ClientPayload {
     ClientPayload::Watch { watch, content, in_parts: false, is_claim, takes_edits: false }
 }
@@ -202,6 +211,7 @@ fn only_its_owner_can_shorten_a_session() {
         server.wait(OWNER, 50);
         server.ask(connection, ClientPayload::Shorten { session, epoch: 1, ttl: SHORT });
         server.deliver(vec![(OWNER, message(keep_alive(session)))]);
+        // Keep-alives are confirmed in batches, every 100 ms.
         assert_eq!(server.wait(OWNER, 120), [confirmation]);
     }
 }
@@ -235,6 +245,7 @@ fn only_the_client_of_a_scan_can_end_it() {
 fn the_initial_content_of_a_watch_comes_in_chunks_and_before_any_event() {
     use ServerPayload::{Armed, Content, Events};
     let mut server = Server::connected(|config| config);
+    // A chunk has about 256 KiB.
     server.write(Txn::all([put("/a", 300_000), put("/b", 0)]));
     let messages =
         server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
@@ -261,6 +272,7 @@ fn the_load_report_describes_each_client_and_has_a_bounded_number_of_names() {
     server.sole.wait(read).expect("it exists");
     server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
     let mut events = vec![(OWNER, ConnectionEvent::Address("worker:1".to_owned()))];
+    // The report names at most 1,024 clients.
     for connection in 10..1_100 {
         events.push((connection, ConnectionEvent::Connected(Identities::none())));
         events.push((connection, message(ClientPayload::Name("named".to_owned()))));
@@ -287,6 +299,7 @@ fn addresses(messages: Vec<ServerPayload>) -> Vec<String> {
 
 #[test]
 fn every_client_learns_the_current_addresses_whenever_it_has_connected() {
+    // The addresses are announced once a second. The client `told` does not have the `last` one.
     for (last, told) in [("new", OWNER), ("old", OTHER)] {
         let mut server = Server::on(Testbed::sole_voter(|config| config));
         server.set_address("old");
@@ -304,6 +317,7 @@ fn a_member_that_has_not_joined_keeps_naming_the_peers_that_it_knows() {
     let mut server = Server::on(Testbed::of_one(config, |builder| builder));
     server.set_address("peer");
     assert_eq!(addresses(server.connect(OWNER)), ["peer"]);
+    // After 2 s without a leader, the member sends its state again.
     assert_eq!(addresses(server.wait(OWNER, 2_100)), ["peer"]);
 }
 

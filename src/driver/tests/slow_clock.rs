@@ -16,9 +16,11 @@ use crate::{
 const TICK: Duration = Duration::from_millis(10);
 const TTL: Duration = Duration::from_secs(1);
 
-/// A sole voter, whose caller counts one tick for each turn, however long that takes.
+/// A sole voter, whose caller counts one tick for each turn, however long that takes. A sleep of
+/// the test between two turns is thus like the suspend of a laptop.
 struct Laptop {
     host: Host,
+    /// The caller's clock.
     mono: Duration,
     log: LogCapture,
 }

@@ -1,4 +1,7 @@
 //! The request for the permission to stop, mostly with a fixed verdict about the other voters.
+//!
+//! One voter at a time holds the *permission*, as the znode `/quorate/stopping`. It gets that only
+//! if the *remainder*, which is the other voters, is a quorum.
 
 use super::*;
 use crate::{
@@ -9,6 +12,7 @@ use crate::{
     op::reserved,
 };
 
+/// Voters whose remainder is always the same.
 struct Fixed(Remainder);
 
 impl Voters for Fixed {
@@ -23,6 +27,8 @@ impl Voters for Fixed {
     }
 }
 
+/// Asks for the permission in the name of `voter`, whose local state is `permission`. The sole
+/// voter of the testbed only stores the znode.
 fn request(
     sole: &mut Testbed,
     (voter, permission): (u64, &Arc<Permission>),
@@ -32,6 +38,7 @@ fn request(
     sole.finish(request.run(id(voter), permission))
 }
 
+/// Returns whether the znode of the permission exists, after time for a pending release.
 fn is_held(sole: &mut Testbed) -> bool {
     sole.run(Duration::from_millis(50));
     sole.host(1).node().view().read(&path(reserved::STOPPING)).is_ok()
@@ -92,6 +99,7 @@ fn a_leader_gets_the_permission_and_renews_it_while_it_shuts_down() {
 fn a_host_stays_alive_while_it_is_turned() {
     let mut sole = Testbed::sole_voter(|config| config);
     let probes = sole.host(1).probes();
+    // This is longer than the second that a probe gives its node to respond.
     sole.run(Duration::from_millis(1_200));
     assert_eq!(probes.health().alive, Ok(()));
 }

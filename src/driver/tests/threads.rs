@@ -1,4 +1,9 @@
 //! Running drivers under disk stalls and thread panics.
+//!
+//! These tests use real threads and real time. A driver has one thread for its run loop and one for
+//! its disk. The loop's thread performs a *lone write*, which is a small write of an otherwise idle
+//! member, itself. If that stalls, the other thread takes over the loop (docs/design/run-loop.md,
+//! "Lone writes").
 
 use std::{
     fmt, io,
@@ -27,16 +32,21 @@ struct FaultyFs {
     control: Arc<FaultControl>,
 }
 
+/// The faults of a `FaultyFs`, which it shares with its files and the test.
 #[derive(Default)]
 struct FaultControl {
+    /// While this is set, a sync waits on `goes_on`.
     stalled: Gate<bool>,
     goes_on: Condvar,
+    /// The number of operations that have met a stall.
     waited: AtomicU64,
+    /// Makes every sync panic.
     panics: AtomicBool,
     /// If set, syncs on threads other than the run loop's are unaffected.
     only_on_loop: AtomicBool,
+    /// Whether the run loop has last run on another thread than its own.
     loop_is_away: AtomicBool,
-    /// The operation other than a sync that stalls.
+    /// The operation other than a sync that stalls. It waits on `released`.
     held: Gate<Option<Operation>>,
     released: Condvar,
 }
@@ -67,6 +77,7 @@ impl fmt::Debug for FaultControl {
 struct FaultyFile {
     file: Box<dyn FsFile>,
     control: Arc<FaultControl>,
+    /// Whether this is the lock of the directory, which its drop releases.
     is_lock: bool,
 }
 
@@ -186,6 +197,7 @@ fn write_until_acknowledged(client: &Client) {
     until("a write", || client.set(&Path::root(), "", None).wait().ok());
 }
 
+/// Waits until a driver other than `not` leads. Both are indexes into `drivers`.
 fn leader(drivers: &[Driver], not: Option<usize>) -> usize {
     until("a leader", || {
         (0..drivers.len()).filter(|&n| Some(n) != not).find(|&n| {
@@ -311,6 +323,7 @@ impl Transport for NullTransport {
 }
 
 fn is_loops_thread() -> bool {
+    // A driver names the thread of its loop after its member id.
     thread::current().name() == Some("quorate-1")
 }
 
@@ -457,6 +470,7 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let founding =
         |name| Config::founding(ClusterId::named(name), id(1), [id(1)]).found_at_once(true);
     let old = start(founding("old"), "old");
+    // 4 MB make a backup of several chunks.
     for n in 0..200 {
         let made = old.client().create(&path(&format!("/{n}")), vec![7; 20_000], PERSISTENT);
         made.wait().expect("made");
@@ -510,6 +524,7 @@ fn a_driver_can_be_stopped_on_its_own_thread() {
 #[cfg(feature = "tcp")]
 #[test]
 fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() {
+    /// A transport whose drop shows that its host has been dropped.
     struct Silent {
         _host_alive: Arc<()>,
     }
@@ -575,6 +590,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
 #[cfg(feature = "tcp")]
 #[test]
 fn frames_do_not_pile_up_while_a_member_has_no_host() {
+    // The inbox holds one frame, so the second delivery succeeds only if the turn has emptied it.
     let context = HostContext::new(Inbox::bounded(1, 100, 1));
     let joining = Config::joining(ClusterId::named("testbed"), id(1)).build().expect("valid");
     let placeholder = PlaceholderEndpoint::new(joining, Arc::default()).expect("it opens");

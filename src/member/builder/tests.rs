@@ -1,4 +1,4 @@
-//! The combination of options.
+//! Options of the `Builder` that overlap, where one must not erase another.
 
 use super::*;
 use crate::{DigestId, Identity};
@@ -24,6 +24,7 @@ fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_
 
 #[test]
 fn an_address_to_listen_on_is_kept_beside_the_streams_of_the_application() {
+    // A standalone member is only a convenient source of in-process streams.
     let streams = Member::standalone().with_implied_options().unwrap().transport.streams.unwrap();
     let builder = Member::builder("a").streams(streams).advertise("a:1").listen("127.0.0.1:0");
     assert_eq!(builder.with_implied_options().unwrap().listen, "127.0.0.1:0");

@@ -1,4 +1,12 @@
 //! The files of an instance, across crashes. The test takes the turns of the instance and its node.
+//!
+//! A `Process` runs a real `Instance` and its node on a disk in memory, in virtual time, and plays
+//! the peers and the anchor. Tests stage a crash by creating the next process on the same disk, and
+//! by putting files there that the crash would have left.
+//!
+//! With an anchor, the file `FOUNDING` holds the *intent*, which is the lineage that the instance
+//! has tried to found. A member of a replaced cluster *retires*, and writes its *kept data* to
+//! `SURVIVOR`. A store that is *set aside* moves to a directory `set-aside-N`.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
@@ -28,12 +36,14 @@ struct Process {
     instance: Instance,
     fs: MemoryFs,
     host: Option<Host>,
+    /// The reason why the node has ended, which the next turn passes to the instance.
     ended: Option<Ended>,
     /// The text in the anchor.
     record: Option<String>,
     /// The number of reads of the anchor.
     reads: usize,
-    /// The response at `OWN_ADDRESS`. An empty instance responds at any other address.
+    /// The response at `OWN_ADDRESS`, at first that of this process itself. An empty instance
+    /// responds at any other address.
     responder: Introduction,
     now: Duration,
 }
@@ -77,6 +87,7 @@ impl Process {
             path: "/data".into(),
             cluster: ClusterId::named("a"),
             random: Box::new(move || {
+                // Each call returns other bytes, so ids and lineages differ.
                 random += 1 << 8;
                 Ok(random.to_le_bytes())
             }),
@@ -108,6 +119,7 @@ impl Process {
         }
     }
 
+    /// Lets the instance read its directory, which may start a node.
     fn started(mut self) -> Self {
         self.host = self.instance.start(self.now).unwrap();
         self
@@ -185,6 +197,7 @@ impl Process {
         self.run_until(|process| process.now >= end);
     }
 
+    /// Returns whether the instance is a member with a leader.
     fn serves(&self) -> bool {
         let controller = self.instance.controller.lock();
         controller.member_status().is_some_and(|status| status.leader.is_some())
@@ -256,6 +269,7 @@ fn a_founder_keeps_its_intent_on_disk_until_its_cluster_has_a_leader() {
     assert_eq!(process.reads, 1, "it is at rest regardless");
 }
 
+/// After a rollback, release 0.6 would finish that founding, but not obey the record's wait.
 #[test]
 fn release_0_6_cannot_read_the_intent_of_a_founder_that_recovers() {
     use crate::config::RecoveryWait;
@@ -331,7 +345,8 @@ fn a_closing_on_a_full_disk_deletes_the_store() {
 #[test]
 fn the_least_space_with_which_an_instance_founds_is_enough_for_a_session() {
     let mut process = Process::new(&MemoryFs::new(), true).started();
-    // The odd part is for the small files that outlast a store.
+    // The capacity starts too low, and grows until the instance founds. The 64 KiB are for the
+    // small files that outlast a store.
     let mut capacity = (3 << 20) + (1 << 16);
     while !process.serves() {
         capacity += 1 << 17;
@@ -506,7 +521,7 @@ fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     let transport = network.connect(id, inbox.clone());
     let mut other = Host::new(config, Log::Memory, restored, transport, inbox).unwrap();
 
-    // The objection stands for the listening period of 3 s.
+    // The objection stands for the listening period of 3 s, of which one turn has passed.
     let objection_ends = process.now + Duration::from_millis(2_900);
     while process.status().lineage == Lineage::NONE {
         assert!(process.now < Duration::from_secs(30), "it never completes the bootstrap");
@@ -516,6 +531,7 @@ fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     assert!(process.now >= objection_ends, "{:?}", process.now);
 }
 
+/// A status that was requested before a sleep must not decide whether a voter may stop.
 #[test]
 fn a_status_from_before_a_sleep_does_not_count_as_a_new_one() {
     let mut process = Process::founder(false);
@@ -528,7 +544,7 @@ fn a_status_from_before_a_sleep_does_not_count_as_a_new_one() {
 #[test]
 fn a_rescue_file_is_taken_only_once_it_has_been_written_or_has_stayed_empty() {
     let mut process = Process::new(&MemoryFs::new(), false).started();
-    // The instance polls the file twice a second.
+    // The instance polls the file twice a second, so five turns contain one poll.
     let poll = |process: &mut Process| (0..5).for_each(|_| process.turn());
     for _ in 0..2 {
         process.fs.put(&path("RESCUE"), b"");
@@ -540,6 +556,7 @@ fn a_rescue_file_is_taken_only_once_it_has_been_written_or_has_stayed_empty() {
     process.run_for(1);
     assert!(!process.has("RESCUE"));
 
+    // A byte order mark, quotes, capitals, mixed separators and CRLF are all accepted.
     process.fs.put(&path("RESCUE"), "\u{feff}\"A:1\",'b:1';c:1\r\n".as_bytes());
     poll(&mut process);
     let result = String::from_utf8(process.file("RESCUE.result").unwrap()).unwrap();
@@ -561,7 +578,9 @@ fn a_full_mailbox_does_not_keep_a_report_from_the_node() {
     let mut process = Process::founder(true);
     let mut report = process.instance.last_report.clone();
     report.for_node.warnings.push("a warning".to_owned());
+    // A call that is refused completes at once, so this fills the mailbox.
     while process.instance.client.on_node(|_| ()).try_take().is_none() {}
+    // The first attempt is refused, and the second finds the mailbox drained.
     for _ in 0..2 {
         process.instance.publish(report.clone(), process.now);
         let now = Now { mono: process.now, wall_ms: 0 };

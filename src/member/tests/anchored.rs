@@ -1,14 +1,21 @@
 //! Tests of real instances with an anchor. The protocol's scenarios are in `sim::anchored`.
+//!
+//! The *anchor* is one external *record*, through which instances without founders find or *found*
+//! their cluster. Each founding raises the zxid by 2^40. `drop` ends a member without leaving its
+//! cluster, which stands for a crash.
 
 use std::{collections::BTreeSet, io, sync::atomic::AtomicBool};
 
 use super::*;
 use crate::{Identities, Limits};
 
+/// An anchor in memory. Its clones share the record.
 #[derive(Clone, Default)]
 pub(super) struct InMemory {
     pub(super) record: Arc<Mutex<Option<String>>>,
+    /// While this is set, a read that begins never completes.
     hangs: Arc<AtomicBool>,
+    /// Makes the next read panic.
     panics: Arc<AtomicBool>,
 }
 
@@ -31,6 +38,7 @@ impl Anchor for InMemory {
     }
 }
 
+/// Returns the options of an instance on a free port, whose calls to `anchor` get their own thread.
 pub(super) fn builder(world: &World, dir: &str, anchor: &InMemory) -> Builder {
     world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), |calls| {
         thread::spawn(|| {
@@ -39,6 +47,7 @@ pub(super) fn builder(world: &World, dir: &str, anchor: &InMemory) -> Builder {
     })
 }
 
+/// Returns the text and the zxid of the znode that describes the founding of the member's cluster.
 fn founded(member: &Member) -> (String, u64) {
     let path = "/quorate/founded".parse().unwrap();
     let (data, stat) = member.client().get(&path, Consistency::Linearizable).wait().unwrap();
@@ -67,11 +76,13 @@ fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
     let next = builder(&world, "2", &anchor).start().unwrap();
     assert!(next.ids("/ids", 1).next().wait().unwrap() >= id + (1 << 40));
     assert!(founded(&next).0.ends_with(" empty") && founded(&next).0 != origin);
+    // A cluster hands out ids from only the first half of its 2^40 zxids.
     let end = founded(&next).1 + (1 << 39);
     assert_eq!(next.ids("/ids", 1).starting_at(end - 1).next().wait().unwrap(), end - 1);
     assert!(next.ids("/ids", 1).next().wait().is_err(), "it could repeat in the next cluster");
     assert!(next.ids("/other", 1).starting_at(end + 1).next().wait().is_err());
 
+    // With an anchor, no TTL may exceed 30 s, so both limits are cut to that.
     let admin = next.client().with_identities(Identities::superuser());
     let limits = Limits { session_ttl_min: Duration::from_secs(40), ..Limits::default() };
     admin.set_limits(limits).wait().unwrap();
@@ -168,6 +179,7 @@ fn two_voters_keep_their_lock_without_the_anchor_and_say_so() {
     };
     let pair = [start("1"), start("2")];
     let lock = pair[1].lock("/lock").acquire().wait().unwrap();
+    // The record lists the voters together with the long wait: the outage of 300 s and a margin.
     // The second renewal with the list shows that the leader has got the reply to the first.
     let mut records = BTreeSet::new();
     until("the voters are listed", || {
@@ -199,7 +211,8 @@ fn the_survivor_of_two_voters_keeps_its_cluster_and_its_lock() {
             pair.push(builder(&world, dir, &anchor).start().unwrap());
             ready(&[pair.last().unwrap()]);
         }
-        // This write follows the confirmation in the log.
+        // The write of the lock follows the confirmation of the tie-break's offer in the log, so
+        // the survivor can claim that offer.
         let survivor = pair.remove(survivor);
         let lock = survivor.lock("/lock").acquire().wait().unwrap();
         let origin = founded(&survivor);
@@ -221,12 +234,14 @@ fn recovery_needs_an_anchor_a_wait_in_range_and_a_ttl_that_fits() {
         let error = with_wait(wait).start().unwrap_err();
         assert!(error.to_string().contains("must be from 20s to 3600s"), "{error}");
     }
+    // A TTL may be at most half of the wait.
     let error = with_wait(seconds(20)).session_ttl(seconds(11)).start().unwrap_err();
     assert!(matches!(error, MemberError::TtlTooLong { max, .. } if max == seconds(10)), "{error}");
     let error = with_wait(seconds(20)).outlast_anchor_outage(Duration::MAX).start().unwrap_err();
     assert!(error.to_string().contains("must be at most 3600s"), "{error}");
     let error = Member::standalone().recover_after(seconds(20)).start().unwrap_err();
     assert!(matches!(error, MemberError::RecoveryWithoutAnchor), "{error}");
+    // The wait is rounded up to 22 s, which allows this TTL.
     let longest = with_wait(Duration::from_millis(21_001)).outlast_anchor_outage(seconds(3_600));
     longest.session_ttl(seconds(11)).start().unwrap();
 }

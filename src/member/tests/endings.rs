@@ -1,4 +1,9 @@
 //! Members that are dropped: during their shutdown, or by the thread that polls their jobs.
+//!
+//! A drop waits for the member's jobs to end, which would deadlock on the thread that must poll
+//! them. Most tests therefore run on a runtime with one thread, and fail by hanging. Jobs report
+//! their progress on the channel `steps`. A job's *notice* is the time that it gets to finish after
+//! it has been asked to stop.
 
 use futures_util::FutureExt as _;
 use testkit::log::LogCapture;
@@ -22,6 +27,7 @@ fn dropping_a_member_does_not_cancel_its_shutdown_and_nothing_warns() {
         for dir in ["1", "2", "3"] {
             // The calls to the anchor need this thread.
             let builder = world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), tokio::spawn);
+            // The first member stops last, and then waits for a successor for half of its patience.
             let patience = if all.is_empty() { Duration::from_secs(16) } else { DEADLINE };
             let member = builder.leave_on_stop(patience).logger(log.logger()).start().unwrap();
             member.ready().await.unwrap();
@@ -72,6 +78,7 @@ fn an_instance_that_has_left_keeps_one_old_store_and_cannot_revive_its_cluster()
     assert_eq!(["MANIFEST", "set-aside-1/MANIFEST", "set-aside-2"].map(has), [false, true, false]);
 
     drop(first);
+    // With the record deleted, any data that the instance had kept could found a cluster.
     *anchor.record.lock() = None;
     assert_eq!(builder(&world, "2", &anchor).start().unwrap().get("/old").wait(), Ok(None));
 }
@@ -136,6 +143,7 @@ fn a_call_that_owns_its_member_can_be_dropped_by_a_thread_that_has_never_polled_
 
         let mut calls = (call, other);
         one_thread().block_on(async {
+            // Polls both calls until both jobs have started.
             for _ in 0..2 {
                 tokio::select! {
                     _ = &mut calls.0 => unreachable!(),

@@ -1,4 +1,8 @@
 //! The bootstrap check over real sockets, for instances and for hosts on a `TcpTransport`.
+//!
+//! Empty founders first *listen* for signs of an existing cluster, because a second one would be a
+//! split brain. `name_of` returns a host name that resolves to the given addresses, and `point`
+//! changes them, as DNS would.
 
 use std::fs;
 
@@ -15,10 +19,12 @@ use crate::{
     },
 };
 
+/// Returns a world whose founders do not skip the check.
 fn listening(founders: &[String]) -> World {
     World { is_new: false, ..World::new(founders) }
 }
 
+/// Waits until the member's reason for waiting contains `cause`.
 fn wait_for_cause(member: &Member, cause: &str) {
     until_ok(cause, || {
         let waiting = member.waiting().unwrap_or_default();
@@ -49,11 +55,13 @@ fn host_with(
     Driver::spawn(host.unwrap()).unwrap()
 }
 
+/// Returns the configuration of the host `id`, which bootstraps a cluster of the ids `founders`.
 fn founder(id: u64, founders: &[u64]) -> ConfigBuilder {
     let ids = founders.iter().copied().filter_map(NodeId::new);
     Config::founding(ClusterId::named("tests"), NodeId::new(id).unwrap(), ids)
 }
 
+/// Like `wait_for_cause`, for a host. The reason counts only once the host has ended its listening.
 fn wait_for_cause_of_host(host: &Driver, cause: &str) {
     until_ok(cause, || {
         let waiting = host.client().status().wait().unwrap().waiting;
@@ -168,6 +176,7 @@ fn hosts_do_not_found_if_the_name_of_a_founder_leads_to_two() {
 fn connected_hosts_find_empty_founders_that_have_taken_their_names() {
     let at: [String; 4] = addresses();
     let names = [name_of(&at[..1]), name_of(&at[1..2])];
+    // The name of member 1 is `names[0]`. Each member dials the other under that one's name.
     let start = |id: u64, listen: &str| {
         host(founder(id, &[1, 2]), listen, &[(3 - id, &names[2 - id as usize])])
     };

@@ -1,4 +1,9 @@
 //! Tests of instances on loopback that bootstrap or join a cluster, lose their disks, and leave.
+//!
+//! These are real `Member`s with threads, sockets and directories. `addresses` reserves free ports,
+//! and `until` polls a condition until it yields a value, or fails with its description after
+//! `DEADLINE`. `NEVER` is a time that no test reaches. The text of an `expect` says why the call
+//! must succeed. An *heir* is a member that can take over a vote.
 #![expect(clippy::disallowed_methods, reason = "real instances need real time")]
 
 mod anchored;
@@ -31,6 +36,7 @@ use crate::{
     node::Consistency,
 };
 
+/// The options that the instances of one cluster share, and the parent of their directories.
 struct World {
     data: TempDir,
     founders: Vec<String>,
@@ -44,6 +50,7 @@ impl World {
         Self { data, founders: founders.to_vec(), is_new: true }
     }
 
+    /// Returns the options of an instance with the subdirectory `dir` and the address `listen`.
     fn builder(&self, dir: &str, listen: &str) -> Builder {
         Member::builder("tests")
             .data(self.data.path().join(dir))
@@ -65,6 +72,7 @@ fn patient(config: crate::ConfigBuilder) -> crate::ConfigBuilder {
         .limits(crate::Limits { request_ticks_max: 1_200, ..crate::Limits::default() })
 }
 
+/// Waits until all `members` are ready.
 fn ready(members: &[&Member]) {
     for (at, member) in members.iter().enumerate() {
         until_ok(&format!("{at} is ready"), || member.health().ready);
@@ -152,6 +160,7 @@ fn members_find_each_other_at_new_addresses_by_one_that_stayed() {
     for member in all {
         member.stop().expect("it runs");
     }
+    // The directories 0, 1 and 2 restart at the addresses 0, 3 and 4.
     let all = [0, 3, 4].map(|n| world.start(&(n % 3 + n / 3).to_string(), &at[n]));
     ready(&all.each_ref());
     assert_eq!(members(&all[2]), (3, 3));
@@ -195,6 +204,7 @@ fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
     ready(&[&first, &second]);
 }
 
+/// `may_stop` gives one voter at a time the permission to stop, so that a quorum remains.
 #[test]
 fn one_of_three_that_ask_together_may_stop() {
     let at: [String; 3] = addresses();
@@ -273,6 +283,7 @@ fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
     until("three requests in a row wake it", || {
         let is_woken = |_| {
             until("it rests", || rests().then_some(()));
+            // Let it fall asleep. Its next periodic turn is up to 2 s away.
             thread::sleep(Duration::from_millis(400));
             first.may_stop().is_ok()
         };
@@ -320,6 +331,7 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     let backup: Vec<_> = all[0].client().image().wait().expect("it is up").chunks().collect();
     drop(all);
 
+    // A host of its own turns the backup into the store of the first instance.
     let world = World::new(&at);
     let (cluster, id) = (ClusterId::named("restored"), NodeId::new(1).expect("not 0"));
     let inbox = Inbox::new();
@@ -368,6 +380,7 @@ fn an_instance_keeps_working_when_its_node_is_replaced() {
     let (service, terms) = (second.service().clone(), Arc::new(AtomicU64::new(0)));
     let counted = Arc::clone(&terms);
     let leading = thread::spawn(move || {
+        // The job runs until its first term is lost, and returns in its second.
         let job = move |_| {
             let term = counted.fetch_add(1, Ordering::Relaxed) + 1;
             async move { if term == 1 { std::future::pending().await } else { term } }

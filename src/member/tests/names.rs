@@ -39,6 +39,7 @@ fn a_client_with_tls_gets_past_a_frozen_process_at_the_first_address() {
 
     use crate::tls::{Certificates, MemberCertificates};
 
+    // 2040 is the year in which the certificate expires.
     let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
     let certificates = MemberCertificates::new(own, "tests").unwrap();
     let frozen = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -11,6 +11,7 @@ use crate::{
 
 /// A logger that panics on one thread while its flag is set, as `println!` does on a closed pipe.
 struct Fragile {
+    /// The end of the name of that thread.
     thread: &'static str,
     is_broken: Arc<AtomicBool>,
 }
@@ -30,6 +31,7 @@ fn fragile(thread: &'static str, is_broken: &Arc<AtomicBool>) -> slog::Logger {
     slog::Logger::root(Fragile { thread, is_broken: Arc::clone(is_broken) }, slog::o!())
 }
 
+/// Asserts that the member stops by itself, and reports a panic as the cause.
 #[track_caller]
 fn assert_stops(member: &Member) {
     let cause = until("the liveness probe fails", || member.health().alive.err());

@@ -1,10 +1,13 @@
 //! `Member::health` of instances that lag, have a full disk, or do not respond.
+//!
+//! A *probe* here is a call of `health` or `may_stop`, as an orchestrator would make it.
 
 use super::*;
 use crate::{member::builder::InProcess, node::NotReady, tcp::Streams, wal::MemoryFs};
 
 /// Three founders in this process, with their disks in memory.
 struct Founders {
+    /// The address and the in-process streams of each founder.
     places: Vec<InProcess>,
     disks: [MemoryFs; 3],
 }
@@ -39,6 +42,7 @@ fn a_restarted_instance_is_ready_only_once_it_has_what_it_missed() {
     let founders = Founders::new();
     let [first, _second, third] = founders.start_all();
     drop(third);
+    // 10 MiB take the third member a while to fetch, so that it could report readiness too early.
     for number in 0..40 {
         first.put("/bulk", vec![number; 256 << 10]).wait().expect("two are a quorum");
     }
@@ -75,6 +79,7 @@ async fn the_async_probes_leave_the_runtime_free_and_agree_with_the_blocking_one
     tokio::time::timeout(DEADLINE, agree).await.expect("the async probes succeed too");
     assert!(second.may_stop_async().await.is_err(), "the first has the permission");
 
+    // A task that blocks makes the member's thread unresponsive.
     let (entered, has_entered) = crossbeam_channel::bounded(1);
     let (resume, resumed) = crossbeam_channel::bounded(1);
     third.client().spawn(async move {

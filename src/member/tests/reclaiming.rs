@@ -1,10 +1,15 @@
 //! Tests of `Builder::reclaim_session`.
+//!
+//! With that option, a member records the key of its session in a locked file. After a crash, the
+//! next process closes that session instead of waiting for it to expire.
 
 use super::*;
 use crate::{member::session_file::SessionFile, platform};
 
+/// A TTL with which no session expires during a test.
 const HOUR: Duration = Duration::from_secs(3_600);
 
+/// Opens and locks the session file of the directory `1`, and returns the key that it records.
 fn open_file(world: &World) -> std::io::Result<(SessionFile, Option<crate::client::SessionKey>)> {
     SessionFile::open(&world.data.path().join("1"), &platform::system::boot_id()?)
 }

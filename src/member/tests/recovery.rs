@@ -1,4 +1,8 @@
 //! Recovery from lost votes, damaged stores and a lost quorum, with real sockets and files.
+//!
+//! A *rescue* starts a new cluster from a survivor's data. An operator requests it with
+//! `Member::rescue`, or with a file `RESCUE` that has the addresses of the lost members. Most
+//! instances here use their address as the name of their directory.
 
 use std::{fs, path::PathBuf};
 
@@ -9,6 +13,7 @@ impl World {
         self.data.path().join(dir).join(name)
     }
 
+    /// Flips a bit in the manifest of a store, so that its checksum fails.
     fn damage_manifest(&self, dir: &str) {
         let file = self.file(dir, "MANIFEST");
         let mut bytes = fs::read(&file).expect("there is a store");
@@ -77,6 +82,7 @@ fn an_empty_founder_of_a_cluster_without_a_quorum_says_what_it_needs() {
 fn sole_voters_that_become_peers_refuse_clients() {
     let at: [String; 2] = addresses();
     let world = World::new(&at);
+    // Each directory first gets a cluster of its own.
     for address in &at {
         let alone = world.builder(address, address).founders([address]).start();
         ready(&[&alone.expect("the options are right")]);
@@ -106,6 +112,7 @@ fn a_damaged_store_is_replaced_a_limited_number_of_times() {
     drop(learner);
     world.damage_manifest(&at[1]);
     fs::create_dir(world.file(&at[1], "lost+found")).expect("it is writable");
+    // After four earlier repairs, the next is the last that is allowed.
     fs::write(world.file(&at[1], "REPAIRS"), "earlier\n".repeat(4)).expect("it is writable");
 
     let learner = world.start(&at[1], &at[1]);
@@ -138,6 +145,7 @@ fn one_survivor_rescues_the_cluster_and_stale_requests_are_refused() {
     let at: [String; 3] = addresses();
     let world = World::new(&at[..2]);
     let start = |dir: &str, address: &str| {
+        // A rescue waits for the longest TTL, so a short one saves time.
         let builder = world.builder(dir, address).session_ttl(Duration::from_secs(2));
         builder.start().expect("the options are right")
     };
@@ -153,6 +161,8 @@ fn one_survivor_rescues_the_cluster_and_stale_requests_are_refused() {
     assert!(world.rescue_result(&at[0]).contains("predates this start"));
     assert!(matches!(first.rescue(&at[1..]), Err(RescueError::Answers { .. })));
 
+    // Two survivors are asked at once, and exactly one must succeed. The file has a byte order mark
+    // and CRLF, as an editor on Windows writes it.
     let (by_call, by_file) = thread::scope(|scope| {
         let by_call = scope.spawn(|| first.rescue(&at[1..2]));
         let by_file = world.rescue_by_file(&at[2], &format!("\u{feff}{}\r\n", at[1]));

@@ -261,4 +261,5 @@ fn a_data_directory_is_closed_to_others_and_an_exposed_file_is_reported() {
 
 const PASSWORD: &str = "correct-horse-battery";
 const SHARED_SECRET: &str = "5f1d0c7e9b3a4d6c8e2f7a1b0c9d8e7f";
+/// The secret of a session, which has exactly 16 bytes.
 const SESSION_SECRET: &str = "sixteen-letters!";

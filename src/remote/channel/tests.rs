@@ -1,4 +1,8 @@
 //! Tests of two channels on a bad link, in virtual time.
+//!
+//! A channel cuts *frames* into *segments*, sends one in each *packet*, and repeats those that are
+//! not acknowledged. The link has a round trip of 80 ms. `Channel::new` takes an arbitrary token,
+//! the size limit of a packet, and the first estimate of the round trip.
 
 use std::collections::VecDeque;
 
@@ -8,6 +12,7 @@ use super::*;
 use crate::invariant::assert_detected;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
+/// The size limit of a packet, which leaves 1,135 bytes for its segment.
 const LIMIT: usize = 1_200;
 
 /// Two channels, of which the first sends `unsent` to the second.
@@ -16,9 +21,11 @@ struct Pair {
     ends: [Channel; 2],
     unsent: VecDeque<Bytes>,
     delivered: Vec<Bytes>,
+    /// Whether the second channel's frames are consumed.
     is_reading: bool,
     /// The packets by arrival, each with its receiver.
     flying: BTreeMap<(Duration, u64), (usize, Bytes)>,
+    /// The number of packets sent so far, which also keeps the keys of `flying` distinct.
     packets: u64,
     random: SplitMix,
     loss_percent: u64,
@@ -76,6 +83,7 @@ impl Pair {
         }
     }
 
+    /// Puts a burst of packets on the link to `ends[to]`, with its losses, duplicates and jitter.
     fn send(&mut self, to: usize, packets: Vec<Bytes>) {
         for (position, packet) in packets.into_iter().enumerate() {
             assert!(packet.len() <= LIMIT);
@@ -92,6 +100,7 @@ impl Pair {
     }
 }
 
+/// Returns `count` distinguishable frames, whose sizes `bytes` computes from their indexes.
 fn frames(count: usize, bytes: impl Fn(usize) -> usize) -> Vec<Bytes> {
     (0..count).map(|number| vec![number as u8; bytes(number)].into()).collect()
 }
@@ -123,6 +132,7 @@ fn a_large_frame_passes_a_short_queue_without_flooding_it() {
     let mut pair = Pair { burst_max: 6, ..Pair::new(&sent) };
     pair.run(10_000 * MILLISECOND);
     assert!(pair.delivered == sent);
+    // The retransmissions and acknowledgements may at most triple the number of segments.
     assert!(pair.packets < 3 * 200_000 / 1_135, "{} packets were sent", pair.packets);
 }
 
@@ -133,6 +143,7 @@ fn a_receiver_that_does_not_read_pauses_the_sender_until_it_does() {
     pair.run(5_000 * MILLISECOND);
     assert_eq!(pair.unsent.len(), sent.len() - WINDOW);
     pair.is_reading = true;
+    // The acknowledgement that reopens the window is lost too.
     pair.loss_percent = 100;
     pair.run(6_000 * MILLISECOND);
     pair.loss_percent = 0;
@@ -167,6 +178,7 @@ fn packets_survive_encoding_and_damaged_ones_are_ignored() {
             assert_eq!(Packet::decode(&encoded[..position]), None);
         }
     }
+    // 256 bytes are the lowest size limit that a peer may name.
     assert_eq!(Packet::decode(&Packet::Open { nonce: 1, bytes_max: 255 }.encode()), None);
 }
 
@@ -206,6 +218,7 @@ fn send_one(channel: &mut Channel, now: Duration) -> usize {
     channel.transmit(now, || frame.take()).len()
 }
 
+/// Acknowledges all segments below `next`.
 fn acknowledge(channel: &mut Channel, next: u64, now: Duration) {
     channel.receive(Ack::new(next, std::iter::empty()), None, now);
 }
@@ -255,6 +268,7 @@ fn the_timeout_follows_the_round_trip_and_its_variation() {
         send_one(&mut channel, now);
         (channel.deadline().unwrap() - now).as_millis()
     };
+    // Without variation, the timeout is the round trip and the least margin of 25 ms.
     assert_eq!(timeout_after(&[100]), 125);
     let varying = timeout_after(&[20, 180]);
     assert!((400..500).contains(&varying), "{varying}");
@@ -264,6 +278,7 @@ fn the_timeout_follows_the_round_trip_and_its_variation() {
 fn heavy_loss_halves_the_segments_in_flight_and_they_then_grow_slowly() {
     let mut channel = Channel::new(7, LIMIT, 80 * MILLISECOND);
     let burst = |channel: &mut Channel, now| channel.transmit(now, || Some("a".into())).len();
+    // The limit starts at 16, and doubles with each round trip until a segment is lost.
     assert_eq!(burst(&mut channel, Duration::ZERO), 16);
     acknowledge(&mut channel, 16, 80 * MILLISECOND);
     assert_eq!(burst(&mut channel, 80 * MILLISECOND), 32);

@@ -1,4 +1,9 @@
 //! Tests of the dialing policy, against members that behave in a fixed way.
+//!
+//! To *dial* is to connect and complete the handshake. A client that has lost its member waits at
+//! random for up to 300 ms, so 310 ms is the bound for an undisturbed move, with two steps of the
+//! test. Each dial runs alone for the *stagger* of 250 ms before the next one starts. The *given*
+//! addresses are those of the application, and the others are learned from members.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -23,11 +28,13 @@ enum Behavior {
     Leaderless(u64),
     /// Completes the handshake, and then says nothing.
     Hangs,
+    /// Refuses the connection at once.
     Refuses,
     /// Accepts the connection, and never completes the handshake.
     Silent,
 }
 
+/// A dialer, its link and the members, in virtual time with steps of 5 ms.
 struct Scene {
     now: Duration,
     link: Link,
@@ -37,13 +44,16 @@ struct Scene {
     /// The address of each dial in progress, and the time at which it ends.
     dials: BTreeMap<SocketId, (String, Duration)>,
     established: BTreeMap<SocketId, String>,
+    /// The socket that the link uses.
     current: Option<SocketId>,
+    /// The addresses that were dialed since the start, or since `stop_member`.
     dialed: Vec<String>,
 }
 
 impl Scene {
     fn new(seed: u64, given: &[&str]) -> Self {
         let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
+        // The multiplication spreads small seeds, and the generator's state must not be 0.
         let mut random = testkit::random::XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         let given = given.iter().map(ToString::to_string).collect();
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -59,7 +69,8 @@ impl Scene {
         }
     }
 
-    /// Starts with a client of member `a`, which reports these other members.
+    /// Starts with a client of member `a`, which reports these other members. The first `voters` of
+    /// them vote.
     fn connected(seed: u64, others: Vec<String>, voters: usize) -> Self {
         let mut scene = Self::new(seed, &["a"]);
         scene.set("a", Behavior::Serves(1));
@@ -73,6 +84,7 @@ impl Scene {
         self.members.insert(address.to_owned(), behavior);
     }
 
+    /// Lets the connected member report its state.
     fn report(&mut self, has_leader: bool, addresses: Vec<String>, voters: usize) {
         let state = MemberState {
             lineage: Lineage::from_bytes([1; 16]),
@@ -170,6 +182,7 @@ impl Scene {
     }
 }
 
+/// The seeds for the random order and delays of the dials.
 const SEEDS: Range<u64> = 0..20;
 
 /// Returns the addresses of the voters `b` and `c`, followed by those of learners.
@@ -225,6 +238,7 @@ fn silent_learners_do_not_delay_the_return_to_a_restarted_voter() {
         scene.set("c", Behavior::Refuses);
         scene.stop_member();
         scene.run(Duration::from_secs(5));
+        // At most 32 learners are dialed at a time, and a voter's backoff is at most 1 s.
         assert!(scene.dials.len() <= 33, "{} sockets", scene.dials.len());
         scene.set("b", Behavior::Serves(1));
         let time = scene.time_to_connect();
@@ -374,6 +388,8 @@ fn the_link_gives_a_distant_member_and_the_only_member_more_time() {
             scene.link.reason_to_leave().is_some()
         })
     };
+    // The time is twice that for a ping, which is 500 ms and the dial time, or 3 s without a
+    // choice.
     assert_eq!(patience(&["a", "b"], 0), Some(1_000));
     assert_eq!(patience(&["a", "b"], 400), Some(1_800));
     assert_eq!(patience(&["a"], 0), Some(3_000));

@@ -1,4 +1,18 @@
 //! Tests of the link's choice of cluster and member, and of its state across a failover.
+//!
+//! The tests play both sides of a `Link`, in virtual time: they call it as the handles would, read
+//! what it sends, and `tell` it the member's messages. A response repeats the *number* of its
+//! request, and 0 is that of a message that answers none. Calling `connected` again is a failover.
+//! The link *leaves* a member by giving a `reason_to_leave`.
+//!
+//! The terms are those of docs/design/remote.md:
+//!
+//! - A *lineage* identifies the history of a cluster, and lists its *predecessors*. A member with
+//!   lineage 0 has no history yet.
+//! - A *ping* is a read that the member answers alone. It is sent after 200 ms of silence, and has
+//!   500 ms. A *probe* needs a quorum. It is sent every 3 s, and has 3 s.
+//! - The *slack* is the extra time for slow commits: 1.5 times the last measured one.
+//! - The protocol versions 1 to 5 are those of the releases 0.2 to 0.6.
 
 mod claims;
 mod connection;
@@ -39,6 +53,8 @@ fn path(text: &str) -> Path {
 fn nothing_waits_for_a_history_that_is_gone() {
     let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
     let mut link = Link::new(options, Duration::ZERO, || None);
+    // Connects to a member with this lineage and zxid, and returns the consistency with which a
+    // local read is then sent to it.
     let mut asked_after = |lineage: u8, zxid: u64| {
         let lineage = Lineage::from_bytes([lineage; 16]);
         let state = MemberState {
@@ -138,6 +154,7 @@ fn a_client_accepts_only_its_own_lineage_and_its_successors() {
 #[test]
 fn a_successor_without_the_tree_is_followed_only_at_a_given_address() {
     for is_learned in [false, true] {
+        // `inherited` is the number of predecessors from which the cluster has its tree.
         for (inherited, has_proof) in [(None, true), (Some(2), true), (Some(1), false)] {
             let mut link = link();
             assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
@@ -173,6 +190,7 @@ fn the_name_of_the_cluster_is_checked_at_first_contact() {
     assert_eq!(contact(&mut link, member("renamed", 3, &[1])), Ok(()));
 }
 
+/// Delivers a message from the member, and checks the link's invariants.
 fn tell(link: &mut Link, number: u64, what: ServerPayload) {
     let mut frame = BytesMut::new();
     ServerMessage { number, what }.put(&mut frame);
@@ -307,6 +325,7 @@ fn time_to_leave(link: &mut Link, is_alive: bool) -> u128 {
 #[test]
 fn a_silent_member_is_left_early_and_the_next_ones_get_more_time() {
     let mut link = link();
+    // Each timeout doubles the 500 ms of the next ping, up to 3 s.
     for expected in [700, 1_200, 2_200, 3_200] {
         waiting(&mut link, false);
         assert_eq!(time_to_leave(&mut link, false), expected);
@@ -332,6 +351,7 @@ fn a_member_that_does_not_report_its_state_is_left_after_a_second() {
     assert_eq!(time_to_leave(&mut link, false), 1_000);
 }
 
+/// Returns the state of a member that is stopping, and so refuses clients.
 fn stopping() -> MemberState {
     let refusal = Some("it is stopping".to_owned());
     MemberState { has_leader: false, refusal, ..member("orders", 1, &[]) }
@@ -388,6 +408,7 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
     let secret = Secret::from_bytes([1; 16]);
     let attach = Request::Attach { session, secret, epoch: 1, identities: Identities::none() };
     let Ticket(number) = link.submit(attach).expect("there is room");
+    // An attach has 2 s. After a timeout, the next also has a slack of 1.5 times that.
     for expected in [2_000, 5_000] {
         fail_over(&mut link);
         assert_eq!(time_to_leave(&mut link, true), expected);
@@ -570,6 +591,7 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let later = scan(&mut link, Some(snapshot)).expect("there is room");
     let txn = Op::Get { path: path("/a") }.into();
     let write = link.submit(Request::Txn { identities: Identities::none(), txn });
+    // The window starts with four pages.
     assert_eq!(sent(&mut link), [&first[..4], &[write.expect("there is room")]].concat());
 
     // An empty page frees its place, and widens the window.
@@ -661,6 +683,7 @@ fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() 
     assert_eq!(sent(&mut link), [later[4]]);
 }
 
+/// Takes the next frame, and returns the numbers of its messages.
 fn sent(link: &mut Link) -> Vec<Ticket> {
     let messages = link.send(1 << 20).into_iter().flat_map(ClientMessage::all);
     messages.map(|message| Ticket(message.expect("valid").number)).collect()

@@ -1,4 +1,8 @@
 //! Tests that every protocol message round-trips, and that invalid input is rejected.
+//!
+//! An *ask* is a message from a client, and a *tell* one from a member. The files `version_N.txt`
+//! have one line for each, with that word and the encoding in hexadecimal. The values in the
+//! samples are arbitrary, but those files pin them and their order.
 
 use std::{collections::BTreeSet, num::NonZeroU32, time::Duration};
 
@@ -93,6 +97,7 @@ fn reads() -> Vec<Read> {
     ops.iter().flat_map(read).collect()
 }
 
+/// Returns a sample of each client message of version 1.
 pub(crate) fn asks() -> Vec<ClientPayload> {
     let watch = |filter| Watch {
         caller: Caller::Session(session()),
@@ -169,6 +174,7 @@ fn refusals() -> Vec<SubmitError> {
     ]
 }
 
+/// Returns the outcomes of the reads that are answered with `Found` instead of `Reply`.
 fn found() -> Vec<ReadOutcome> {
     let quota = Quota { nodes_hard: Some(4), ..Quota::default() };
     let lease_stat = LeaseStat {
@@ -211,6 +217,7 @@ fn results() -> Vec<Result<Option<Outcome>, RequestError>> {
     ]
 }
 
+/// Returns a sample of each member message of version 1.
 fn tells() -> Vec<ServerPayload> {
     let stat = Stat { version: 3, owner: Some(lease()), ..Stat::default() };
     let content = Content { data: "x".into(), stat };
@@ -306,6 +313,7 @@ fn truncated_messages_are_refused() {
             assert_eq!(read, Err(ProtocolError("request")));
         }
     }
+    // This record has only the number of a message, and no payload.
     assert!(ServerMessage::all(Bytes::from_static(b"\x02\x08\x01")).all(|it| it.is_err()));
 }
 

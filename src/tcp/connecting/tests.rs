@@ -1,4 +1,7 @@
 //! Tests of dialing several addresses.
+//!
+//! Each attempt runs alone for a time, its *stagger*, before the next one starts. That time is
+//! longer if the next address has failed before.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::disallowed_types, reason = "a listener that does not accept")]

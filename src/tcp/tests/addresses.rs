@@ -1,4 +1,8 @@
 //! Peers whose addresses change or are stale.
+//!
+//! `relocate` sets the address for later attempts, and unlike `connect` keeps a working connection.
+//! A peer *makes contact* by connecting to this member. The *silence limit* never expires here. A
+//! listener that is never read stands for a frozen or dead process.
 
 use super::*;
 
@@ -13,6 +17,7 @@ fn accept_as_second(listener: &TcpListener) -> TcpStream {
     })
 }
 
+/// Sends frames until one arrives, because those during a failed attempt are dropped.
 fn wait_for_delivery(from: &mut Member, to: &Member) {
     until("a frame arrives", || {
         from.send(to.id, "frame");

@@ -1,4 +1,7 @@
 //! Authentication with secrets and certificates, and the migration to them.
+//!
+//! `Certificates::sample` takes the authority, the names in the certificate, a subject, and the
+//! year of expiry. A member of the cluster `tests` needs the name `member.tests`.
 
 use testkit::log::LogCapture;
 
@@ -9,11 +12,13 @@ use crate::{
     remote::{ClientMessage, ClientPayload, ConnectionEvent, Password},
 };
 
+/// Returns the options of a member that requires the secret `text`.
 fn secret(text: &str) -> TcpOptions {
     let secret = Some(ClusterSecret::new(text).expect("long enough"));
     TcpOptions { secret, ..patient() }
 }
 
+/// Returns the options of a member during a migration, which still accepts unauthenticated peers.
 fn changing(options: TcpOptions) -> TcpOptions {
     TcpOptions { accept_unproven: true, ..options }
 }
@@ -34,7 +39,8 @@ fn assert_talk(what: &str, one: TcpOptions, other: TcpOptions) {
     });
 }
 
-/// Asserts that no frame is delivered, and returns the reason that the connecting side sees.
+/// Asserts that no frame is delivered, and returns the reason that the connecting side sees. `one`
+/// dials `other`, which must have counted `refusal` if that is given.
 fn assert_refused(one: TcpOptions, other: TcpOptions, refusal: Option<TcpRefusal>) -> String {
     let (mut a, b) = (member(1, one), member(2, other));
     a.dial(&b);
@@ -76,6 +82,7 @@ fn a_cluster_changes_over_to_a_secret_one_by_one() {
 #[test]
 fn a_secret_is_rotated_without_accepting_unauthenticated_peers() {
     let (old, new) = ("0123456789abcdef", "0123456789abcdeg");
+    // Returns options that prove the secret `own`, and also accept `accepted`.
     let both = |own, accepted| {
         let accepted_secrets = vec![ClusterSecret::new(accepted).unwrap()];
         TcpOptions { accepted_secrets, ..secret(own) }
@@ -138,6 +145,7 @@ fn secrets_that_would_not_protect_the_members_are_refused() {
 fn an_exposed_port_and_refused_peers_are_logged() {
     let logged = LogCapture::default();
     let open = TcpOptions { logger: logged.logger(), ..patient() };
+    // These addresses are only passed to the check for a warning, and are never bound.
     let [loopback, reachable] = ["127.0.0.1:7001", "192.0.2.1:7001"].map(|it| it.parse().unwrap());
     open.warn(loopback);
     let ours = TcpOptions { logger: logged.logger(), ..secret("0123456789abcdef") };

@@ -26,6 +26,7 @@ fn relay(member: &Member, link: Link) -> SocketAddr {
     address
 }
 
+/// Forwards the bytes from `source` to `sink` with the delays of `link`, on two threads.
 fn carry(source: &TcpStream, sink: &TcpStream, link: Link) {
     let mut source = source.try_clone().expect("a descriptor");
     let mut sink = sink.try_clone().expect("a descriptor");
@@ -122,5 +123,6 @@ fn contact_repeats_an_unanswered_attempt_only_after_a_long_round_trip() {
     thread::sleep(Duration::from_millis(300));
     peer.dial(&dialer);
     until("the attempt is repeated", || dialer.peer(2).failures == 1);
+    // An attempt counts as stale after 600 ms, twice the longest supported round trip.
     assert!(start.elapsed() >= Duration::from_millis(600));
 }

@@ -49,6 +49,7 @@ fn an_address_that_opens_all_it_can_leaves_room_for_other_clients() {
     let b = member(2, TcpOptions { clients_max: 32, ..patient() });
     let mut leaked: Vec<_> = (0..32).map(|_| Initiator::client(&b)).collect();
     leaked.retain_mut(|client| client.finish(&key()).is_ok());
+    // A sixteenth of the limit is kept for other addresses.
     assert_eq!(leaked.len(), 30);
     let stream = testkit::ports::connect_from([127, 0, 0, 2], b.transport.local_addr());
     assert_eq!(Initiator::start_on(stream, discovery::ANY_NODE, false).finish(&key()), Ok(()));
@@ -105,6 +106,7 @@ fn clients_that_fall_silent_together_are_closed_over_several_turns() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut clients = remote_connections::RemoteConnections::default();
     let mut silent = Vec::new();
+    // One turn closes at most 128.
     for number in 0..130 {
         silent.push(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
         let (socket, address) = listener.accept().unwrap();

@@ -1,4 +1,6 @@
 //! Refused and closed connections: unknown peers, corrupt data, oversized frames and silence.
+//!
+//! A member *returns* small frames on the incoming connection of a peer that it does not dial.
 
 use testkit::log::LogCapture;
 
@@ -34,6 +36,7 @@ fn joined(member: &Member, from: u64) -> TcpStream {
 fn refuses_connections_that_are_not_from_peers() {
     let mut b = member(2, patient());
     let right = hello(1, 2).encode();
+    // Byte 30 of a hello is in the sender's id, and byte 4 is its version.
     let mut damaged = right;
     damaged[30] ^= 1;
     let mut version = right;
@@ -121,6 +124,7 @@ fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
     let mut other = member(2, patient());
     dialer.dial(&other);
     until("connected", || other.inbound().members == [node(1)]);
+    // A returned frame has at most 4 KiB.
     other.send(1, vec![7; 8 << 10]);
     other.send(1, &b"you are not listed"[..]);
     assert_eq!(dialer.next(), "you are not listed", "long frames carry load, and are dropped");
@@ -148,6 +152,7 @@ fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
 fn closes_a_member_that_sends_damage_or_too_much() {
     let options = TcpOptions { frame_bytes_max: 1_000, ..patient() };
     let mut b = member(2, options.clone());
+    // This is a valid prefix for a frame of 1,001 bytes: the length, and its checksum.
     let mut prefix = vec![0xE9, 3, 0, 0];
     prefix.extend_from_slice(&crc32c::crc32c(&[0xE9, 3, 0, 0]).to_le_bytes());
     for (at, bytes) in [(1, &b"garbage garbage"[..]), (2, &prefix)] {

@@ -1,11 +1,16 @@
-//! The text format of the record.
+//! The text format of the record in an anchor (docs/design/anchor.md, "The record").
+//!
+//! Most tests add or change one line of `TEXT` and parse the result. If writing that record gives
+//! `TEXT` again, the parser has ignored the line.
 
 use super::*;
 
+/// A record of the cluster `orders` without any optional line.
 const TEXT: &str = "quorate-anchor 1\ncluster orders\nstate closed\nzxid 7\nwait 30\n\
     renewal 4\nnonce 5\ngenerations 1\nlineages 01010101010101010101010101010101\n\
     applicants 8 9\nmembers 10.0.0.1:7001 [::1]:2";
 
+/// Returns one lineage for each byte, the current cluster first and then its predecessors.
 fn lineages(bytes: &[u8]) -> Vec<Lineage> {
     bytes.iter().map(|byte| Lineage::from_bytes([*byte; 16])).collect()
 }
@@ -42,6 +47,7 @@ fn the_last_commit_is_optional() {
     assert_eq!(Record::parse(&with("3"), "orders").unwrap().to_text("orders"), TEXT);
 }
 
+/// The line has the id of an offer for tie-breaks, and then `open` or the boot nonce of the winner.
 #[test]
 fn an_offer_is_open_or_has_a_winner_and_a_damaged_one_counts_as_deleted() {
     let with = |words| TEXT.replace("nonce 5", &format!("nonce 5\noffer {words}"));
@@ -55,6 +61,8 @@ fn an_offer_is_open_or_has_a_winner_and_a_damaged_one_counts_as_deleted() {
     }
 }
 
+/// Both lines begin with a time in seconds: the voters' wait of at least 20, and the invitation's
+/// pause of at most 60. Member ids and the nonces of invited processes follow.
 #[test]
 fn the_voters_and_the_invitation_are_optional_and_damaged_ones_count_as_missing() {
     let with = |line: &str| TEXT.replace("nonce 5", &format!("nonce 5\n{line}"));
@@ -79,6 +87,7 @@ fn the_voters_and_the_invitation_are_optional_and_damaged_ones_count_as_missing(
 #[test]
 fn foreign_and_damaged_records_are_refused() {
     let one = "01010101010101010101010101010101";
+    // Each case replaces `old` with `new` in `TEXT`. 65 applicants are one more than `MEMBERS_MAX`.
     for (old, new, error) in [
         ("anchor 1", "anchor 2", RecordError::Format("quorate-anchor 2".into())),
         ("orders", "bills", RecordError::OtherCluster("bills".into())),
@@ -99,6 +108,7 @@ fn foreign_and_damaged_records_are_refused() {
 
 #[test]
 fn any_record_is_written_so_that_it_can_be_read() {
+    // The name tries to add a line of its own. It is too long, and so are all the lists.
     let cluster = "a\nstate closed".repeat(999);
     let mut record = Record::new(State::Running, lineages(&[1; 99]), 7);
     record.applicants = (0..99).collect();
@@ -106,6 +116,7 @@ fn any_record_is_written_so_that_it_can_be_read() {
     record.members.insert(0, "a b\n:1".into());
     let parsed = Record::parse(&record.to_text(&cluster), &cluster).unwrap();
     assert_eq!(parsed.state, State::Running);
+    // The last 64 applicants remain, and as many of the long addresses as fit into 16 KiB.
     assert_eq!(parsed.applicants, Vec::from_iter(35..99));
     assert!(parsed.members.len() > 40);
 
@@ -124,6 +135,8 @@ fn any_record_is_written_so_that_it_can_be_read() {
 fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
     use Relation::*;
     let rescuing = State::Rescuing { allows_empty: false };
+    // The member is in cluster 2, which has succeeded cluster 1. Each case has the lineages in the
+    // record, and the expected relation for each of the four `states` below.
     for (listed, expected) in [
         (&[2, 1][..], [Current, Current, Rescuing, Replaced]),
         (&[3, 2, 1], [Replaced; 4]),
@@ -139,6 +152,7 @@ fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
 
 #[test]
 fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missing() {
+    // A position is the Base64 form of an 8-byte key and its data. `?` marks it as in doubt.
     let text =
         TEXT.replace("nonce 5", "nonce 5\nidle 3 7") + "\nschedules AAAAAAAAAAFh ?AAAAAAAAAAJi";
     let record = Record::parse(&text, "orders").unwrap();
@@ -152,6 +166,7 @@ fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missin
     }
 }
 
+/// A *place* is the room for the position of one schedule. Its usual size is tried first.
 #[test]
 fn all_places_fit_beside_a_long_history_and_longer_positions_are_left_out() {
     let mut record = Record::new(State::Running, lineages(&[1; 99]), u64::MAX >> 4);

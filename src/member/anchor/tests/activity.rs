@@ -1,4 +1,9 @@
-//! The time in the record at which jobs could last run.
+//! The time in the record at which jobs could last run (docs/design/schedules.md, "A lost tree").
+//!
+//! All numbers are wall-clock times in seconds, which the tests set independently of the time of
+//! the turns. The time stands still during the *startup* of an instance, in which its schedules may
+//! not have reported the last downtime yet. That ends 15 s after the first schedule has started, or
+//! after five minutes without one.
 
 use super::*;
 use crate::client::state::services::ScheduleCounts;
@@ -20,13 +25,15 @@ impl Instance {
         voter
     }
 
+    /// Reports the number of running schedules, and the time at which one has last stopped.
     fn set_schedules(&mut self, calls: usize, stopped_at: Option<u32>) {
         let stopped_at = stopped_at.map(|time| time * SECOND);
         let counts = ScheduleCounts { calls, stopped_at, ..ScheduleCounts::default() };
         self.protocol.activity().set_schedules(&counts);
     }
 
-    /// Runs for 11 s while the wall clock shows `wall`, and returns the time in the record.
+    /// Runs for 11 s while the wall clock shows `wall`, and returns the time in the record. That
+    /// covers two renewals. `shutdown` is the time at which a shutdown has begun, if one has.
     fn time_after(&mut self, wall: u32, shutdown: Option<u32>) -> u64 {
         self.protocol.activity().set_wall(wall * SECOND, shutdown.map(|began| began * SECOND));
         self.run(11);
@@ -36,6 +43,7 @@ impl Instance {
 
 #[test]
 fn the_time_advances_from_the_end_of_the_startup_to_the_start_of_a_shutdown() {
+    // The second time comes from a clock that was ahead, and must be corrected downwards.
     for recorded in [50, 9_000] {
         let mut voter = Instance::active_at(recorded);
         assert_eq!(voter.time_after(100, None), u64::from(recorded));
@@ -61,12 +69,14 @@ fn a_member_without_a_leader_restores_the_time_of_a_deleted_record() {
 fn the_time_stands_still_for_five_minutes_before_the_first_schedule_and_after_the_last() {
     let mut voter = Instance::active_at(50);
     voter.set_schedules(0, None);
+    // The next step ends just before the five minutes of the startup, and the one after it beyond.
     voter.run(285);
     assert_eq!(voter.time_after(400, None), 50);
     assert_eq!(voter.time_after(410, None), 410);
     voter.set_schedules(1, Some(415));
     assert_eq!(voter.time_after(420, None), 420);
     voter.set_schedules(0, Some(425));
+    // 295 s and 305 s have passed since the last schedule stopped.
     assert_eq!(voter.time_after(720, None), 425);
     assert_eq!(voter.time_after(730, None), 730);
 }

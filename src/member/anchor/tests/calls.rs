@@ -1,10 +1,15 @@
 //! Calls to the anchor that are slow, fail or lose a race.
+//!
+//! Most tests drive a `Register`, which schedules the reads and writes, at explicit times in
+//! seconds. A call times out after 5 s. A write *loses a race* if the record has changed since it
+//! was read, and then gets `Replaced(false)`. `replace` renews the record, and `amend` does not.
 
 use super::{
     super::{record::Invitation, register::Register},
     *,
 };
 
+/// An interval between reads that no test reaches. With `Duration::ZERO`, a read is always due.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 fn at(seconds: u64) -> Duration {
@@ -15,6 +20,7 @@ fn record() -> Record {
     Record::new(State::Running, vec![OLD], 7)
 }
 
+/// Returns the reply to a read that finds `record()`.
 fn found() -> Reply {
     Reply::Read(Some(record().to_text("a")))
 }
@@ -140,10 +146,12 @@ fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
     let invitation = Invitation { pause: at(9), nonces: Vec::new() };
     let invited = Record { invitation: Some(invitation), ..record() };
     let [amend, replace] = [Register::amend, Register::replace];
+    // The usual delay is 100 to 800 ms. The read below takes 3 s, so two calls are 6 s.
     for (write, record, longest_ms) in
         [(amend, record(), 6_000), (amend, invited, 800), (replace, record(), 800)]
     {
         let mut longest = Duration::ZERO;
+        // The delay is random, and 50 seeds are enough to draw the longest.
         for seed in 0..50 {
             let mut register = Register::new("a".to_owned(), seed);
             let read = register.next_call(INTERVAL, at(0)).unwrap();
@@ -160,6 +168,7 @@ fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
 #[test]
 fn the_time_of_a_call_is_the_longest_of_the_last_sixteen_that_were_answered() {
     let mut register = Register::new("a".to_owned(), NONCE);
+    // The first call takes 2 s. The second takes 4 s, but fails and so does not count.
     for (reply, end) in [(found(), 2), (Reply::Failed("it is down".to_owned()), 6)] {
         let read = register.next_call(Duration::ZERO, register.call_time()).unwrap();
         register.receive(read.number, reply, at(end));
@@ -186,6 +195,7 @@ fn a_lost_race_at_a_slow_anchor_does_not_count_as_an_outage() {
 #[test]
 fn an_anchor_counts_as_working_only_after_a_recent_read_and_long_after_a_failed_write() {
     let mut register = after_write(Reply::Failed("read only".to_owned()));
+    // A failed write is remembered for 30 s.
     for (time, works) in [(29, false), (30, true)] {
         answer(&mut register, found(), at(time));
         assert_eq!(register.next_call(INTERVAL, at(time)), None);

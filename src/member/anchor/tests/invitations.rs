@@ -1,4 +1,9 @@
-//! The turns that a new instance and the renewals take.
+//! Invitations, with which a cluster pauses its renewals for the write of a new instance
+//! (docs/design/anchor.md, "Invitations").
+//!
+//! An invitation has a pause and the nonces of the processes that may write. Without one, any
+//! process may apply. Nonce 9 is some other process. A leader *under a setting* has automatic
+//! recovery, and serves only on the *permit* that each renewal gives it.
 
 use super::{
     super::record::{Invitation, Offer},
@@ -6,12 +11,14 @@ use super::{
 };
 use crate::{consensus::OfferId, release::Release};
 
+/// Returns an invitation with a pause of `seconds`.
 fn invitation(seconds: u64, nonces: &[u64]) -> Option<Invitation> {
     Some(Invitation { pause: Duration::from_secs(seconds), nonces: nonces.to_vec() })
 }
 
 impl Instance {
-    /// Lets the process with the nonce 0 ask for an invitation.
+    /// Lets the process with the nonce 0 ask for an invitation, and report that its calls to the
+    /// anchor take `call_seconds`.
     fn hear_request(&mut self, call_seconds: u64) {
         let asks_with_call_time = Some(Duration::from_secs(call_seconds));
         self.hear(Anchored { asks_with_call_time, ..Anchored::default() });
@@ -20,6 +27,8 @@ impl Instance {
 
 #[test]
 fn a_newcomer_applies_only_if_anybody_may_or_it_is_invited_or_the_renewal_is_overdue() {
+    // Each case has the invitation, the time for which the newcomer must not write, and the
+    // invitation after its write. A renewal is overdue after 10 s and the pause.
     for (recorded, seconds, remaining) in [
         (None, 0, None),
         (invitation(5, &[9, NONCE]), 0, invitation(5, &[9])),
@@ -51,7 +60,8 @@ fn a_newcomer_that_is_not_invited_blames_the_connection_and_asks_only_while_its_
 
 #[test]
 fn a_leader_invites_at_once_and_pauses_until_the_process_has_applied_or_its_time_is_over() {
-    // No call takes more than 5 s, whatever a peer claims.
+    // The pause is three calls and 1.5 s, rounded up. No call takes more than 5 s, whatever a peer
+    // claims.
     for (call_seconds, pause, applies) in [(3, 11, false), (3, 11, true), (3_600, 17, false)] {
         let mut leader = Instance::voter_with_leader(Some(1));
         leader.run(2);
@@ -85,6 +95,7 @@ fn a_mark_is_cancelled_despite_an_invitation() {
 
 #[test]
 fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
+    // The last 3 s of a permit are reserved for a handover.
     for (permit_seconds, renews) in [(0, true), (3, true), (4, false)] {
         let mut leader = Instance::under_setting(1);
         leader.record().invitation = invitation(60, &[9]);
@@ -95,6 +106,7 @@ fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
 
 #[test]
 fn a_leader_under_a_setting_reserves_the_pause_if_the_rules_allow_that() {
+    // Seven calls of 3 s, 1 s for turns and 3 s for a handover are 25 s. The pause adds 11 s.
     for (release, permit_seconds) in [(Release::V0_7, 25), (Release::V0_8, 36)] {
         let mut leader = Instance::under_setting(1);
         leader.member().status.release = release;
@@ -118,6 +130,7 @@ fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
 
 #[test]
 fn a_newcomer_with_a_slow_call_waits_for_its_name_if_the_cluster_is_known_to_invite() {
+    // A call of more than 500 ms is slow. Only a release that invites writes offers.
     for (has_offer, milliseconds, applies) in
         [(true, 500, true), (true, 501, false), (false, 501, true)]
     {

@@ -1,4 +1,8 @@
 //! The decisions of an instance whose store has the data of a member.
+//!
+//! A member is *isolated* once it has been without a quorum for longer than an election takes. A
+//! record is *unrelated* if it lists neither the member's cluster nor one of its predecessors. Its
+//! `generations` count the lineages whose data a rescue may use.
 
 use super::*;
 use crate::{member::introduction::Stage, namespace::RESTORE_JUMP};
@@ -21,6 +25,7 @@ fn a_voter_renews_the_record_every_five_seconds_and_keeps_its_generations() {
 fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
     let mut learner = Instance::voter_with_leader(Some(2));
     learner.member().status.members.values_mut().for_each(|entry| entry.voter = false);
+    // The voters renew the record in time for 20 s. After 10 s without that, a renewal is overdue.
     for _ in 0..4 {
         learner.record().renewal += 1;
         learner.run(5);
@@ -43,6 +48,7 @@ fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
         (Stage::Member, OLD, &[9]),
     ] {
         let mut voter = Instance::voter_with_leader(Some(2));
+        // The member removes its own nonce in any case. 8 is the peer, and 9 never answers.
         voter.record().applicants = vec![NONCE, 8, 9];
         let lineage = Some(lineage);
         voter.peer = Some(Introduction { nonce: 8, stage, lineage, ..Introduction::default() });
@@ -53,6 +59,7 @@ fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
 
 #[test]
 fn a_member_reads_every_second_only_while_it_has_a_reason() {
+    // Counts the reads in 5 s, which is the usual interval between two of them.
     let reads = |leader, prepare: fn(&mut Instance)| {
         let mut voter = Instance::voter_with_leader(leader);
         prepare(&mut voter);
@@ -177,6 +184,9 @@ fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
 fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
     let short = Patience::exactly(Duration::from_secs(8));
     let long = Patience::exactly(Duration::from_secs(100));
+    // The default patience is 40 s, or 300 s if there is a successor. The voter waits for half of
+    // the ordinary patience but at most 20 s if there is none, for three quarters of it if one is
+    // waiting to join, and for three quarters of the longest patience if one has joined.
     for (patience, successor, wait) in [
         (Patience::DEFAULT, Successor::Missing, 20),
         (Patience::DEFAULT, Successor::Waiting, 30),
@@ -224,6 +234,7 @@ fn a_voter_leaves_the_renewal_to_another_unless_it_leads_and_has_news() {
     for (leader, has_news, writes) in [(1, false, false), (2, true, false), (1, true, true)] {
         let mut voter = Instance::voter_with_leader(Some(leader));
         voter.run(5);
+        // Another voter has just renewed the record.
         voter.record().renewal ^= 1;
         if has_news {
             voter.member().addresses.push("new:1".to_owned());

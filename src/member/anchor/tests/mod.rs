@@ -1,4 +1,21 @@
-//! Decisions of the protocol that depend on exact sequences of replies.
+//! Decisions of the anchor's protocol that depend on exact sequences of replies.
+//!
+//! A test drives the `Protocol` of one `Instance` in virtual time, where `run(n)` takes `n`
+//! seconds. It plays the node, the peers and the other writers of the anchor by changing the
+//! instance's fields between turns. The submodules add helpers to `Instance`.
+//!
+//! The terms are those of docs/design/anchor.md:
+//!
+//! - The *record* is the content of the anchor, and names a cluster by its *lineage*. A living
+//!   cluster *renews* it every 5 s.
+//! - A *mark* sets its state to `Rescuing`. A new cluster may be *founded* in place of a blank,
+//!   closed or marked record once the record's *wait* has passed, plus a margin for clock drift.
+//! - A *newcomer* has no data, and *applies* by writing its *nonce* to the record.
+//! - A member *retires* by stopping its node, and is then a *survivor* with *kept data*.
+//! - A founder saves its new lineage as its *intent* before it writes the record.
+//!
+//! The cluster's name is `a`. The instance has the address `own:1`, and as a member the id 1. Its
+//! data and the first record both have the zxid 7.
 
 mod activity;
 mod calls;
@@ -25,21 +42,28 @@ use crate::{
     node::{MemberEntry, Node, Restored, Status},
 };
 
+/// The cluster that the record names at first.
 const OLD: Lineage = Lineage::from_bytes([1; 16]);
+/// Another cluster. It is the successor of `OLD` if a record lists it before `OLD`.
 const OTHER: Lineage = Lineage::from_bytes([2; 16]);
+/// The end of the log in the instance's kept data.
 const LOG_END: LogPosition = LogPosition { term: 2, index: 9 };
+/// The nonce of the instance's process.
 const NONCE: u64 = 1;
 
 /// The protocol of one instance, its inputs and its anchor. Steps are not carried out.
 struct Instance {
     protocol: Protocol,
     position: Position,
+    /// The content of the anchor. `None` is a deleted record.
     record: Option<Record>,
     /// The result of every read in place of `record`, as from a replica that lags.
     stale_record: Option<Record>,
+    /// The latest introduction of the only peer, or `None` if no peer answers.
     peer: Option<Introduction>,
     /// The lineages of peers that check their stores.
     restarting: Vec<Lineage>,
+    /// Whether a peer answers that has not read its data directory yet.
     has_starting_peer: bool,
     fails_reads: bool,
     fails_writes: bool,
@@ -51,6 +75,7 @@ struct Instance {
     writes: usize,
     /// The number of permits that the protocol has granted.
     permits: usize,
+    /// The reason for waiting that the last turn has given.
     waiting: Option<String>,
     warning: Option<String>,
 }
@@ -73,7 +98,8 @@ struct Member {
 }
 
 impl Instance {
-    /// Returns an instance without a node, whose anchor describes the cluster `OLD`.
+    /// Returns an instance without a node, whose anchor describes the cluster `OLD` in this `state`
+    /// and with a `wait` in seconds.
     fn new(state: State, wait: u64) -> Self {
         let wait = Some(Duration::from_secs(wait));
         Self {
@@ -96,7 +122,8 @@ impl Instance {
         }
     }
 
-    /// Returns voter 1 of the running cluster `OLD`, which follows `leader`.
+    /// Returns voter 1 of the running cluster `OLD`, which follows `leader`. It leads if that is 1,
+    /// and has no leader if that is `None` or 0.
     fn voter_with_leader(leader: Option<u64>) -> Self {
         let id = NodeId::new(1).unwrap();
         let config = Config::joining(ClusterId::named("a"), id).build().unwrap();
@@ -131,6 +158,7 @@ impl Instance {
         self.protocol.set_anchor_files(Some(kept), None);
     }
 
+    /// Lets a peer of the cluster `OLD` report `anchored` in every turn from now on.
     fn hear(&mut self, anchored: Anchored) {
         let anchored = Some(anchored);
         self.peer = Some(Introduction { lineage: Some(OLD), anchored, ..Introduction::default() });
@@ -188,6 +216,7 @@ impl Instance {
         decision.step
     }
 
+    /// Plays the anchor, in which a write is a compare-and-set.
     fn answer(&mut self, request: Request) -> Reply {
         let text = self.record.as_ref().map(|record| record.to_text("a"));
         let failure = Reply::Failed("it is down".to_owned());
@@ -236,6 +265,7 @@ fn settings() -> Settings {
 
 #[test]
 fn a_survivor_lists_itself_and_waits_only_for_better_data() {
+    // The peer's log is shorter than the survivor's, as long, or longer.
     for (index, founds) in [(8, true), (9, true), (10, false)] {
         let mut survivor = Instance::new(State::Rescuing { allows_empty: false }, 30);
         survivor.keep_data(State::Running);
@@ -256,6 +286,7 @@ fn the_wait_for_leases_counts_from_the_last_sign_of_a_leader() {
     assert!(instance.founds_within(3));
 }
 
+/// The wait of a blank record is 15 s, in which a running cluster could write it again.
 #[test]
 fn a_blank_record_keeps_the_zxid_and_its_wait_restarts_after_an_outage() {
     let mut instance = Instance::new(State::Running, 0);
@@ -273,10 +304,12 @@ fn a_blank_record_keeps_the_zxid_and_its_wait_restarts_after_an_outage() {
 #[test]
 fn an_instance_does_not_stop_while_its_founding_may_take_effect() {
     let mut instance = Instance::new(State::Closed, 0);
+    // The write fails, but the instance cannot know that it will not be applied later.
     instance.fails_writes = true;
     assert!(matches!(instance.run(1), Some(Step::SaveIntent(_))));
     instance.protocol.leave(Patience::DEFAULT, instance.now);
     assert_eq!(instance.run(5), None);
+    // A rival's founding, which has raised the zxid, proves that this instance has lost.
     let rival = vec![OTHER, OLD];
     instance.record = Some(Record::new(State::Founding, rival, 1 << 40));
     assert_eq!(instance.run(2), Some(Step::Stop));
@@ -290,6 +323,7 @@ fn only_an_equal_request_shares_the_outcome_of_a_rescue() {
         instance.protocol.request_rescue(allows_empty, requester, Duration::ZERO);
         outcome
     });
+    // A rescue checks for 15 s that the record is not renewed, and then looks for data.
     instance.run(20);
     let expected = [RescueError::NoSurvivor, RescueError::NoSurvivor, RescueError::InProgress];
     assert_eq!(outcomes.map(|outcome| outcome.try_recv().unwrap().unwrap_err()), expected);

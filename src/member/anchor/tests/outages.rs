@@ -1,4 +1,12 @@
-//! The two waits of a record, the handover at a slow anchor, and the reports.
+//! Outages of the anchor in a cluster with automatic recovery (docs/design/outage.md).
+//!
+//! The leader serves on a *permit* from its last renewal, and *hands over* to another voter if it
+//! cannot renew. To outlast an outage, a record has two waits: a long one for any instance, and a
+//! short one for the voters that it *lists*. Those extend the permit by *promising* not to mark the
+//! record within the short wait.
+//!
+//! A test plays the node's part in a renewal: it answers `Step::RequestPermit` by passing
+//! `permit_request()` to the protocol, whose permit lasts 10 s.
 
 use super::*;
 use crate::{
@@ -17,7 +25,8 @@ impl Instance {
         self.member().status.permit.get_or_insert_default()
     }
 
-    /// Returns voter 1 without a leader, whose record has the waits 90 s and 20 s.
+    /// Returns voter 1 without a leader, whose record has a wait of 90 s, and lists the voters
+    /// `ids` with a wait of 20 s.
     fn beside_list(ids: [u64; 2]) -> Self {
         let mut voter = Self::under_setting(0);
         let ids = ids.map(|id| NodeId::new(id).unwrap()).into();
@@ -43,6 +52,8 @@ impl Instance {
 
 #[test]
 fn only_a_listed_voter_marks_early_and_only_after_its_node_has_reported_no_promise() {
+    // A mark is due 5 s before the end of a wait, plus 2 %: after about 16 s for a listed voter,
+    // counted from its last promise, and after about 87 s for any instance. 999 means forever.
     for (ids, promises_until, reports_until, second) in [
         ([1, 2], 0, 999, 16),
         ([2, 3], 0, 999, 87),
@@ -64,6 +75,7 @@ fn a_waiting_instance_names_its_own_wait_and_one_time_of_day() {
         instance.member().is_isolated = true;
         for _ in 0..100 {
             let now = instance.now;
+            // The wall clock starts at 23:59:30, so that the longer wait ends after midnight.
             instance.protocol.activity().set_wall(seconds(3 * 86_400 - 30) + now, None);
             instance.report_permit().as_of = now;
             instance.turn();
@@ -75,6 +87,7 @@ fn a_waiting_instance_names_its_own_wait_and_one_time_of_day() {
 
 #[test]
 fn a_leader_of_an_earlier_term_does_not_renew_and_one_with_an_old_zxid_lists_nobody() {
+    // The leader is in term 2, at zxid 7.
     for (recorded_term, recorded_zxid, permits, is_listed) in
         [(2, 7, 1, true), (3, 7, 0, false), (2, 8, 1, false)]
     {
@@ -93,6 +106,7 @@ fn a_leader_of_an_earlier_term_does_not_renew_and_one_with_an_old_zxid_lists_nob
 
 #[test]
 fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_reply_was() {
+    // The permit ends 10 s after its request at time 0, unless the voters have extended it.
     for (extended_until, since) in [(None, 7), (Some(seconds(30)), 27)] {
         let mut leader = Instance::under_setting(1);
         let request = leader.permit_request();
@@ -120,6 +134,7 @@ fn a_leader_lists_nobody_after_a_record_without_a_commit_until_a_quorum_has_conf
         let mut request = leader.permit_request();
         request.listed = Some(ListedVoters { wait: RecoveryWait::MIN, ids: Vec::new() });
         if !is_confirmed {
+            // The quorum's confirmation is older than the read of the record.
             request.confirmed_at = Some(Duration::ZERO);
         }
         leader.protocol.set_permit_request(request);
@@ -131,6 +146,7 @@ fn a_leader_lists_nobody_after_a_record_without_a_commit_until_a_quorum_has_conf
 
 #[test]
 fn a_follower_of_a_working_leader_cancels_a_rescue_but_no_recovery() {
+    // Leader 0 is none. A wait of 5 s identifies an automatic mark, and 30 s an operator's.
     for (leader, wait, cancels) in [(2, 30, true), (0, 30, false), (2, 5, false)] {
         let mut follower = Instance::under_setting(leader);
         follower.record().state = State::Rescuing { allows_empty: true };
@@ -143,6 +159,8 @@ fn a_follower_of_a_working_leader_cancels_a_rescue_but_no_recovery() {
 
 #[test]
 fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_listed() {
+    // The only voter is 1. The handover is due 3 s before the end of the permit: at 10 s for the
+    // renewal, or at 30 s with the extension.
     for (listed, fails_reads, since) in [(1, true, 27), (2, true, 7), (2, false, 27)] {
         let mut leader = Instance::under_setting(1);
         leader.record().commit = Commit { term: 0, index: 1 };
@@ -164,6 +182,8 @@ fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_
 
 #[test]
 fn a_permit_covers_the_calls_that_have_been_slow_twice_and_a_successor_if_there_is_one() {
+    // A permit needs three calls and 1 s, and for a successor another four calls and 3 s. A single
+    // slow call counts as 0 s.
     for (slow_calls, has_peer, permit) in [(1, true, 4), (2, true, 25), (2, false, 10)] {
         let mut leader = Instance::under_setting(2);
         leader.call_time = seconds(3);
@@ -188,6 +208,7 @@ fn the_success_of_another_write_grants_no_permit() {
     let request = leader.permit_request();
     leader.protocol.set_permit_request(request);
     leader.turn();
+    // The write that restores the deleted record is not the renewal that was requested.
     leader.fails_writes = false;
     leader.record = None;
     leader.run(3);
@@ -198,6 +219,7 @@ fn the_success_of_another_write_grants_no_permit() {
 fn a_leader_whose_term_stays_behind_the_record_begins_a_recovery() {
     let mut leader = Instance::under_setting(1);
     leader.record().commit = Commit { term: 9, index: 9 };
+    // 18 s are enough for the mark, which is due after about 16 s.
     for _ in 0..180 {
         if let Some(Step::RequestPermit(_)) = leader.turn() {
             let request = leader.permit_request();

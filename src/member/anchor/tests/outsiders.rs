@@ -1,4 +1,8 @@
 //! The decisions of an instance that is not a member: to join a cluster, or to found one.
+//!
+//! `set_proven_cluster` reports that a member has found the newcomer's nonce in its own anchor,
+//! which proves that both use the same one. The second argument of `set_anchor_files` is an intent
+//! that the instance has saved before a restart.
 
 use super::*;
 
@@ -40,12 +44,14 @@ fn a_former_member_needs_no_proof_but_joins_no_cluster_that_has_ended() {
 fn a_newcomer_that_is_not_admitted_names_the_likely_cause() {
     let mut newcomer = Instance::new(State::Running, 0);
     newcomer.record().members = vec!["peer:1".to_owned()];
+    // Reads return another text than the anchor holds, so every write loses its compare-and-set.
     newcomer.stale_record = Some(Record { nonce: 9, ..newcomer.record().clone() });
     newcomer.run(2);
     newcomer.assert_waits_for("other instances keep writing first");
     newcomer.stale_record = None;
     newcomer.run(7);
     newcomer.assert_waits_for("looking for the cluster at peer:1");
+    // The renewal becomes overdue after 10 s.
     newcomer.run(2);
     newcomer.assert_waits_for("quorate rescue");
     newcomer.hear_leader(OLD);

@@ -1,4 +1,8 @@
-//! Permits, and the choice of the founder in an automatic recovery.
+//! Permits, and the choice of the founder in an automatic recovery (docs/design/recovery.md).
+//!
+//! The *cluster wait* is the replicated `recover_after`, here 20 s. The leader serves only on a
+//! *permit*, which a renewal gives it for half of that time. Without renewals, any instance marks
+//! the record after about 16 s. That *automatic mark* has a wait of 5 s.
 
 use super::*;
 use crate::{
@@ -8,7 +12,8 @@ use crate::{
 };
 
 impl Instance {
-    /// Returns a voter of a cluster with the shortest cluster wait.
+    /// Returns voter 1 of a cluster with the shortest cluster wait. It leads if `leader` is 1, and
+    /// has no leader if that is 0.
     pub(super) fn under_setting(leader: u64) -> Self {
         let mut voter = Self::voter_with_leader(Some(leader));
         let wait = RecoveryWait::new(RecoveryWait::MIN).unwrap();
@@ -82,6 +87,7 @@ fn no_empty_tree_starts_while_a_peer_has_data_or_checks_its_store() {
 
 #[test]
 fn a_member_retires_beside_an_unrelated_record_only_if_that_is_newer() {
+    // The member's own zxid is 7, and every founding raises it.
     for (zxid, step) in [(7, None), (8, Some(Step::Retire))] {
         let mut member = Instance::under_setting(2);
         member.record = Some(Record::new(State::Running, vec![OTHER], zxid));

@@ -1,4 +1,8 @@
-//! The checks and the outcomes of an operator's rescue.
+//! The checks and the outcomes of an operator's rescue (docs/design/anchor.md, "Rescue").
+//!
+//! A rescue ignores renewals in its first 5 s and reports of a leader in its first 10 s, because
+//! both can outlast a cluster. It marks a record that has not been renewed for 15 s, and the mark
+//! waits 30 s for the old leases. It times out after 40 s without a mark, or 120 s in all.
 
 use crossbeam_channel::Receiver;
 
@@ -8,6 +12,8 @@ const RESCUING: State = State::Rescuing { allows_empty: false };
 const RESCUING_OR_EMPTY: State = State::Rescuing { allows_empty: true };
 
 impl Instance {
+    /// Starts a rescue, and returns the channel of its outcome. `allows_empty` is whether the new
+    /// cluster may start with an empty tree.
     pub(super) fn request_rescue(
         &mut self,
         allows_empty: bool,
@@ -23,6 +29,7 @@ impl Instance {
     }
 }
 
+/// Asserts that the rescue has timed out, with a reason that contains `cause`.
 #[track_caller]
 fn assert_unfinished(outcome: &Receiver<Result<(), RescueError>>, cause: &str) {
     match outcome.try_recv() {
@@ -46,6 +53,7 @@ fn a_rescue_marks_an_abandoned_record_and_ends_when_the_next_cluster_runs() {
     assert!(!survivor.founds_within(29));
     assert!(survivor.founds_within(4));
     assert!(outcome.is_empty());
+    // The founder's node has started, and has renewed the record.
     survivor.record().state = State::Running;
     survivor.run(2);
     assert_eq!(outcome.try_recv(), Ok(Ok(())));
@@ -169,6 +177,8 @@ fn a_rescue_is_not_refused_because_its_survivor_has_just_founded() {
         instance.hear(Anchored { data: Some((OLD, LOG_END)), ..Anchored::default() });
         let outcome = instance.request_rescue(false);
         instance.run(10);
+        // A survivor that has founded stops offering its data, possibly before the record shows
+        // why.
         instance.peer = None;
         instance.run(1);
         if has_founded {

@@ -1,4 +1,12 @@
-//! The idle record, the patience of a stop, a slow founder, and the positions of the schedules.
+//! The stop of the last instance (docs/design/stopping.md), a slow founder, and the positions of
+//! the schedules in the record.
+//!
+//! The last voter waits for a *successor* to take its tree, within the *patience* of its stop.
+//! Meanwhile it *idles*: its node is suspended, and the record has a short idle wait after which
+//! another instance may found without a mark. A successor that gets a vote is its *partner*.
+//!
+//! A *position* says how far a schedule has run, and comes from a *survey* of the tree. It is
+//! *exact* only if the schedule cannot have run since, and otherwise *in doubt*.
 
 use super::*;
 use crate::{
@@ -12,6 +20,7 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+/// Returns the position of one schedule, which `key` identifies.
 fn positions(key: u64, is_exact: bool) -> Vec<StoredPosition> {
     vec![StoredPosition { key, is_exact, data: "x".into() }]
 }
@@ -28,6 +37,8 @@ impl Instance {
         voter
     }
 
+    /// Returns the only voter after it has written the idle record. The longest lease of its
+    /// cluster has a TTL of `longest_ttl` seconds.
     fn idle(longest_ttl: u64) -> Self {
         let mut voter = Self::leaving_alone();
         assert_eq!(voter.run(1), Some(Step::Suspend));
@@ -37,6 +48,7 @@ impl Instance {
         voter
     }
 
+    /// Reports a survey at `zxid` that has found only the schedule `key`.
     fn set_survey(&mut self, zxid: u64, key: u64) {
         let positions = positions(key, true);
         self.protocol
@@ -51,6 +63,7 @@ impl Instance {
         instance
     }
 
+    /// Gives the instance a new protocol, with `recover_after` in its own options.
     fn recovering(mut self, waits_for_successor: bool) -> Self {
         let anchor = Some(crate::member::AnchorSettings {
             ip: [10, 0, 0, 1].into(),
@@ -66,6 +79,7 @@ impl Instance {
 
 #[test]
 fn the_wait_of_an_idle_record_covers_the_leases_and_the_time_between_two_renewals() {
+    // Two renewals are two polls of 1 s and two calls apart: 2 s, or 4 s with the slow calls below.
     for (ttl, wait) in [(0, 2), (9, 9)] {
         let mut voter = Instance::idle(ttl);
         assert_eq!(voter.record().idle, Some(seconds(wait)));
@@ -149,6 +163,7 @@ fn a_voter_that_may_have_a_partner_never_writes_the_idle_line_anew() {
 
 #[test]
 fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answers() {
+    // The idle wait is 2 s, and an instance without data gives survivors a head start of 2 s.
     let mut empty = Instance::beside_idle_record();
     assert!(!empty.founds_within(2));
     empty.assert_waits_for("is stopping");
@@ -180,6 +195,7 @@ fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answe
 
 #[test]
 fn a_restarted_member_ends_only_its_own_idleness_before_it_resumes() {
+    // The restarted member is voter 1 of `OLD`. The positions stay exact if the record stays idle.
     for (lineage, voter, is_exact) in [(OLD, 1, false), (OLD, 2, true), (OTHER, 1, true)] {
         let idle = is_exact.then_some(seconds(2));
         let mut restarted =
@@ -203,6 +219,7 @@ fn a_mark_puts_the_positions_of_a_founding_in_doubt() {
 
 #[test]
 fn a_member_writes_its_own_positions_unless_those_of_the_record_are_newer() {
+    // The record has the zxid 7 and schedule 1. The survey finds schedule 2.
     for (surveyed_zxid, key) in [(None, 1), (Some(6), 1), (Some(7), 2)] {
         let mut voter = Instance::voter_with_leader(Some(1));
         voter.record().positions = positions(1, true);
@@ -236,6 +253,7 @@ fn a_founder_that_answers_is_neither_marked_nor_replaced() {
         assert_eq!(survivor.run(100), None);
         assert_eq!(survivor.record().state, state);
         survivor.peer = None;
+        // A founder counts as at work for 10 s after its last answer.
         assert!(!survivor.founds_within(9));
         assert!(survivor.founds_within(10));
     }
@@ -271,6 +289,7 @@ fn no_empty_tree_starts_while_a_process_in_the_record_is_still_starting() {
 #[test]
 fn a_survivor_stays_only_for_an_instance_that_needs_its_data() {
     let data = |index| Some((OLD, LogPosition { index, ..LOG_END }));
+    // The survivor's own log ends at index 9.
     for (peer_data, peer_leaves, is_awaited) in [
         (None, false, true),
         (data(8), false, true),
@@ -288,6 +307,8 @@ fn a_survivor_stays_only_for_an_instance_that_needs_its_data() {
         assert_eq!(survivor.run(60).is_none(), is_awaited, "{peer_data:?}, {peer_leaves}");
         assert_eq!(survivor.protocol.is_awaited(survivor.now), is_awaited);
 
+        // Without its anchor, it cannot recover. It stays for another 10 s, a quarter of its
+        // patience.
         survivor.fails_reads = true;
         survivor.run(9);
         assert_eq!(survivor.protocol.is_awaited(survivor.now), is_awaited);
@@ -305,6 +326,7 @@ fn the_wait_for_a_successor_begins_when_the_cluster_has_a_leader() {
     assert!(!voter.protocol.is_awaited(voter.now), "only a rescue could follow");
     voter.member().status.leader = NodeId::new(1);
     voter.member().is_last_voter = true;
+    // A successor that has not joined gets 30 s, three quarters of the ordinary patience.
     assert_eq!(voter.run(29), None);
     assert!(voter.protocol.is_awaited(voter.now));
     assert_eq!(voter.run(2), Some(Step::Retire));
@@ -316,6 +338,7 @@ fn an_idle_voter_without_its_anchor_leaves_the_record_to_a_successor_that_has_ca
     voter.member().successor = Successor::CaughtUp;
     voter.fails_reads = true;
     assert_eq!(voter.run(1), Some(Step::AllowPartner));
+    // With any other successor, it would close the cluster after 225 s.
     assert_eq!(voter.run(240), None);
     assert!(!voter.protocol.is_awaited(voter.now));
 

@@ -1,4 +1,9 @@
-//! Offers and claims.
+//! The record's part in a tie-break (docs/design/tie-break.md).
+//!
+//! One of two voters is in a *tie* when it has lost the other, its *partner*. The leader keeps an
+//! open *offer* in the record. A voter in a tie *claims* the offer that its node has confirmed,
+//! `status.tie`, by writing its boot nonce as the winner, and then goes on alone. An offer with a
+//! winner is *spent*. Tie-breaks need the rules of release 0.8.
 
 use super::*;
 use crate::{
@@ -10,12 +15,13 @@ use crate::{
 
 const ID: OfferId = OfferId::new(7).unwrap();
 const OPEN: Offer = Offer { id: ID, winner: None };
-/// The boot nonce of the instance is 0.
+/// An offer that this instance has won, whose boot nonce is 0.
 const WON: Offer = Offer { id: ID, winner: Some(0) };
 const LOST: Offer = Offer { id: ID, winner: Some(5) };
 const BREAK_TIE: Option<Step> = Some(Step::BreakTie { offer: ID, boot_nonce: 0 });
 
 impl Instance {
+    /// Returns voter 1 under the rules of release 0.8, whose record has `offer` and is up to date.
     fn with_offer(leader: Option<u64>, offer: Option<Offer>) -> Self {
         let mut voter = Self::voter_with_leader(leader);
         voter.member().status.release = Release::V0_8;
@@ -24,6 +30,7 @@ impl Instance {
         voter
     }
 
+    /// Returns voter 1 in a tie, after its node has confirmed the offer `ID`.
     fn in_tie(offer: Option<Offer>) -> Self {
         let mut voter = Self::with_offer(None, offer);
         voter.member().status.tie = Some(ID);
@@ -119,6 +126,7 @@ fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full()
         let since = voter.now;
         assert_eq!((0..30).find_map(|_| voter.turn()), BREAK_TIE);
         let waited = (voter.now - since).as_millis();
+        // An unfit voter gives its partner a head start of 500 ms. The rest is for turns and calls.
         let expected = if waits { 600..=1000 } else { 0..=400 };
         assert!(expected.contains(&waited), "{waited} ms");
     }
@@ -165,6 +173,7 @@ fn the_recorded_commit_never_falls_and_outlasts_a_deletion() {
 
 #[test]
 fn a_voter_that_stays_without_a_leader_says_why_it_does_not_go_on() {
+    // A commit of term 1 in the record is ahead of the voter's empty log.
     for (has_tie, term, expected) in
         [(false, 0, None), (true, 0, Some("does not let")), (true, 1, Some("lacks writes"))]
     {

@@ -1,4 +1,8 @@
 //! The addresses that an instance announces for itself, and those that it learns and passes on.
+//!
+//! An instance *claims* a founder address if a probe of it has reached the instance itself, which
+//! is the *proof*. It learns its IP addresses from the field `seen` of responses, and from the
+//! local end of its probes, which is always 10.0.0.9 here.
 
 use std::net::SocketAddr;
 
@@ -79,6 +83,7 @@ fn an_instance_announces_its_ip_addresses_once_it_knows_that_it_is_no_founder() 
     respond(&mut controller, "b:1", 3);
     assert_eq!(controller.location().address, "10.0.0.1:1");
     assert_eq!(controller.location().alternates, ["10.0.1.2:1", "10.0.0.9:1", "10.0.1.3:1"]);
+    // A location has at most three alternates.
     respond(&mut controller, "s:1", 4);
     assert_eq!(controller.location().alternates.len(), 3);
 }
@@ -148,6 +153,7 @@ fn a_second_hand_address_counts_only_from_a_member_and_without_a_first_hand_one(
         if let Some(peer) = &first_hand {
             call(&mut controller, peer, at(0));
         }
+        // The report has the higher boot counter, so only its source can count against it.
         let mut reported = entry(3, "reported:1");
         reported.location.boot = 9;
         let sender = Introduction { stage, peers: vec![reported], ..member(2, OWN) };

@@ -1,4 +1,7 @@
-//! The controller of an instance with an anchor.
+//! The controller of an instance with an anchor (docs/design/anchor.md).
+//!
+//! The anchor's *record* replaces the founders. A newcomer *applies* by writing its nonce there,
+//! and a member that finds it answers with `lists_caller`. The leader keeps three voters.
 
 use super::{harness::anchored_settings, *};
 use crate::member::{
@@ -6,6 +9,7 @@ use crate::member::{
     introduction::Anchored,
 };
 
+/// The addresses of the members 1 to 4.
 const MEMBERS: [&str; 4] = ["10.0.0.1:1", "b:1", "c:1", "x:1"];
 
 /// Returns an instance without a store, beside a cluster whose leader is at `b:1`.
@@ -43,6 +47,7 @@ fn a_former_member_waits_before_it_rejoins_but_not_before_it_leaves() {
     let former_member = || {
         let mut cluster = newcomer();
         cluster.controller.directory().set_lineage(OWN);
+        // The instance may look for its cluster from second 3 on.
         cluster.controller.store_absent(true, at(3));
         assert!(!joins(&cluster.run(2)));
         cluster
@@ -108,6 +113,7 @@ fn the_record_lists_the_voters_first_and_its_renewal_wakes_an_idle_controller() 
     cluster.status.members.insert(id(3), MemberEntry::new(false, None));
     cluster.run(1);
     assert_eq!(record(&cluster).members, ["10.0.0.1:1", "b:1", "x:1", "c:1"]);
+    // The next renewal is due after 5 s, before the probes of healthy members after 10 s.
     assert!(cluster.controller.next_probe_at() < at(6));
 }
 
@@ -115,6 +121,7 @@ fn the_record_lists_the_voters_first_and_its_renewal_wakes_an_idle_controller() 
 fn a_voter_that_lags_is_replaced_although_it_responds_and_a_learner_is_kept() {
     let mut cluster = Harness::anchored(&MEMBERS, 3).leading();
     cluster.status.synced.remove(&id(4));
+    // A learner that is gone is removed after 30 s, and an absent voter is demoted after 5 s.
     assert_eq!(cluster.next_change(35), None);
 
     cluster.status.synced = [id(2), id(4)].into();
@@ -133,6 +140,7 @@ fn a_leader_that_leaves_hands_over_to_a_synced_voter_even_if_no_probe_reaches_th
 
 #[test]
 fn a_new_learner_awaits_its_promotion_while_fewer_than_three_voters_are_alive() {
+    // The leader reports the dead voter 4 as synced, or the living voter 3.
     for (synced, awaits) in [(4, false), (3, true)] {
         let mut cluster = Harness::anchored(&MEMBERS, 4);
         cluster.status.members.insert(id(1), MemberEntry::new(false, None));
@@ -191,6 +199,7 @@ fn a_newcomer_starts_no_empty_tree_beside_a_process_that_is_still_starting() {
     let mut cluster = newcomer();
     cluster.peers.clear();
     let state = State::Rescuing { allows_empty: true };
+    // A wait of 5 s identifies the mark of an automatic recovery.
     cluster.record = Some(Record { state, wait: Some(at(5)), ..record(&cluster) }.to_text("a"));
     cluster.starting = Some("b:1");
     cluster.run(30);

@@ -1,4 +1,10 @@
-//! Whom an instance dials and probes, how often, and when its controller may sleep.
+//! Which peers an instance dials and probes, how often, and when its controller may sleep.
+//!
+//! A learner *parks* another learner: it knows the address, but does not connect until one of them
+//! needs the other. An *idle* controller takes no turns until its next probe is due.
+//!
+//! A healthy member is probed every 10 s. An address without one is probed every 1.5 s, or every
+//! 300 ms if it is a founder's, where an empty instance might otherwise bootstrap.
 
 use super::{harness::probes, *};
 use crate::{
@@ -6,6 +12,7 @@ use crate::{
     release::Release,
 };
 
+/// The addresses of the members 1 to 4. The last is not a founder.
 const MEMBERS: [&str; 4] = ["a:1", "b:1", "c:1", "x:1"];
 
 /// Returns the time between two probes of `address` in milliseconds, once nothing changes.

@@ -15,13 +15,16 @@ use crate::{
 /// to the anchor are only returned.
 pub(super) struct Harness {
     pub(super) controller: Controller,
+    /// The status of the node, which every turn passes to the controller.
     pub(super) status: Status,
     /// The process that responds at each address.
     pub(super) peers: BTreeMap<&'static str, Introduction>,
+    /// The members to which the transport has a connection.
     pub(super) connected: BTreeSet<NodeId>,
     /// The text in the anchor.
     pub(super) record: Option<String>,
-    /// The address of a process that answers before it has read its data directory.
+    /// The address of a process that gives an empty answer, because it has not read its data
+    /// directory yet.
     pub(super) starting: Option<&'static str>,
     pub(super) now: Duration,
 }

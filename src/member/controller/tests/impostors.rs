@@ -1,4 +1,8 @@
 //! Processes that use the id of a member: its copies, and the member itself after a move.
+//!
+//! A restarted member first *checks* its store: it probes its own former addresses for an original.
+//! A peer that is called under a known id from a new address treats the caller as a *suspect*. It
+//! is a copy if the old address still answers afterwards, and has moved if that is silent.
 
 use std::net::SocketAddr;
 
@@ -34,6 +38,7 @@ fn call_twice(cluster: &mut Harness, caller: &Introduction) -> Option<String> {
     original
 }
 
+/// Returns three healthy voters, after the controller has probed them all.
 fn settled_cluster() -> Harness {
     let mut cluster = Harness::new(&["a:1", "b:1", "c:1"], 3);
     cluster.run(1);
@@ -187,6 +192,7 @@ fn the_last_call_of_a_suspect_is_not_accepted_if_it_is_old_or_came_from_a_copy()
 
     let long_ago = |cluster: &mut Harness| {
         call_once(cluster);
+        // A suspect is forgotten 15 s after its last call.
         cluster.run(15);
     };
     assert_eq!(address_after(long_ago), "b:1");
@@ -215,6 +221,7 @@ fn the_warning_of_a_copy_ends_when_that_has_replaced_its_stopped_original() {
 #[test]
 fn the_number_of_suspects_is_bounded() {
     let mut cluster = settled_cluster();
+    // These 64 suspects fill the table, so the next one is not tracked.
     for nonce in 100..164 {
         call(&mut cluster.controller, &impostor(2, nonce), cluster.now);
     }
@@ -224,6 +231,7 @@ fn the_number_of_suspects_is_bounded() {
 
 #[test]
 fn a_member_stops_as_a_copy_only_if_it_lacks_a_quorum_and_the_report_is_recent() {
+    // A report counts for less than 5 s.
     for (is_isolated, seconds, stops) in [(true, 4, true), (true, 5, false), (false, 1, false)] {
         let mut controller = controller();
         let response = Introduction { original: Some("a:1".into()), ..member(2, OWN) };

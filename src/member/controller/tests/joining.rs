@@ -1,10 +1,16 @@
 //! The decisions of an instance without data: which cluster it joins, and when it bootstraps one.
+//!
+//! Such an instance trusts only a cluster that it has reached at a configured address, or that it
+//! has belonged to. Once it has *met* any cluster, it saves that fact and never bootstraps. A
+//! member without a lineage runs an old release. Empty founders listen for 3 s before they
+//! bootstrap.
 
 use super::*;
 use crate::member::anchor::Patience;
 use crate::member::introduction::Anchored;
 
 /// Takes a turn, and returns the lineage of the cluster that the instance joins, if it does.
+/// `Some(None)` is a cluster that names no lineage.
 fn joins(controller: &mut Controller, now: Duration) -> Option<Option<Lineage>> {
     controller.turn(None, Links::default(), now).into_iter().find_map(|action| match action {
         Action::Join(cluster) => Some(cluster.lineage),
@@ -139,6 +145,7 @@ fn an_anchor_is_named_as_the_obstacle_only_if_a_member_has_one() {
     }
 }
 
+/// A rescue replaces a cluster for certain. A restore only names it as a predecessor.
 #[test]
 fn a_replaced_cluster_is_ignored_unless_it_still_serves() {
     let rescued = Introduction { succeeded: [OWN].into(), ..member(3, OTHER) };
@@ -206,6 +213,7 @@ fn founders_do_not_bootstrap_beside_other_founders_or_a_second_holder_of_a_name(
 
 #[test]
 fn a_connection_for_another_member_delays_only_a_sole_founder_without_a_node() {
+    // A peer has connected to reach a member that is not here, so a cluster may exist.
     let misdirected =
         || Links { misdirected_from: Some(IpAddr::from([10, 0, 0, 7])), ..Links::default() };
     let sole = Settings { founders: ["a:1".to_owned()].into(), ..settings() };

@@ -1,8 +1,13 @@
 //! The membership changes that a leader requests, and a learner's expectation of them.
+//!
+//! Votes belong to the members at the founder addresses. A *stand-in* is a voter at another
+//! address, such as `x:1`. `Harness::new` takes the addresses of the members from id 1 on and the
+//! number of voters, and `next_change` the seconds to wait.
 
 use super::*;
 use crate::{driver::probes::stopping::Remainder, release::Release};
 
+/// Returns the introduction of a newcomer that asks to join `lineage` as member 9.
 fn applicant(lineage: Lineage) -> Introduction {
     Introduction { stage: Stage::Joining, location: Location::at("new:1"), ..member(9, lineage) }
 }
@@ -28,6 +33,7 @@ fn only_an_applicant_to_this_cluster_that_is_not_leaving_is_added() {
 #[test]
 fn a_change_needs_a_new_status_with_the_whole_log_and_no_rescue_in_progress() {
     let mut cluster = leader();
+    // The leader has not applied its whole log, which may contain a membership change.
     cluster.status.last_index = 5;
     cluster.run(1);
     assert!(!cluster.controller.is_idle(None));
@@ -75,6 +81,7 @@ fn a_surplus_voter_is_demoted_only_if_no_voter_lists_other_founders() {
     }
 }
 
+/// A stand-in is removed after 30 s of silence.
 #[test]
 fn the_silence_of_a_member_counts_from_its_last_probe_and_from_the_start_of_the_term() {
     let mut cluster = Harness::new(&["a:1", "b:1", "x:1", "y:1"], 3).leading();
@@ -136,6 +143,7 @@ fn a_voter_whose_disk_hangs_does_not_count_on_the_holder_of_the_permission_to_st
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1"], 3);
         cluster.status.waiting = Some(Waiting::Disk);
         cluster.peer("b:1").peers.push(PeerEntry { is_synced: true, ..entry(3, "c:1") });
+        // The leader reports voter 3 as synced, but that may be about to stop.
         cluster.peer("b:1").stopping = holder;
         cluster.run(1);
         let remainder = cluster.controller.remainder(at(0), at(0));

@@ -1,4 +1,18 @@
 //! Decisions of the controller that depend on exact sequences of statuses and probes.
+//!
+//! The tests run one `Controller` without I/O, in virtual time. They either pass it each input by
+//! hand, or use a `Harness`, which answers its probes. The controller is member 1 with the nonce 1.
+//! An address such as `a:1` is a host and a port. `a`, `b` and `c` are founders, and other names
+//! are not. Member 9 is usually a stranger or a newcomer.
+//!
+//! The terms are those of docs/design/instances.md:
+//!
+//! - In a *probe*, two instances exchange *introductions*. `hear` and `miss` end a probe that the
+//!   controller has sent, and `call` delivers one from a peer, the *caller*.
+//! - A *nonce* identifies a process, and a *lineage* one history of a cluster.
+//! - A *successor* is the cluster that has replaced another in a rescue.
+//! - A *copy* runs on a copy of the directory of a member, its *original*. Of two locations of one
+//!   member, that with the higher `boot` is newer.
 
 mod addresses;
 mod anchors;
@@ -22,6 +36,7 @@ use crate::{
     tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
+/// The lineage of the controller's own cluster.
 const OWN: Lineage = Lineage::from_bytes([1; 16]);
 const OTHER: Lineage = Lineage::from_bytes([2; 16]);
 
@@ -68,6 +83,7 @@ fn status() -> Status {
     status
 }
 
+/// Returns the introduction of member `number` at `b:1`, whose nonce is that number too.
 fn member(number: u64, lineage: Lineage) -> Introduction {
     Introduction {
         nonce: number,
@@ -80,10 +96,12 @@ fn member(number: u64, lineage: Lineage) -> Introduction {
     }
 }
 
+/// Lets a probe of `address` return `response`.
 fn hear(controller: &mut Controller, address: &str, response: &Introduction, now: Duration) {
     hear_bytes(controller, address, response.encode(), now);
 }
 
+/// Like `hear`, with the encoded response. The probe has left from the IP address 10.0.0.9.
 fn hear_bytes(controller: &mut Controller, address: &str, bytes: Vec<u8>, now: Duration) {
     let answer = Answer { bytes, local_ip: Some(IpAddr::from([10, 0, 0, 9])) };
     let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result: Ok(answer) };
@@ -135,6 +153,7 @@ fn stops(controller: &mut Controller, status: &Status, peer: &Introduction, now:
     controller.turn(Some(status.clone()), Links::default(), now).contains(&Action::StopNode(id(1)))
 }
 
+/// The member must have been without a quorum for 10 s in a row.
 #[test]
 fn a_member_moves_to_a_successor_only_after_it_has_been_without_a_quorum() {
     let mut controller = controller();
@@ -214,6 +233,7 @@ fn members_that_only_peers_know_of_are_dialed() {
 #[test]
 fn the_address_of_a_sidecar_is_not_announced_first() {
     let mut controller = controller();
+    // A proxy beside the peer makes it see the probe come from a loopback address.
     let response = Introduction { seen: "127.0.0.6".into(), ..member(2, OWN) };
     hear(&mut controller, "a:1", &response, at(0));
     hear(&mut controller, "b:1", &response, at(0));
@@ -234,7 +254,7 @@ fn a_leader_is_reported_as_unreachable_only_if_the_next_status_still_names_it() 
     assert!(waiting(&[]).is_some_and(|it| it.contains("cannot connect to the leader")));
 }
 
-/// Lets both founders answer as empty instances.
+/// Lets both founders answer as empty instances. The one at `a:1` is the controller itself.
 fn hear_empty_founders(controller: &mut Controller, now: Duration) {
     for (nonce, address) in [(1, "a:1"), (2, "b:1")] {
         let empty = Introduction { nonce, stage: Stage::Empty, ..Introduction::default() };
@@ -242,12 +262,15 @@ fn hear_empty_founders(controller: &mut Controller, now: Duration) {
     }
 }
 
+/// Takes a turn after both founders have answered, and returns whether it begins a bootstrap.
 fn bootstraps(controller: &mut Controller, now: Duration) -> bool {
     hear_empty_founders(controller, now);
     let actions = controller.turn(None, Links::default(), now);
     actions.iter().any(|action| matches!(action, Action::Bootstrap(..)))
 }
 
+/// An *objection* is a sign that a cluster exists already, here a caller that wants to join one.
+/// Empty founders listen for one for 3 s before they bootstrap.
 #[test]
 fn an_objection_suspends_a_bootstrap_that_has_begun() {
     let mut controller = Controller::new(settings());
@@ -364,7 +387,7 @@ fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     assert!(joins(&mut newcomer));
 }
 
-/// Returns the response to a request from `caller`.
+/// Returns the response to a request from `caller`, which comes from the IP address 10.0.0.7.
 fn call(controller: &mut Controller, caller: &Introduction, now: Duration) -> Introduction {
     let response = controller.respond(IpAddr::from([10, 0, 0, 7]), &caller.encode(), now);
     Introduction::decode(&response).expect("it is an introduction")
@@ -376,6 +399,7 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     let location = Location { boot: 9, ..Location::at("elsewhere:1") };
     let moved = Introduction { nonce: 7, location, ..member(2, OWN) };
     let address = |controller: &Controller| controller.directory.get(id(2)).unwrap().name().clone();
+    // Only an answer from the old address after the first call shows that both processes run.
     for second in 0..3 {
         hear(&mut controller, "b:1", &member(2, OWN), at(second));
         let original = call(&mut controller, &moved, at(second)).original;
@@ -406,6 +430,7 @@ fn a_late_answer_of_a_stopped_member_does_not_make_its_successor_a_copy() {
     let moved = Introduction { nonce: 7, location, ..member(2, OWN) };
     call(&mut controller, &moved, at(2));
     controller.turn(None, Links::default(), at(2));
+    // This answers a probe from before the call, so the old process may have stopped since.
     hear(&mut controller, "b:1", &member(2, OWN), at(5));
     assert_eq!(call(&mut controller, &moved, at(5)).original, None);
 
@@ -435,6 +460,8 @@ fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
 #[test]
 fn an_empty_founder_joins_a_caller_only_if_that_calls_it_as_the_founder_that_it_is() {
     let founders = settings().founders;
+    // `vacancy` is the founder address at which the caller has looked for this instance, which is
+    // at `a:1`. Releases before 0.6 send none, and then the lists of founders must agree.
     for (vacancy, founders, joins) in [
         (Some(""), founders.clone(), false),
         (Some("b:1"), founders.clone(), false),

@@ -1,4 +1,10 @@
 //! The repair of a damaged store, and the rescue of a cluster with founders.
+//!
+//! An instance gives up a damaged store only with proof that the cluster works without it. It sends
+//! a random *challenge*, which a member returns after a read has confirmed a quorum.
+//!
+//! A *rescue* starts a new cluster from a survivor's data. It first probes the members for 5 s, and
+//! then waits for the longest TTL so that the old leases expire.
 
 use crossbeam_channel::Receiver;
 
@@ -14,6 +20,8 @@ fn survivor() -> Harness {
     cluster
 }
 
+/// Starts a rescue that declares the members at `lost` dead, and returns the channel of its
+/// outcome.
 fn request_rescue(cluster: &mut Harness, lost: &[&str]) -> Receiver<Result<(), RescueError>> {
     let (requester, outcome) = crossbeam_channel::bounded(1);
     let lost = lost.iter().map(|address| (*address).to_owned()).collect();
@@ -38,6 +46,7 @@ fn a_challenge_is_returned_only_after_a_read_and_only_by_a_member_in_service() {
         cluster.controller.read_finished(true, cluster.now);
         assert_eq!(cluster.call_from("c:1").confirmed, serves.then_some(7));
 
+        // A confirmation is returned for 4 s.
         cluster.run(5);
         assert_eq!(cluster.controller.is_settled(cluster.now), cluster.status.waiting.is_none());
     }
@@ -133,6 +142,7 @@ fn a_member_that_retires_no_longer_speaks_for_its_cluster() {
     let mut cluster = survivor();
     cluster.controller.set_succeeded([Lineage::from_bytes([3; 16])].into());
     cluster.peers.insert("b:1", Introduction { succeeded: [OWN].into(), ..member(9, OTHER) });
+    // After 10 s without a quorum, the survivor gives way to the successor at `b:1`.
     assert!(cluster.run(11).contains(&Action::StopNode(id(1))));
     // The node keeps running until the request to stop has reached it.
     cluster.status.leader = Some(id(2));

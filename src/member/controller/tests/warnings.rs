@@ -1,4 +1,6 @@
 //! The warnings about other clusters and about the founders.
+//!
+//! A member of an old release names no lineage, and one with only seeds names no founders.
 
 use super::*;
 

@@ -1,10 +1,14 @@
 //! The claims of a session, on members of this release and of older ones (docs/design/claims.md).
+//!
+//! A *claim* is the znode by which a session holds a lock. After a failover, the link reports no
+//! renewal of the session until the new member has checked the claims that were granted.
 
 use super::{fixtures::*, *};
 use crate::request::{Claim, ClaimStatus};
 
 const PRESENT: ServerPayload = ServerPayload::ClaimChecked(ClaimStatus::Present);
 
+/// Sends a claim of `session`, which stays unchecked, and returns its number.
 fn track(link: &mut Link, session: SessionId) -> u64 {
     let claim = Claim { session, path: path("/a"), as_of: Zxid::ZERO };
     let (WatchId(number), _) = link.track_claim(claim).unwrap();

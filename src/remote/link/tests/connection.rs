@@ -1,4 +1,7 @@
 //! The choice of a member, the timeouts for leaving it, and the check for a rollback.
+//!
+//! A member that is behind a zxid which the client has seen may only lag, or its cluster may have
+//! been *rolled back* to older data. The link tells the two apart with a probe.
 
 use super::{fixtures::*, *};
 
@@ -6,6 +9,8 @@ use super::{fixtures::*, *};
 fn a_member_gets_more_time_for_its_state_after_a_recent_timeout() {
     let mut link = link();
     link.begin_turn(100 * SECOND);
+    // Each case has a pause in seconds, and the timeout in milliseconds. That doubles up to 3 s,
+    // and starts over after 30 s.
     for (pause, expected) in [(0, 1_000), (0, 2_000), (0, 3_000), (30, 1_000)] {
         link.begin_turn(link.now + pause * SECOND);
         link.connected();
@@ -15,6 +20,8 @@ fn a_member_gets_more_time_for_its_state_after_a_recent_timeout() {
 
 #[test]
 fn a_distant_member_and_the_only_member_get_more_time_for_their_state() {
+    // The time is twice that for a ping, which is 500 ms and the dial time, or 3 s without a
+    // choice.
     for (dial_time, has_choice, expected) in [(400, true, 1_800), (0, false, 3_000)] {
         let mut link = link();
         link.set_dial_time(dial_time * MS);
@@ -26,6 +33,7 @@ fn a_distant_member_and_the_only_member_get_more_time_for_their_state() {
 
 #[test]
 fn a_slow_dial_excuses_a_late_keep_alive_only_if_commits_are_slow_too() {
+    // Returns the time for which a keep-alive may stay unconfirmed. All times are in milliseconds.
     let patience = |dial_time: u32, commit_time: u32| {
         let mut link = link();
         link.set_dial_time(dial_time * MS);
@@ -83,6 +91,7 @@ fn events_and_confirmations_excuse_a_late_response_to_a_probe() {
 fn the_delay_before_a_reconnect_doubles_with_each_unusable_member() {
     let mut link = link();
     read(&mut link, Caller::world());
+    // The delay for waiting requests starts at 50 ms, and is at most 300 ms.
     for expected in [100, 200, 300] {
         connect_to(&mut link, MemberState { has_leader: false, ..member_at(0) });
         assert_eq!(link.reconnect_delay_max(), expected * MS);
@@ -183,6 +192,7 @@ fn begin_rollback_check(link: &mut Link) -> u64 {
     }
 }
 
+/// Answers the probe at `zxid`. Less than 50 proves a rollback.
 fn end_rollback_check(link: &mut Link, probe: u64, zxid: u64) {
     let outcome = crate::request::ReadOutcome::Barrier;
     tell(link, probe, ServerPayload::Found { zxid: Zxid::new(zxid), outcome });
@@ -218,6 +228,7 @@ fn a_member_that_sends_without_end_during_the_check_for_a_rollback_is_left() {
     let mut link = connected_link();
     see(&mut link, 50);
     begin_rollback_check(&mut link);
+    // The link defers at most 2^18 messages.
     for _ in 0..300_000 {
         link.defer_during_check(ServerMessage { number: 0, what: ServerPayload::Renewed });
     }

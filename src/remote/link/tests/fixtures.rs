@@ -1,4 +1,7 @@
 //! Functions that play the parts of a link's handles and of its member.
+//!
+//! A `u64` that a request returns is its number, which the member's response repeats. The usual
+//! session has the id 7 and the epoch 1, and the usual znode is `/a`.
 
 use bytes::Bytes;
 
@@ -18,10 +21,12 @@ pub(super) const SECRET: Secret = Secret::from_bytes([1; 16]);
 /// The zxid that members have applied, unless a test says otherwise.
 pub(super) const APPLIED: u64 = 100;
 
+/// Takes all messages that the link is ready to send.
 pub(super) fn all_sent(link: &mut Link) -> Vec<ClientMessage> {
     ClientMessage::all(link.send(usize::MAX).unwrap_or_default()).flatten().collect()
 }
 
+/// Like `all_sent`, but returns only the numbers.
 pub(super) fn numbers(link: &mut Link) -> Vec<u64> {
     numbers_of(&all_sent(link))
 }
@@ -39,6 +44,7 @@ pub(super) fn reported(link: &mut Link) -> Vec<LinkEvent> {
     std::iter::from_fn(|| link.next_event()).collect()
 }
 
+/// Takes the events, and returns whether one reports the renewal of a lease.
 pub(super) fn is_renewed(link: &mut Link) -> bool {
     reported(link).iter().any(|event| matches!(event, LinkEvent::Output(Output::Renewed { .. })))
 }
@@ -80,6 +86,7 @@ pub(super) fn run_for(link: &mut Link, time: Duration) -> Vec<ClientMessage> {
     sent
 }
 
+/// Returns a transaction that writes `bytes` bytes of data.
 pub(super) fn put(bytes: usize) -> Txn {
     Op::Put { path: path("/a"), data: Bytes::from(vec![0; bytes]) }.into()
 }
@@ -89,6 +96,7 @@ pub(super) fn write(link: &mut Link, bytes: usize) -> u64 {
     link.submit(Request::Txn { identities: Identities::none(), txn: put(bytes) }).unwrap().0
 }
 
+/// Submits the write of `session` with the sequence number `seq`.
 pub(super) fn session_write(link: &mut Link, session: SessionId, seq: u64) -> u64 {
     let seq = Seq { session, epoch: 1, seq, acked: 0 };
     link.submit(Request::SessionTxn { seq, txn: put(1) }).unwrap().0
@@ -103,6 +111,7 @@ pub(super) fn read(link: &mut Link, caller: Caller) -> u64 {
     link.read(Read { caller, op, consistency: Consistency::Local }).unwrap().0
 }
 
+/// Answers a write with a success.
 pub(super) fn answer(link: &mut Link, number: u64) {
     tell(link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result: Ok(None) });
 }
@@ -124,6 +133,7 @@ pub(super) fn rejected() -> SubmitError {
     SubmitError::Refused { why: "no".to_owned() }
 }
 
+/// Returns the refusal of a session that has exceeded `max` requests a second.
 pub(super) fn rate_limited(session: SessionId, max: u64, retry_after: Duration) -> SubmitError {
     SubmitError::RateLimited { session, what: "requests a second", max, retry_after }
 }
@@ -215,6 +225,7 @@ pub(super) fn watch_request(sent: &[ClientMessage]) -> Watch {
     watches[0].clone()
 }
 
+/// Returns the response that registers a watch at `zxid`.
 pub(super) fn armed(zxid: u64) -> ServerPayload {
     ServerPayload::Armed { zxid: Zxid::new(zxid), lineage: LINEAGE }
 }
@@ -230,10 +241,12 @@ pub(super) fn entries(znodes: &[(&str, &[u8])]) -> Vec<ZnodeEntry> {
     }))
 }
 
+/// Returns a chunk of a follower's initial content, from paths and their data.
 pub(super) fn content(zxid: u64, znodes: &[(&str, &[u8])], last: bool) -> ServerPayload {
     ServerPayload::Content { zxid: Zxid::new(zxid), nodes: entries(znodes), last }
 }
 
+/// Returns the event of a write of `data` to `/a`.
 pub(super) fn change(zxid: u64, data: &[u8]) -> Event {
     let after = Content { data: Bytes::copy_from_slice(data), stat: Stat::default() };
     Event {

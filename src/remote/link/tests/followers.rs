@@ -1,4 +1,8 @@
 //! Watches that begin with the content of their znodes, and are loaded again after a gap.
+//!
+//! A *follower* keeps a local copy of znodes. After a failover, the new member *replays* the events
+//! that it has missed, unless they are *compacted*, which means gone from the history. An *edit* is
+//! an event that has only the changed lines of a value, relative to its *base*.
 
 use super::{fixtures::*, *};
 use crate::remote::edits::{Base, EditEncoder};
@@ -17,6 +21,8 @@ fn following() -> (Link, u64) {
     (link, number)
 }
 
+/// Delivers a whole load at `zxid`: the registration, empty content, and the notice that the watch
+/// has caught up.
 fn load(link: &mut Link, number: u64, zxid: u64) {
     for message in [armed(zxid), content(zxid, &[], true), progress(zxid)] {
         tell(link, number, message);
@@ -201,6 +207,7 @@ fn only_the_follower_of_a_value_asks_for_edits() {
 
 #[test]
 fn edits_apply_to_the_last_data_and_invalid_ones_do_not_move_the_position() {
+    // Edits apply only to values of at least 512 bytes.
     let value = |lines: u64| "a line\n".repeat(100 + lines as usize).into_bytes();
     let mut link = connected_link();
     let number = follow(&mut link, Filter::Node(path("/a")));

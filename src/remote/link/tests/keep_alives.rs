@@ -1,4 +1,7 @@
 //! The renewal of sessions and leases across members (rule 3 of docs/design/remote.md).
+//!
+//! A *move* attaches a session to the next member. The *short TTL* is one below the cluster's
+//! minimum, for a fast takeover, which needs version 4 of the protocol.
 
 use super::{fixtures::*, *};
 use crate::id::LeaseId;
@@ -38,6 +41,7 @@ fn renewals_after_a_move(link: &mut Link, session: SessionId) -> Vec<Option<Leas
     confirm_attachment(link, session, number, epoch)
 }
 
+/// Answers the attach request `number`, and returns the keep-alives that follow.
 fn confirm_attachment(
     link: &mut Link,
     session: SessionId,
@@ -50,6 +54,7 @@ fn confirm_attachment(
     renewals(all_sent(link))
 }
 
+/// Returns a link at 1 s whose session has granted `LEASE` with its first write.
 fn link_with_lease() -> (Link, SessionId) {
     let (mut link, session) = link_with_session();
     grant(&mut link, session, TTL);
@@ -165,7 +170,9 @@ fn a_lease_ends_with_the_short_ttl_once_the_member_has_confirmed_that() {
 
 #[test]
 fn a_member_that_does_not_confirm_a_keep_alive_is_left_when_a_move_can_help_most() {
-    // All times are in milliseconds, and the last two count from the request to attach.
+    // Each case has the TTL, the time of the attach's commit, the time of the keep-alive, and the
+    // time at which the link leaves. All are in milliseconds, and the last two count from the
+    // request to attach.
     let cases = [
         // Without slack, the member has a sixth of the TTL, and at least 0.8 s.
         (6_000, 0, 2_000, 3_000),
@@ -214,6 +221,7 @@ fn the_confirmation_of_a_keep_alive_does_not_excuse_a_later_one() {
     link.begin_turn(500 * MS);
     keep_alive(&mut link, session);
     tell(&mut link, first, ServerPayload::Renewed);
+    // The member has a sixth of the TTL from the second keep-alive.
     assert_eq!(time_with_member(&mut link), SECOND);
 }
 
@@ -236,6 +244,7 @@ fn keep_alives_that_share_the_confirmation_of_a_later_one_are_forgotten() {
         link.begin_turn(second * SECOND);
         link.maintain_leases();
     }
+    // The link forgets an unconfirmed keep-alive after 60 s.
     assert!(link.renewals.len() < 100, "{}", link.renewals.len());
 }
 

@@ -1,4 +1,6 @@
 //! Transactions whose events arrive in several messages.
+//!
+//! Each part but the last is a `FirstEvents`, and the last is an `Events`.
 
 use super::*;
 use crate::op::{Event, EventKind};
@@ -19,6 +21,7 @@ fn arm(link: &mut Link, number: u64) {
     tell(link, number, ServerPayload::Armed { zxid: Zxid::ZERO, lineage });
 }
 
+/// Returns one event, for the deletion of the znode `at`.
 fn events(at: &str) -> Vec<Event> {
     vec![Event {
         zxid: ZXID,

@@ -1,4 +1,7 @@
 //! Requests that a member refuses (docs/design/remote.md, "Refusals").
+//!
+//! After an outage, the *backlog* of a session reaches the member in one burst, and may exceed its
+//! rate limit. The link then *pauses* the session, and sends the requests again at an even *pace*.
 
 use super::{fixtures::*, *};
 
@@ -38,6 +41,7 @@ fn a_write_that_has_timed_out_tries_the_other_members_again_after_a_pause() {
             assert_eq!(numbers_of(&move_session(&mut link, session)), [write]);
         }
         refuse(&mut link, write, SubmitError::DiskFull);
+        // The pause is 3 s.
         assert_eq!(run_for(&mut link, 2 * SECOND), []);
         assert_eq!(numbers_of(&run_for(&mut link, 2 * SECOND)), [write]);
     }
@@ -112,6 +116,8 @@ fn the_pace_recovers_slowly_after_a_second_refusal() {
     link.disconnected();
     let writes = Vec::from_iter((1..=200).map(|seq| session_write(&mut link, session, seq)));
     let mut in_flight = move_session(&mut link, session);
+    // Each round runs for the pause of 100 ms and almost a second. The first has the named rate,
+    // and the second is an eighth slower.
     for expected in [80, 70] {
         for number in numbers_of(&in_flight) {
             refuse(&mut link, number, rate_limited(session, 80, 100 * MS));

@@ -1,5 +1,10 @@
 //! Opening sessions, and attaching them to the next member (rules 1 and 6 of
 //! docs/design/remote.md).
+//!
+//! Each attachment has a higher *epoch*. Its upper bits identify the *holder*, which is the client
+//! that uses the session, and its lower 20 bits count that holder's attempts. A client *takes over*
+//! a session with its *key*. It first checks the key with an attach at epoch 1, which must fail
+//! with `Moved` and so reveals the current epoch.
 
 use super::{fixtures::*, *};
 use crate::{
@@ -162,6 +167,7 @@ fn a_member_that_refuses_to_attach_a_session_again_is_left_at_once() {
 
     move_session(&mut link, session);
     assert!(is_renewed(&mut link));
+    // 5 s are well beyond the 2 s in which an attach must be answered.
     run_for(&mut link, 5 * SECOND);
     assert_eq!(link.reason_to_leave(), None);
 }
@@ -311,6 +317,7 @@ fn a_key_of_the_holder_that_this_link_is_trying_is_checked_like_any_other() {
 fn a_takeover_that_has_timed_out_is_remembered_only_while_its_session_can_live() {
     let mut link = connected_link();
     take_over_with_valid_key(&mut link, SessionId::new(7).unwrap(), 5);
+    // A takeover is remembered for an hour, which is the longest TTL by default.
     for (minutes, remembered) in [(30, 1), (90, 0)] {
         link.begin_turn(minutes * 60 * SECOND);
         link.tick();

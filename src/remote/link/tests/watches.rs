@@ -1,4 +1,9 @@
 //! The position, the credit and the refusals of a watch (rule 5 of docs/design/remote.md).
+//!
+//! *Credit* is the number of events that a watch may still deliver, and the argument of
+//! `node_watch`. A *progress* notice costs one too. `changes(zxid, count)` is a transaction with
+//! `count` events. After a failover, the new member *replays* the missed events, with a credit of
+//! at most 1,024 that shrinks to an eighth with each failed replay.
 
 use std::num::NonZeroU32;
 
@@ -127,6 +132,7 @@ fn the_credit_of_a_watch_is_limited_only_while_it_replays_much_history() {
             assert_eq!(sent[1].what, ClientPayload::Progress);
             tell(&mut link, number, armed(APPLIED));
             tell(&mut link, number, progress(APPLIED));
+            // Of the first 1,024, the notice has used one.
             assert_eq!(granted(&mut link), [5_000 - 1_023]);
         } else {
             assert_eq!(watch_request(&sent).credit, credit);
@@ -184,9 +190,13 @@ fn only_a_watch_that_is_still_not_registered_times_out() {
 /// The link's reaction to the refusal of a watch.
 #[derive(PartialEq, Debug)]
 enum Reaction {
+    /// It asks the same member again.
     Retries,
+    /// It leaves the member.
     Moves,
+    /// It fails the call that has requested the watch.
     Fails,
+    /// It ends the watch.
     Ends,
 }
 
@@ -196,6 +206,7 @@ fn a_refusal_fails_a_new_watch_but_ends_an_established_one_only_if_its_events_ar
     let behind = SubmitError::Behind { from, applied: Zxid::ZERO };
     let compacted = SubmitError::Compacted { from, resume_at: Zxid::new(9) };
     let limited = rate_limited(SessionId::new(7).unwrap(), 1, MS);
+    // Each case has the refusal, the reaction for a new watch, and that for an established one.
     let cases = [
         (behind, Reaction::Retries, Reaction::Retries),
         (limited, Reaction::Fails, Reaction::Retries),

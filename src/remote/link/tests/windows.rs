@@ -1,4 +1,13 @@
-//! The windows of a connection, and the patience of a link whose member is busy.
+//! The windows of a connection, and the patience of a link whose member is busy
+//! (docs/design/flow-control.md, "Windows").
+//!
+//! A *window* limits the bytes in flight in one direction. It starts at 128 KiB, so one write of
+//! 200,000 bytes fills it, and grows with the measured throughput. A member stops reading at 1,024
+//! unanswered requests, so the link keeps fewer in flight.
+//!
+//! A *flow* is one session, or all requests without one. A *light* flow has fewer than four small
+//! requests in flight, and may pass a full window. A chunk for an unknown number, such as 9 or 99,
+//! only serves to use up the window from the member.
 
 use std::collections::BTreeSet;
 
@@ -81,6 +90,7 @@ fn a_short_ttl_shortens_the_window_from_the_member() {
         Duration::from_micros(window / 10)
     };
     let [short, usual] = [500 * MS, TTL].map(queue_time);
+    // The data may queue for an eighth of the TTL, and at most for 300 ms.
     assert!((60 * MS..90 * MS).contains(&short), "{short:?}");
     assert!((290 * MS..330 * MS).contains(&usual), "{usual:?}");
 }
@@ -289,6 +299,7 @@ fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
         link.maintain_leases();
         link.reason_to_leave().is_some()
     });
+    // That is 4 s, two thirds of the lease that the first keep-alive has renewed.
     assert_eq!(left_at, Some(40));
 }
 
@@ -383,6 +394,7 @@ fn lists_count_with_their_responses_and_leave_room_for_other_flows() {
     let op = ReadOp::List(crate::op::List::of(path("/a")));
     let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
     let lists = Vec::from_iter((0..100).map(|_| link.read(read.clone()).unwrap().0));
+    // Before the first response, a list counts as 8 KiB.
     assert_eq!(numbers(&mut link), lists[..16]);
     link.send_window.record_list_size(200_000);
     for number in &lists[..15] {

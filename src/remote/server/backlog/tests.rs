@@ -1,3 +1,14 @@
+//! The order and the limits of the messages that wait for one client (docs/design/flow-control.md,
+//! "From a member to a client").
+//!
+//! The tests pass requests to `receive` and responses to `push`, and check the numbers of the
+//! messages that are sent. 1 is the watch of the fixture, and 9 usually a keep-alive.
+//!
+//! The client's *window* is the total of bytes that it allows the member to send. Queued events are
+//! limited to 32 MiB, from which the largest transaction is *exempt*. The member stops reading at
+//! 1,024 unanswered requests. A *claim* is the znode by which a session holds a lock, and a *check*
+//! is the request to track one.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +23,8 @@ use crate::{
 
 const MIB: usize = 1 << 20;
 
+/// Returns the backlog of a current client, with the watch 1 and an unlimited window. A default
+/// backlog stands for an old client, which takes no parts and sends no window.
 fn backlog() -> Backlog {
     let mut backlog = Backlog::default();
     let watch = Watch::of(Filter::Node(Path::root()), 1);
@@ -41,7 +54,7 @@ fn sent(backlog: &mut Backlog) -> Vec<u64> {
     ServerMessage::all(frame.into()).map(|message| message.unwrap().number).collect()
 }
 
-/// Answers the read `number` of `session` with a value of `bytes`.
+/// Answers the read `number` of `session` with a value of `bytes`. Session 0 is none.
 fn answer(backlog: &mut Backlog, number: u64, session: u64, bytes: usize) {
     let caller = SessionId::new(session).map_or(Caller::world(), Caller::Session);
     let read = Read { caller, op: ReadOp::Get(Path::root()), consistency: Consistency::Local };
@@ -82,6 +95,7 @@ fn the_largest_transaction_is_exempt_from_the_limit_wherever_it_stands() {
             backlog.push(deletion(zxid, count, MIB));
         }
         assert!(!backlog.has_too_many_events(), "{sizes:?}");
+        // With the two small transactions, 33 MiB are not exempt.
         backlog.push(deletion(4, 29, MIB));
         assert!(backlog.has_too_many_events(), "{sizes:?}");
         while backlog.next_message().is_some() {}
@@ -348,6 +362,7 @@ fn follow(backlog: &mut Backlog, number: u64, wants_edits: bool, data: &Bytes) {
 #[test]
 fn only_a_follower_that_asks_for_edits_gets_them_and_only_of_a_long_value_with_lines() {
     let long = "a line\n".repeat(100);
+    // An edit needs a value of at least 512 bytes, which 70 lines do not reach.
     for (wants_edits, data, expected) in [
         (true, long.clone(), true),
         (false, long, false),
@@ -365,6 +380,7 @@ fn only_a_follower_that_asks_for_edits_gets_them_and_only_of_a_long_value_with_l
 fn edits_go_on_while_the_client_moves_its_window_and_cancels_its_old_followers() {
     let mut backlog = backlog();
     let data = Bytes::from("\n".to_owned() + &"x".repeat(MIB));
+    // Together, these values exceed the limits of both the bases and the restored data.
     for number in 2..22 {
         follow(&mut backlog, number, true, &data);
         assert!(is_edited(&mut backlog, number, &data), "follower {number}");
@@ -479,6 +495,7 @@ fn the_parts_of_a_transaction_have_each_event_once() {
 #[test]
 fn a_message_at_the_threshold_of_the_exemption_leaves_nothing_behind() {
     let mut backlog = backlog();
+    // An event is larger than its data, so some size in this range meets the threshold exactly.
     for bytes in LARGE_BYTES - 512..=LARGE_BYTES {
         backlog.push(deletion(1, 1, bytes));
         all_messages(&mut backlog);
