@@ -6,12 +6,17 @@ use testkit::length;
 
 use super::*;
 
+/// One run with random faults.
 struct Churn {
     cluster: Cluster,
     draw: Random,
+    /// The messages in flight, by the tick after which they arrive and a unique number.
     late: BTreeMap<(u64, u64), (u64, u64, RaftMessage)>,
+    /// The number of the last message.
     number: u64,
+    /// The id of the next learner. Ids are never reused.
     next_id: u64,
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     /// The matched index of each peer, by leader, term and peer.
     matched: BTreeMap<(u64, u64, u64), u64>,
@@ -28,6 +33,7 @@ struct Seen {
     installs: usize,
     crashes: usize,
     cut_tails: usize,
+    /// The truncations after which the member has become able to vote again.
     healed_tails: usize,
     /// Turns after which a member had several pending writes.
     behind: usize,
@@ -46,6 +52,8 @@ fn members_with_slow_disks_change_under_faults_and_all_agree() {
     assert!(all.behind > of_all(1_000), "{all:?}");
 }
 
+/// Runs every seed, with slow disks if `slow` is set, and asserts that each kind of event occurred
+/// often enough.
 fn run_all(slow: bool) -> Seen {
     let mut all = Seen::default();
     for seed in 1..=seed_count() as u64 {
@@ -106,6 +114,8 @@ impl Churn {
         self.seen
     }
 
+    /// Runs one tick on every member, and checks the invariants. Faults are injected only if
+    /// `faulty` is set.
     fn turn(&mut self, tick: u64, faulty: bool) {
         if faulty {
             self.disturb(tick);
@@ -133,12 +143,15 @@ impl Churn {
         self.check();
     }
 
+    /// Puts a message in flight. With faults, one in 20 is lost, one in 30 of the rest is
+    /// duplicated, and each is delayed by up to two ticks.
     fn post(&mut self, tick: u64, sent: (u64, u64, RaftMessage), faulty: bool) {
         self.number += 1;
         if !faulty {
             self.late.insert((tick, self.number), sent);
         } else if self.draw.below(20) > 0 {
             if self.draw.below(30) == 0 {
+                // The offset keeps the key of the duplicate apart from those of all originals.
                 let again = (tick + self.draw.below(20), self.number + (1 << 40));
                 self.late.insert(again, sent.clone());
             }
@@ -147,6 +160,8 @@ impl Churn {
         }
     }
 
+    /// Proposes an entry on a random member, and may inject a fault or a membership change. The
+    /// partition changes every 60 ticks.
     fn disturb(&mut self, tick: u64) {
         let nodes = self.nodes();
         let node = nodes[self.draw.below(nodes.len() as u64) as usize];
@@ -183,6 +198,7 @@ impl Churn {
         };
         let consensus = self.cluster.node(lead);
         let (voters, learners) = (consensus.voters(), consensus.learners());
+        // The cluster keeps between three and six members.
         let change = match self.draw.below(3) {
             0 if voters.len() + learners.len() < 6 => {
                 MembershipChange::AddLearner(id(self.next_id))
@@ -215,6 +231,7 @@ impl Churn {
             let write = member.writes.pop_front().unwrap();
             member.persist(write);
         }
+        // Only one member at a time loses its tail, or no quorum might be left.
         let alone = self.cluster.members.values().all(|m| m.consensus.may_vote());
         let mut may_vote = self.cluster.node(node).may_vote();
         let disk = &mut self.cluster.members.get_mut(&node).unwrap().disk;
@@ -253,6 +270,7 @@ impl Churn {
         member.disk.entries.retain(|entry| entry.index > drop_to);
     }
 
+    /// Completes or fails each snapshot transfer that a leader has requested.
     fn transfer_snapshots(&mut self, tick: u64, faulty: bool) {
         for (leader, to, meta) in mem::take(&mut self.cluster.needed) {
             let cut = self.cluster.cut.contains(&(leader, to));
@@ -272,6 +290,9 @@ impl Churn {
         }
     }
 
+    /// Asserts that no member has stopped or seen a peer misbehave, that each term has one leader,
+    /// that raft and the storage agree on the membership, and that all have applied the same
+    /// entries.
     fn check(&mut self) {
         // A removed member keeps running until the others know of the removal, because they may
         // still need its vote.
@@ -315,6 +336,7 @@ impl Churn {
         }
     }
 
+    /// Asserts that a last entry reaches every remaining member, and that all of them may vote.
     fn check_recovered(&mut self) {
         let lead = self.cluster.lead().expect("somebody leads");
         let consensus = self.cluster.node(lead);

@@ -28,6 +28,7 @@ fn one_entry_may_exceed_the_limit_of_uncommitted_bytes_and_a_change_counts_towar
     assert!(is_overloaded, "{refused:?}");
 }
 
+/// Both bounds are 64. The second round shows that the remembered contexts do not accumulate.
 #[test]
 fn reads_in_flight_and_remembered_contexts_are_bounded() {
     let mut node = leader();
@@ -92,6 +93,7 @@ fn a_stopped_node_does_not_acknowledge_the_write_that_was_in_flight() {
     let mut node = follower();
     node.step(id(2), append(2, (5, 2), 5, entries(6, 6, 2))).unwrap();
     assert!(node.drain().unwrap().write.is_some());
+    // A commit index beyond the log stops the node.
     node.step(id(2), heartbeat(2, 99)).unwrap_err();
     assert_eq!(node.persisted(), []);
 }

@@ -1,5 +1,9 @@
 //! Hazards C: the contract between raft-rs and its caller, and the wrapper's rules for writes,
 //! reads and snapshots.
+//!
+//! A *barrier* is a write of a term, a vote or a snapshot. Terms, indexes and ids must be below
+//! 2^62. The arguments of `HardState::new` are the term, the vote and the commit index. The parent
+//! module describes the fixtures.
 
 use super::*;
 
@@ -104,6 +108,7 @@ fn entries_that_the_snapshot_covers_are_kept_when_contiguous() {
     };
     let mut list = entries(2, 4, 2);
     list.extend(entries(5, 8, 3));
+    // The first restored entry serves only to give the term that precedes the log.
     let mut node = Consensus::open(options(1), restored(list)).unwrap();
     assert_eq!((node.first_index(), node.last_index()), (3, 8));
     assert_eq!((node.term_at(2), node.applied_index()), (Some(2), 6));
@@ -229,6 +234,7 @@ fn appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
 #[test]
 fn commit_only_appends_get_one_response_per_heartbeat() {
     let mut node = follower();
+    // Steps a message of the leader, and returns the indexes that the node acknowledges.
     let mut answers = |message| -> Vec<u64> {
         node.step(id(2), message).unwrap();
         let mut sent = node.drain().map_or(vec![], |batch| batch.messages);
@@ -269,6 +275,7 @@ fn a_leader_continues_with_pending_appends_and_does_not_count_them() {
     assert_eq!(node.drain().unwrap().committed.last().map(|it| it.index), Some(8));
 }
 
+/// Drains the node without reporting any write as durable.
 fn flush_unpersisted(node: &mut Consensus) {
     while let Some(batch) = node.drain() {
         assert!(batch.write.is_none());
@@ -301,7 +308,8 @@ fn a_leader_does_not_remove_itself_and_survives_its_removal_by_another() {
     cluster.elect(1);
     let result = cluster.node(1).propose_change(MembershipChange::Remove(id(1)), Bytes::new());
     assert_eq!(result, Err(ChangeError::RemovesLeader));
-    // 1 proposes to remove 2, and loses the leadership to 2 before anybody applied it.
+    // Node 1 proposes to remove node 2, and gets no response. Node 2 then becomes the leader, and
+    // commits its own removal.
     cluster.cut.extend([(2, 1), (3, 1)]);
     cluster.node(1).propose_change(MembershipChange::Remove(id(2)), Bytes::new()).unwrap();
     cluster.settle();
@@ -362,12 +370,14 @@ fn a_full_window_of_messages_in_flight_pauses_the_leader() {
     // The leader waits while the window is full, and continues after a response.
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
+    // These are many more messages than the 16 that may be in flight.
     for _ in 0..200 {
         cluster.node(1).propose(Bytes::from_static(b"x")).unwrap();
         cluster.drain(1);
     }
     cluster.settle();
     assert_eq!(cluster.node(1).ended(), None);
+    // The snapshot and the leader's empty entry precede the 200 entries.
     assert_eq!(cluster.node(1).progress(id(2)).unwrap().matched, 202);
 }
 
@@ -456,6 +466,7 @@ fn a_round_answers_with_a_commit_from_after_it_was_asked() {
     cluster.propose(1, "between");
     cluster.node(1).read_index([2; 16]).unwrap();
     cluster.settle();
+    // The first read has the index of the leader's empty entry, and the second that of `between`.
     assert_eq!(cluster.reads, [(1, [1; 16], 2), (1, [2; 16], 3)]);
     for used in [[1; 16], [2; 16]] {
         let result = cluster.node(1).read_index(used);
@@ -475,6 +486,7 @@ fn any_leader_hands_out_a_snapshot_that_its_log_follows() {
     cluster.tick_all(3);
     // The conf state must be that of the snapshot's index, and must include the receiver.
     let node = cluster.node(1);
+    // The entry at `last - 1` adds member 4.
     let last = node.last_index();
     assert_eq!(node.snapshot_message(id(4), last - 3, 2), None);
     assert_eq!(node.snapshot_message(id(4), last, 1), None, "other term");

@@ -1,5 +1,9 @@
 //! The timing of elections and leadership transfers (docs/design/elections.md). The election
 //! timeout is 10 ticks.
+//!
+//! A node's actual timeout is randomized between 10 and 20 ticks. *Backoff* lengthens a candidacy
+//! after a vote has arrived too late to count. A voter *gives way* to a rival that requests its
+//! pre-vote, by restarting its own timer.
 
 use super::*;
 
@@ -49,6 +53,7 @@ fn win_pre_vote(node: &mut Consensus) {
 /// Lets a candidacy in the next term time out. Returns the ticks that backoff has added to it.
 fn backoff_of_next_candidacy(node: &mut Consensus) -> u32 {
     win_pre_vote(node);
+    // Every candidate gets half an election timeout more.
     let usual = timeout_of(node) + 5;
     ticks_in_role(node) - usual
 }
@@ -70,6 +75,7 @@ fn a_candidate_and_a_new_leader_get_half_an_election_timeout_more() {
 #[test]
 fn only_a_vote_for_an_abandoned_and_undecided_election_causes_backoff() {
     let vote = |term| message(VOTE_RESPONSE, term);
+    // The first step of the backoff is two election timeouts.
     for (late, backoff) in [
         (vote(3), 20),
         (RaftMessage { reject: true, ..vote(3) }, 0),
@@ -153,6 +159,8 @@ fn a_pre_vote_after_the_leaders_connection_has_closed_is_answered_once() {
 
 #[test]
 fn a_follower_counts_missed_ticks_only_if_its_leader_is_silent_until_the_next_late_tick() {
+    // Each case has whether the first gap was a pause of the process, whether a heartbeat follows
+    // it, the ticks that are missed before the next tick, and the resulting role.
     for (is_pause, hears_leader, missed_next, role) in [
         (false, false, 1, Role::PreCandidate),
         (true, false, 1, Role::Follower),
@@ -174,6 +182,7 @@ fn a_follower_counts_missed_ticks_only_if_its_leader_is_silent_until_the_next_la
 
 #[test]
 fn a_leader_that_has_missed_a_heartbeat_sends_it_at_once() {
+    // The heartbeat interval is two ticks, and there are two followers.
     for (missed, heartbeats) in [(0, 0), (1, 2)] {
         let mut node = leader();
         node.missed_ticks(missed, false);
@@ -185,6 +194,7 @@ fn a_leader_that_has_missed_a_heartbeat_sends_it_at_once() {
 
 #[test]
 fn a_transfer_gets_twice_the_lag_of_its_target_however_often_it_is_requested() {
+    // A transfer gets an election timeout and twice the lag, of which at most 20 ticks count.
     for (lag_ticks, expected) in [(0, 10), (4, 18), (25, 50)] {
         let mut cluster = Cluster::new(&[1, 2, 3], &[]);
         cluster.elect(1);

@@ -1,4 +1,6 @@
 //! Random and mutated messages in every role, and runs on a network with loss and delay.
+//!
+//! All runs have fixed seeds. A panic counts as a failure even if `Consensus` catches it.
 
 use std::{cell::Cell, sync::Once};
 
@@ -85,7 +87,8 @@ fn messages_without_the_tail_never_panic() {
     hammer(7, without_tail, |node| !node.may_vote());
 }
 
-/// Steps messages until enough of them have arrived while the node was in the given role.
+/// Steps messages until enough of them have arrived while `in_role` held. `make` returns a new node
+/// in that role, which replaces one that has stopped or left it.
 fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     count_panics();
     let mut draw = Random(XorShift(0x9e37_79b9 + seed));
@@ -102,6 +105,7 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
         // Sometimes the snapshot that the message names has not been staged.
         let is_staged = staged.is_some() && draw.below(8) > 0;
         node.expect_snapshot(if is_staged { staged } else { None });
+        // Most messages come from the other voters, and some from a non-member or the node itself.
         let from = [2, 2, 2, 3, 3, 9, 1][draw.below(7) as usize];
         let before = (node.term(), node.commit());
         accepted += u64::from(node.step(id(from), message).is_ok());
@@ -158,6 +162,7 @@ fn own_input(draw: &mut Random, node: &mut Consensus) {
     }
 }
 
+/// Returns a blank or a recorded message, with up to three mutations.
 fn draw_message(draw: &mut Random, node: &Consensus, real: &[RaftMessage]) -> RaftMessage {
     let mut message = if draw.below(3) == 0 {
         RaftMessage {
@@ -192,6 +197,7 @@ fn shift(message: &mut RaftMessage, node: &Consensus) {
 }
 
 fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
+    // The value for a numeric field: a boundary, one near the node's own state, or a small one.
     let number = match draw.below(8) {
         0 => 0,
         1 => u64::MAX - draw.below(2),
@@ -265,12 +271,15 @@ pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
 fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
     let mut draw = Random(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
+    // The messages in flight, by the tick after which they arrive and a unique number.
     let mut late: BTreeMap<(u64, u64), (u64, u64, RaftMessage)> = BTreeMap::new();
     let mut number = 0;
+    // The last 60 ticks have no faults, so that the members can converge.
     for tick in 0..ticks + 60 {
         let lossy = tick < ticks;
         if lossy && tick % 100 == 0 {
             cluster.cut.clear();
+            // Half of these ids belong to no member, which leaves the network whole.
             cluster.isolate(draw.below(6) + 1);
         } else if !lossy {
             cluster.cut.clear();

@@ -1,4 +1,7 @@
 //! Hazards H: cases in which raft-rs misbehaves without a panic.
+//!
+//! The parent module describes the fixtures and the ids of hazards. A read is identified by its
+//! *context* of 16 bytes, which heartbeats and their responses carry.
 
 use super::*;
 
@@ -40,6 +43,7 @@ fn a_read_context_is_used_once_and_reads_of_peers_never_reach_raft() {
     while let Some(batch) = node.drain() {
         assert!(batch.reads.is_empty(), "a used answer confirmed a read");
     }
+    // These are raft's `MsgReadIndex` and `MsgReadIndexResp`.
     for kind in [15, 16] {
         let result = node.step(id(2), message(kind, 3));
         assert_eq!(result, misbehaving(Misbehaving::ForbiddenKind));
@@ -81,6 +85,7 @@ fn a_forged_acknowledgement_commits_nothing() {
     node.propose(Bytes::from_static(b"x")).unwrap();
     flush(&mut node);
     let ack = |index, commit| RaftMessage { index, commit, ..message(APPEND_RESPONSE, 3) };
+    // The leader's log ends at 7, so no follower can have or have committed more.
     for forged in [ack(8, 0), ack(7, 8), ack(1 << 61, 0)] {
         let result = node.step(id(2), forged);
         assert_eq!(result, misbehaving(Misbehaving::Acknowledgement));
@@ -94,6 +99,7 @@ fn a_forged_acknowledgement_commits_nothing() {
 #[test]
 fn an_append_after_nothing_is_not_acknowledged() {
     let mut node = follower();
+    // Each pair of a preceding index and term has a 0, which no real entry has.
     for place in [(9, 0), (0, 2), (0, 0)] {
         let result = node.step(id(2), append(2, place, 9, vec![]));
         assert_eq!(result, misbehaving(Misbehaving::LogTerm), "{place:?}");
@@ -116,6 +122,7 @@ fn restored_entries_count_as_durable_and_undrained_ones_do_not() {
     assert!(batch.committed.is_empty());
     assert_eq!(node.commit(), 1);
     node.persisted();
+    // The new leader's empty entry at index 5 commits the restored ones with it.
     assert_eq!(node.commit(), 5);
 }
 
@@ -123,6 +130,7 @@ fn restored_entries_count_as_durable_and_undrained_ones_do_not() {
 #[test]
 fn two_leaders_in_one_term_end_the_node() {
     for kind in [APPEND, HEARTBEAT, SNAPSHOT] {
+        // `known` is the leader of `term` that the node knows, and member 3 claims the same term.
         for (mut node, term, known) in [(follower(), 2, 2), (leader(), 3, 1)] {
             let forged = RaftMessage {
                 index: u64::from(kind == APPEND) * 4,
@@ -146,6 +154,7 @@ fn two_leaders_in_one_term_end_the_node() {
 #[test]
 fn terms_of_entries_neither_fall_nor_pass_the_leaders() {
     let mut node = follower();
+    // The entries follow one of term 2, and come from the leader of term 3.
     for terms in [[2, 1], [2, 4], [1, 2], [0, 0], [3, 2]] {
         let list = vec![entry(6, terms[0]), entry(7, terms[1])];
         let result = node.step(id(3), append(3, (5, 2), 4, list));

@@ -1,4 +1,8 @@
 //! Hazards L: loss of liveness. Also tests the membership from joining to removal.
+//!
+//! The parent module describes the fixtures and the ids of hazards. A *probe* is the single append
+//! that raft sends to a peer whose position it does not know, and repeats for each heartbeat
+//! response.
 
 use super::*;
 
@@ -256,6 +260,7 @@ fn elections_are_forced_only_by_the_leader_of_the_term() {
         let result = node.step(id(2), message(TIMEOUT_NOW, term));
         assert_eq!(result, not_the_leader);
     }
+    // Kind 13 is raft's `MsgTransferLeader`.
     let result = follower().step(id(2), message(13, 2));
     let expected = Rejected::Misbehaving(Misbehaving::ForbiddenKind);
     assert_eq!(result, Err(expected));
@@ -269,6 +274,7 @@ fn elections_are_forced_only_by_the_leader_of_the_term() {
 fn the_leadership_moves_and_a_transfer_that_fails_ends() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[4]);
     cluster.elect(1);
+    // These are the leader itself, a learner and a non-member.
     for to in [1, 4, 9] {
         let result = cluster.node(1).transfer_leader(id(to));
         assert_eq!(result, Err(TransferError::NotAnotherVoter(id(to))));
@@ -296,6 +302,7 @@ fn each_refusal_of_a_proposal_has_its_name() {
     let nobody = Err(ProposeError::NotLeader { leader: None });
     assert_eq!(candidate().propose(Bytes::new()), nobody);
     let mut node = leader();
+    // Two such entries fill the uncommitted log.
     let chunk = Bytes::from(vec![0; 1 << 19]);
     node.propose(chunk.clone()).unwrap();
     node.propose(chunk.clone()).unwrap();

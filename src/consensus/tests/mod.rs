@@ -1,5 +1,18 @@
-//! Tests of each hazard of raft-rs (docs/design/raft.md, "Hazards"). Most use a small
-//! in-memory cluster whose writes are durable immediately.
+//! Tests of `Consensus`, the wrapper around raft-rs, and the fixtures that they share.
+//!
+//! A *hazard* is a way in which raft-rs panics or misbehaves. "Hazard C3" and the like refer to
+//! docs/design/raft.md, "Hazards", and "Storage rule" to docs/design/storage.md, "Rules". An id
+//! that is not listed there is described only by its tests.
+//!
+//! Many tests take node 1 in one role (`follower`, `pre_candidate`, `candidate` or `leader`), and
+//! feed it handmade messages from the members 2 and 3. Others use a small in-memory `Cluster`. A
+//! founder starts with a snapshot at index 1 in term 1, so its first entry has index 2, and the
+//! first leader has term 2. Each new leader appends an empty entry. The election timeout is 10
+//! ticks.
+//!
+//! A *barrier* is a write of a term, a vote or a snapshot, during which the node takes no input. It
+//! is *out* until `persisted` is called. A snapshot is *staged* once its data has arrived, which
+//! happens outside raft.
 
 mod churn;
 mod commands;
@@ -40,7 +53,9 @@ pub(super) struct Cluster {
     pub(super) cut: BTreeSet<(u64, u64)>,
     /// The snapshots that leaders have requested, as (leader, receiver, metadata).
     pub(super) needed: Vec<(u64, u64, SnapshotMeta)>,
+    /// The confirmed reads, as (member, context, index).
     pub(super) reads: Vec<(u64, [u8; 16], u64)>,
+    /// The applied membership entries, as (member, index, result).
     pub(super) changes: Vec<(u64, u64, AppliedChange)>,
     /// If set, writes stay pending for a random time. Otherwise they are durable immediately.
     pub(super) slow: Option<Random>,
@@ -53,6 +68,7 @@ pub(super) struct Member {
     pub(super) writes: VecDeque<(RaftWrite, BTreeMap<u64, Bytes>)>,
     /// The data of each applied entry, by index.
     pub(super) state: BTreeMap<u64, Bytes>,
+    /// The state of the snapshot that is ready to be installed.
     pub(super) staged: BTreeMap<u64, Bytes>,
 }
 
@@ -68,6 +84,7 @@ pub(super) fn id(id: u64) -> NodeId {
     NodeId::new(id).expect("ids of tests are valid")
 }
 
+/// Returns the options of a member, whose boot nonce equals its id.
 pub(super) fn options(node: u64) -> Options {
     Options {
         id: id(node),
@@ -107,11 +124,13 @@ pub(super) fn nothing() -> RestoredLog {
     }
 }
 
+/// Returns an entry whose data names its index and term, so that entries of different terms differ.
 pub(super) fn entry(index: u64, term: u64) -> LogEntry {
     let data = Bytes::from(format!("{index}@{term}"));
     LogEntry::new(index, term, EntryKind::Normal, data)
 }
 
+/// Returns the entries from `from` up to and including `to`.
 pub(super) fn entries(from: u64, to: u64, term: u64) -> Vec<LogEntry> {
     (from..=to).map(|index| entry(index, term)).collect()
 }
@@ -121,6 +140,8 @@ pub(super) fn message(kind: u32, term: u64) -> RaftMessage {
     RaftMessage { kind, term, ..RaftMessage::default() }
 }
 
+/// Returns an append of the leader of `term`. The pair is the index and the term of the entry that
+/// precedes `entries`.
 pub(super) fn append(
     term: u64,
     (index, log_term): (u64, u64),
@@ -134,6 +155,8 @@ pub(super) fn heartbeat(term: u64, commit: u64) -> RaftMessage {
     RaftMessage { commit, ..message(HEARTBEAT, term) }
 }
 
+/// Returns a request of the kind `VOTE` or `PRE_VOTE`, from a candidate whose log ends at `index`
+/// in `log_term`.
 pub(super) fn vote_request(kind: u32, term: u64, index: u64, log_term: u64) -> RaftMessage {
     RaftMessage { index, log_term, ..message(kind, term) }
 }
@@ -155,7 +178,8 @@ pub(super) fn flush(node: &mut Consensus) -> (Vec<(NodeId, RaftMessage)>, Vec<Lo
     (sent, committed)
 }
 
-/// Node 1 of the voters 1, 2, 3, following 2 in term 2; its log is 2..=5, committed up to 4.
+/// Returns node 1 of the voters 1, 2 and 3, which follows node 2 in term 2. Its log is 2..=5,
+/// committed up to 4.
 pub(super) fn follower() -> Consensus {
     let mut node = Consensus::open(options(1), founding(&[1, 2, 3], &[])).unwrap();
     let message = append(2, (1, 1), 4, entries(2, 5, 2));
@@ -255,6 +279,7 @@ impl Cluster {
             let member = self.members.get_mut(&node).unwrap();
             let staged = member.staged.clone();
             member.writes.extend(batch.write.map(|write| (write, staged)));
+            // A slow disk completes a random number of writes after a third of the batches.
             let count = match &mut self.slow {
                 Some(draw) => match draw.below(3) {
                     0 => draw.below(member.writes.len() as u64 + 1),
@@ -347,6 +372,7 @@ impl Cluster {
         self.settle();
     }
 
+    /// Proposes a membership change with the context `why`, and delivers all messages.
     pub(super) fn change(&mut self, node: u64, change: MembershipChange) {
         self.node(node).propose_change(change, Bytes::from_static(b"why")).unwrap();
         self.settle();
@@ -361,6 +387,7 @@ impl Cluster {
         member.consensus.expect_snapshot(Some((meta.index, meta.term)));
     }
 
+    /// Returns the leader with the highest term.
     pub(super) fn lead(&self) -> Option<u64> {
         let leads = |(_, member): &(&u64, &Member)| member.consensus.role() == Role::Leader;
         self.members
@@ -400,6 +427,7 @@ pub(super) struct Random(pub(super) XorShift);
 
 impl Random {
     pub(super) fn next(&mut self) -> u64 {
+        // This is the output step of xorshift64*.
         self.0.next_u64().wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
@@ -408,6 +436,8 @@ impl Random {
     }
 }
 
+// The values of `eraftpb::MessageType` that peers may send. Tests of the forbidden ones use their
+// numbers: 2 is a proposal, 13 a transfer request, 15 a read request and 16 its response.
 pub(super) const APPEND: u32 = 3;
 pub(super) const APPEND_RESPONSE: u32 = 4;
 pub(super) const VOTE: u32 = 5;

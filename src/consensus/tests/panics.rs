@@ -1,9 +1,12 @@
 //! Hazards P: peer input on which raft 0.7 panics. Validation must reject it first; `Panicked`
 //! would mean that only the final `catch_unwind` stopped it.
+//!
+//! The parent module describes the fixtures and the ids of hazards.
 
 use super::*;
 
-/// Steps the message in every role, asserts that nothing panicked, and returns the results.
+/// Steps a message in every role, and asserts that nothing panicked. `make` gets the node's term.
+/// Returns the results for the follower, the pre-candidate, the candidate and the leader.
 fn in_every_role(make: impl Fn(u64) -> RaftMessage) -> Vec<Result<(), Rejected>> {
     let nodes = [follower(), pre_candidate(), candidate(), leader()];
     let step = |mut node: Consensus| {
@@ -39,6 +42,7 @@ fn a_heartbeat_beyond_the_log_ends_the_node_as_log_lost() {
 /// Hazard P2.
 #[test]
 fn an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
+    // The follower has committed the entries up to 4, all of term 2.
     let contradictions = [
         append(3, (3, 2), 4, vec![entry(4, 3)]),
         append(3, (4, 1), 4, vec![]),
@@ -63,6 +67,7 @@ fn an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
 /// Hazard P3.
 #[test]
 fn entries_with_gaps_are_refused() {
+    // Only 6 and 7 may follow entry 5.
     for indexes in [[7, 8], [6, 8], [5, 6], [6, 6], [u64::MAX, 0]] {
         let results = in_every_role(|term| {
             let list = indexes.map(|index| entry(index, 2)).to_vec();
@@ -88,6 +93,7 @@ fn an_append_beyond_the_log_is_rejected_and_commits_nothing() {
 /// Hazard P5.
 #[test]
 fn read_index_messages_are_refused() {
+    // These are raft's `MsgReadIndex` and `MsgReadIndexResp`.
     for kind in [15, 16] {
         for result in in_every_role(|term| message(kind, term)) {
             let expected = Rejected::Misbehaving(Misbehaving::ForbiddenKind);
@@ -99,6 +105,7 @@ fn read_index_messages_are_refused() {
 /// Hazard P6.
 #[test]
 fn proposals_and_transfers_of_peers_are_refused() {
+    // These are raft's `MsgPropose` and `MsgTransferLeader`.
     for kind in [2, 13] {
         for given in [1, 2, 3] {
             for result in in_every_role(|_| message(kind, given)) {
@@ -122,6 +129,8 @@ fn a_vote_request_of_term_0_is_refused() {
 /// Hazard P8.
 #[test]
 fn a_snapshot_with_impossible_members_is_refused() {
+    // The lists must be sorted and disjoint, with at least one voter and at most 64 members. The
+    // index and the term must be in range, and the term not above that of the message.
     let impossible = [
         meta(9, 2, &[1, 1], &[]),
         meta(9, 2, &[1], &[1]),
@@ -181,7 +190,7 @@ fn huge_numbers_are_refused_in_every_role() {
             }
         }
     }
-    // The largest accepted values.
+    // The largest accepted values. A peer's term must also be less than 2^32 ahead.
     let edge = (1 << 62) - 1;
     in_every_role(|term| append(term, (edge, term), edge, vec![]));
     let far = follower().step(id(3), vote_request(VOTE, 2 + (1 << 32), 5, 2));
@@ -225,6 +234,7 @@ fn the_term_before_the_first_entry_is_kept() {
     }
 }
 
+/// `Consensus::call` wraps each call of raft in `catch_unwind`, as the safeguard of last resort.
 #[test]
 fn the_last_belt_catches_a_panic_and_ends_the_node() {
     let mut node = leader();

@@ -1,5 +1,9 @@
 //! The leader's view of its peers: windows of appends (docs/design/raft.md, "Lost appends"), lag,
 //! and the promises in their messages.
+//!
+//! A *window* is the number of appends that may be unacknowledged, at most 16 here. A peer *keeps
+//! up* if it lacks only recent entries. A *promise* is the term, the vote and the last index that a
+//! message shows its sender to have on disk.
 
 use super::*;
 use crate::wire::Promise;
@@ -13,6 +17,7 @@ fn acknowledge_all(node: &mut Consensus, peer: u64) {
 /// Lets `peer` reject the append that follows `index`.
 fn reject(node: &mut Consensus, peer: u64, index: u64) {
     let rejection =
+        // The hint says that the peer's log ends at 4.
         RaftMessage { index, reject: true, reject_hint: 4, ..message(APPEND_RESPONSE, 3) };
     node.step(id(peer), rejection).unwrap();
     flush(node);
@@ -97,6 +102,7 @@ fn a_silent_learner_is_not_promoted_although_it_lacks_no_entry() {
 fn a_message_promises_only_what_its_sender_has_made_durable() {
     let node = follower();
     let rejected = |kind| RaftMessage { index: 9, reject: true, ..message(kind, 3) };
+    // A vote of 0 or an index of 0 promises nothing about that part.
     let promise = |vote, index| Some(Promise { term: 3, vote, index });
     for (received, expected) in [
         (vote_request(PRE_VOTE, 3, 9, 2), None),

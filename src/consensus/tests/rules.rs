@@ -1,7 +1,9 @@
-//! Hazards V: the validation of each field of a message before raft-rs sees it.
+//! The validation of each field of a message before raft-rs sees it, in the tests whose names begin
+//! with `v_`. The parent module describes the fixtures.
 
 use super::*;
 
+/// The message types that a peer may send.
 const KINDS: [u32; 10] = [
     APPEND,
     APPEND_RESPONSE,
@@ -15,6 +17,7 @@ const KINDS: [u32; 10] = [
     PRE_VOTE_RESPONSE,
 ];
 
+/// Returns why a follower rejects this message from the member `node`.
 fn judged(node: u64, message: RaftMessage) -> Rejected {
     follower().step(id(node), message).unwrap_err()
 }
@@ -24,6 +27,7 @@ fn v_ten_types_pass_and_no_other_number_does() {
     for kind in (0..64).chain([1 << 31, u32::MAX - 1, u32::MAX]) {
         let mut node = follower();
         let result = node.step(id(2), message(kind, 2));
+        // raft has the types 0 to 18.
         let expected = match kind {
             0..19 if KINDS.contains(&kind) => None,
             0..19 => Some(Misbehaving::ForbiddenKind),
@@ -43,6 +47,7 @@ fn v_ten_types_pass_and_no_other_number_does() {
 #[test]
 fn v_each_type_has_its_own_fields_only() {
     type Set = fn(&mut RaftMessage);
+    // Each row sets one field, and lists the types that may have it.
     let fields: [(Set, &[u32]); 7] = [
         (|m| m.entries = entries(6, 6, 2), &[APPEND]),
         (|m| m.snapshot = Some(meta(9, 2, &[1], &[])), &[SNAPSHOT]),
@@ -95,7 +100,8 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
         let entry = LogEntry::new(6, 2, EntryKind::Membership, Bytes::from_static(data));
         append(2, (5, 2), 4, vec![entry])
     };
-    // An invalid record, a missing node id, and an unknown type.
+    // These are protobuf `ConfChange` records, in which 0x10 precedes the type and 0x18 the node
+    // id: an invalid record, a missing node id, and an unknown type.
     for data in [&b"\xff\xff"[..], b"\x10\x01", b"\x10\x07\x18\x04"] {
         let expected = Rejected::Misbehaving(Misbehaving::Entries);
         assert_eq!(judged(2, with(data)), expected);
@@ -115,6 +121,7 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
 
 #[test]
 fn v_a_pre_vote_of_another_campaign_does_not_count() {
+    // The node asks for pre-votes for term 3.
     for term in [2, 4, 5] {
         let mut node = pre_candidate();
         let result = node.step(id(2), message(PRE_VOTE_RESPONSE, term));

@@ -1,5 +1,10 @@
 //! The cases of a tie-break that need an exact order of messages. `sim::anchored::ties` has a model
 //! with random ones.
+//!
+//! Each of two voters is the other's *partner*. The leader commits a *confirmation* of an *offer*,
+//! a number in the anchor's record. A voter that has lost its partner may *claim* the offer, and
+//! the one that *wins* it goes on alone (docs/design/tie-break.md, "The rules"). A process is named
+//! by its member id and its boot nonce, which are equal here.
 
 use super::*;
 
@@ -18,6 +23,7 @@ fn pair() -> Cluster {
 #[test]
 fn an_unapplied_entry_prevents_a_claim_only_if_it_can_free_the_partner() {
     use MembershipChange::*;
+    // `may_claim` is for the members 1 and 2.
     for (change, may_claim) in [
         (AddLearner(id(4)), [true, true]),
         (Remove(id(3)), [true, true]),
@@ -26,6 +32,7 @@ fn an_unapplied_entry_prevents_a_claim_only_if_it_can_free_the_partner() {
         (Remove(id(2)), [true, false]),
     ] {
         let mut cluster = pair();
+        // The responses of member 2 are lost, so both have the entry and neither can apply it.
         cluster.cut.insert((2, 1));
         cluster.change(1, change);
         let claims = [1, 2].map(|node| cluster.node(node).claimable_offer() == Some(OFFER));
@@ -105,6 +112,7 @@ fn a_member_that_has_lost_its_commit_index_does_not_campaign_with_voters_of_two_
     cluster.change(1, MembershipChange::Demote(id(3)));
     cluster.node(1).propose_change(MembershipChange::Demote(id(2)), Bytes::new()).unwrap();
     cluster.drain(1);
+    // Deliver messages until member 1 has applied both demotions, and then cut it off.
     while let Some((from, to, message)) = cluster.network.pop_front() {
         cluster.deliver(from, to, message);
         if cluster.node(1).voters() == [id(1)] {
@@ -115,6 +123,7 @@ fn a_member_that_has_lost_its_commit_index_does_not_campaign_with_voters_of_two_
     cluster.restart(3, true);
 
     cluster.tick_all(60);
+    // A campaign that passed the pre-vote would have raised the terms.
     assert_eq!([2, 3].map(|node| cluster.node(node).term()), [cluster.node(1).term(); 2]);
 }
 

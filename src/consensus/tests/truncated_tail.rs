@@ -1,4 +1,8 @@
 //! A node whose recovery has truncated entries that it may have acknowledged.
+//!
+//! Such a node may not vote until it has a durable commit of a term after its *opening term*, the
+//! one in which it started. Before that, the old leader may still count an acknowledgement that the
+//! node has lost. "Storage rule S5" is in docs/design/storage.md, "Rules".
 
 use super::*;
 

@@ -1,5 +1,8 @@
 //! ACL checks in a node, for every kind of read, watch and principal. Also tests per-session
 //! limits.
+//!
+//! An ACL grants rights to *principals*, and a caller has *identities* that may match them. The
+//! superuser has all rights, and sets up the znodes. Most tests run on a single member.
 
 use super::*;
 use crate::{
@@ -40,6 +43,7 @@ fn needed(op: &ReadOp) -> &'static [Rights] {
     }
 }
 
+/// Returns each kind of read of the znode `at`, and the read of the znodes that `session` owns.
 fn reads(at: &Path, session: SessionId) -> Vec<ReadOp> {
     vec![
         ReadOp::Get(at.clone()),
@@ -66,6 +70,7 @@ fn expected_events(filter: &Filter) -> &'static [EventKind] {
     }
 }
 
+/// Returns each kind of filter that selects the child `c` of `at`.
 fn filters(at: &Path) -> Vec<Filter> {
     let child = at.join("c").expect("valid");
     vec![Filter::Node(child), Filter::Children(at.clone()), Filter::Subtree(at.clone())]
@@ -95,6 +100,7 @@ fn cases() -> Vec<(Acl, Vec<Identity>, Rights)> {
         let others = [Rights::WRITE, Rights::CREATE, Rights::DELETE, Rights::ADMIN];
         for rights in [Rights::READ, Rights::ALL, Rights::NONE].into_iter().chain(others) {
             let acl = acl(rights).expect("one grant");
+            // The rights that a caller without a matching identity still has.
             let world = if principal == Principal::World { rights } else { Rights::NONE };
             cases.push((acl.clone(), own.clone(), rights));
             cases.push((acl.clone(), other.clone(), world));
@@ -109,6 +115,7 @@ struct Fixture {
     cluster: Cluster,
     /// The session that owns an ephemeral znode with each ACL.
     owner: SessionId,
+    /// The last sequence number that `owner` has used.
     seq: u64,
 }
 
@@ -133,6 +140,8 @@ impl Fixture {
     /// Creates a znode with this ACL and an ephemeral child. [`Principal::Auth`] resolves to `own`.
     fn guarded(&mut self, name: &str, acl: &Acl, own: &[Identity]) -> Path {
         let at = path(name);
+        // `Principal::Auth` becomes the identities of the writer. The superuser is added so that
+        // the write itself is allowed.
         let mut setter = own.to_vec();
         setter.push(Identity::Super);
         self.write(who(&setter), create_with(name, acl));
@@ -170,11 +179,12 @@ fn opened(cluster: &mut Cluster, request: Request) -> SessionId {
 }
 
 /// Returns three callers with these identities: one without a session, one that opened a session,
-/// and one that attached a session.
+/// and one that attached a session. `number` makes the secrets of each call unique.
 fn callers(cluster: &mut Cluster, number: u64, identities: &Identities) -> [Caller; 3] {
     let secret = |kind: u64| Secret::from_bytes(u128::from(number * 2 + kind).to_le_bytes());
     let open = |secret, identities| Request::OpenSession { secret, ttl: TTL, identities };
     let opened_with = opened(cluster, open(secret(0), identities.clone()));
+    // Attaching must replace the identities, or this session would remain a superuser.
     let session = opened(cluster, open(secret(1), Identities::superuser()));
     let secret = secret(1);
     let attach = Request::Attach { session, secret, epoch: 2, identities: identities.clone() };
@@ -222,6 +232,7 @@ fn every_read_needs_its_permission_for_every_principal() {
             }
         }
     }
+    // Both outcomes were exercised many times.
     assert!(refused > 500 && allowed > 500, "{refused} {allowed}");
     // Any caller can learn that a znode does not exist.
     let nothing = fixture.read(Caller::world(), ReadOp::Exists(path("/none")));
@@ -239,6 +250,8 @@ fn every_watch_delivers_only_readable_events_for_every_principal() {
         let mut watches = Vec::new();
         for caller in callers(&mut fixture.cluster, number, &who(&identities)) {
             for filter in filters(&at) {
+                // A watch without credit gets its events later from the history, on another code
+                // path.
                 for credit in [0, 100] {
                     let (caller, from) = (caller.clone(), None);
                     let watch = Watch { caller, from, ..Watch::of(filter.clone(), credit) };
@@ -268,6 +281,7 @@ fn every_watch_delivers_only_readable_events_for_every_principal() {
     }
 }
 
+/// Returns the kind and the path of each event that a watch has delivered.
 fn delivered(cluster: &Cluster, id: WatchId) -> Vec<(EventKind, String)> {
     let outputs = cluster.outputs.values().flatten();
     let events = outputs.filter_map(|output| match output {
@@ -277,6 +291,7 @@ fn delivered(cluster: &Cluster, id: WatchId) -> Vec<(EventKind, String)> {
     events.flatten().map(|event| (event.kind, event.path.to_string())).collect()
 }
 
+/// Returns an ACL that grants nothing except to the address 10.0.0.1.
 fn shut() -> Acl {
     let ip = Principal::Ip { addr: [10, 0, 0, 1].into(), bits: 32 };
     Acl::new([Grant { principal: ip, rights: Rights::ALL }]).expect("one grant")
@@ -302,7 +317,7 @@ fn a_replaced_acl_hides_undelivered_events() {
     fixture.write(all(), Txn::all([set("/a"), set_acl("/a", shut())]));
     fixture.write(all(), set_acl("/b", shut()).into());
     fixture.write(all(), set("/b").into());
-    // The znode is deleted, so events from the time when it was readable are delivered again.
+    // Once the znode is deleted it has no current ACL, so the lagging watch may see its creation.
     fixture.write(all(), set_acl("/c", shut()).into());
     fixture.write(all(), set("/c").into());
     fixture.write(all(), Op::Delete { path: path("/c"), version: None }.into());
@@ -325,7 +340,7 @@ fn a_replaced_acl_hides_undelivered_events() {
         (delivered(&fixture.cluster, keeps_up).len(), delivered(&fixture.cluster, lags).len()),
         (5, 3)
     );
-    // Also after a restart.
+    // The same rules apply to a watch that replays the history after a restart.
     fixture.cluster.restart(id(1));
     fixture.cluster.elect();
     fixture.cluster.outputs.values_mut().for_each(Vec::clear);
@@ -407,6 +422,7 @@ fn the_initial_view_of_a_watch_has_the_same_permissions() {
         fixture.cluster.nodes[&id(1)].view().read(&at).is_ok(),
         "the application sees everything"
     );
+    // No session has this id.
     let none = SessionId::new(77).expect("valid");
     let refused = fixture.cluster.nodes[&id(1)].view_of(&Caller::Session(none)).map(drop);
     assert_eq!(refused, Err(SubmitError::NotAttached { session: none, epoch: 0 }));
@@ -423,6 +439,7 @@ fn a_read_has_the_permissions_of_the_attachment_that_submitted_it() {
     cluster.settle();
     cluster.reply(at, ticket).expect("made");
     let session = cluster.open_session(at, 1, TTL).session;
+    // The read stays pending while the leader's confirmation is lost.
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndexReply { .. }));
     let (caller, op) = (Caller::Session(session), ReadOp::Get(path("/shut")));
     let read = Read { caller, op, consistency: Consistency::Linearizable };
@@ -442,6 +459,8 @@ fn a_read_has_the_permissions_of_the_attachment_that_submitted_it() {
     }
 }
 
+/// Covers the reads of a quota, of the number of descendants, of a page with stats, and of the
+/// znodes of a session.
 #[test]
 fn the_new_reads_return_the_current_state() {
     let mut fixture = Fixture::new();
@@ -455,6 +474,7 @@ fn the_new_reads_return_the_current_state() {
     let world = Caller::world;
     let found = fixture.read(world(), ReadOp::Quota(at.clone()));
     let Ok(ReadOutcome::Quota(Some((set, usage)))) = found else { panic!("{found:?}") };
+    // The quota counts `/q` itself, its ephemeral child and the three others.
     assert!(set == quota && usage.nodes == 5 && usage.warns(&quota));
     assert_eq!(fixture.read(world(), ReadOp::Quota(Path::root())), Ok(ReadOutcome::Quota(None)));
     for (max, nodes, more) in [(2, 2, true), (4, 4, false), (u64::MAX, 4, false)] {
@@ -488,10 +508,12 @@ fn the_new_reads_return_the_current_state() {
     assert_eq!(fixture.read(world(), ReadOp::Owned { lease, after: None }), Err(ended));
 }
 
-/// Returns a single node with these limits, and a session.
+/// Returns a single node with these limits, and a session. `rate` has the operations per second and
+/// the burst that each session is allowed.
 fn limited(limits: Limits, rate: Option<(u32, u32)>) -> (Cluster, SessionId) {
     let mut cluster = Cluster::with_limits(1, limits);
     cluster.session_rate = rate;
+    // The restart makes the rate part of the node's configuration.
     cluster.restart(id(1));
     cluster.elect();
     let session = cluster.open_session(id(1), 1, TTL).session;
@@ -537,6 +559,7 @@ fn requests_in_flight_are_limited_and_a_refused_number_is_reused() {
     cluster.submit_seq(at, session, 6, set(4 << 10)).expect("alone");
     let full = SubmitError::Overloaded { what: "session_pending_bytes_max", max: 1 << 10 };
     assert_eq!(cluster.submit_seq(at, session, 7, set(1)), Err(full));
+    // Closing frees resources, so it is accepted although the session is at its limit.
     let seq = Seq { session, epoch: 1, seq: 7, acked: 6 };
     cluster.submit(at, Request::CloseSession { seq });
     cluster.settle();
@@ -547,7 +570,7 @@ fn requests_in_flight_are_limited_and_a_refused_number_is_reused() {
 
 #[test]
 fn a_rate_limited_session_gets_a_retry_delay() {
-    // A tick of 50 ms refills half an operation.
+    // The rate is 10 per second, with a burst of 2. A tick of 50 ms refills half an operation.
     let (mut cluster, session) = limited(Limits::default(), Some((10, 2)));
     let at = id(1);
     let second = cluster.open_session(at, 2, TTL).session;
@@ -568,6 +591,7 @@ fn a_rate_limited_session_gets_a_retry_delay() {
     assert_eq!(cluster.submit_seq(at, session, 3, create("/3")), Err(hole));
     cluster.submit_seq(at, second, 1, create("/s")).expect("each session has its own");
     cluster.node(at).read(Read { caller: Caller::world(), ..barrier(session) }).expect("nobody's");
+    // A keep-alive is not subject to the rate.
     let keep_alive = Request::KeepAlive { session, epoch: 1, acked: 0 };
     cluster.submit(at, keep_alive);
     cluster.run(1);
@@ -585,6 +609,7 @@ fn a_rate_limited_session_gets_a_retry_delay() {
     }
     assert!(cluster.submit_seq(at, session, 5, create("/5")).is_err());
     cluster.run(2);
+    // A transaction whose guard fails is charged too.
     let guard = Guard { path: path("/none"), check: crate::Check::Exists(true) };
     let refused = cluster.submit_seq(at, session, 5, create("/5").guard(guard)).expect("taken");
     cluster.settle();

@@ -1,5 +1,8 @@
 //! Tests of additional leases (docs/design/sessions.md, "Leases"), and of the number of entries
 //! needed to renew and expire many of them.
+//!
+//! Such a lease is granted to a session, and has its own TTL and keep-alives. Here the TTL is 2 s,
+//! or 40 ticks. The holder's deadline is 99% of the TTL, which allows for clock drift.
 
 use testkit::length;
 
@@ -12,8 +15,10 @@ use crate::{
     command::{Batch, Entry, KeepAlive},
 };
 
+/// A TTL with which a session outlasts the test without keep-alives.
 pub(super) const LONG: Duration = Duration::from_secs(3_600);
 
+/// Grants a lease with the write `seq` of `session`.
 pub(super) fn grant(cluster: &mut Cluster, at: NodeId, session: SessionId, seq: u64) -> LeaseId {
     let txn = Op::Grant { ttl: TTL }.into();
     let ticket = cluster.submit_seq(at, session, seq, txn).expect("taken");
@@ -28,6 +33,7 @@ fn keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId, epoch: u64,
     cluster.submit(at, Request::KeepLeaseAlive { session, epoch, lease });
 }
 
+/// Returns each deadline that the member has reported for an additional lease.
 pub(super) fn renewals(cluster: &Cluster, at: NodeId) -> Vec<Duration> {
     let outputs = cluster.outputs[&at].iter();
     outputs
@@ -38,6 +44,7 @@ pub(super) fn renewals(cluster: &Cluster, at: NodeId) -> Vec<Duration> {
         .collect()
 }
 
+/// Performs a linearizable read in `session`, and returns its response.
 fn look(cluster: &mut Cluster, at: NodeId, session: SessionId, op: ReadOp) -> Output {
     let consistency = Consistency::Linearizable;
     let read = Read { caller: Caller::Session(session), op, consistency };
@@ -91,6 +98,7 @@ fn a_new_leader_keeps_the_remaining_time_of_a_lease() {
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, LONG).session;
     let (lease, other) = (grant(&mut cluster, at, session, 1), grant(&mut cluster, at, session, 2));
+    // Use up most of the TTL of both leases. Only `lease` then gets a keep-alive.
     cluster.run(30);
     let left = stat(&mut cluster, at, session, other).remaining;
     assert!(left < Duration::from_millis(1_100), "{left:?}");
@@ -126,6 +134,7 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
     let node = cluster.node(at);
     let moved = node.submit(Request::KeepLeaseAlive { session, epoch: 1, lease });
     assert_eq!(moved, Err(SubmitError::NotAttached { session, epoch: 1 }));
+    // Keep both alive on the new member for more than two TTLs.
     for _ in 0..12 {
         cluster.run(8);
         keep_alive(&mut cluster, leader, session, 5, lease);
@@ -168,11 +177,13 @@ fn a_lease_that_ended_before_an_installed_snapshot_is_reported() {
     for _ in 0..8 {
         // The holder of the other lease reaches the leader by another route.
         cluster.run(8);
+        // The applied index serves as a keep-alive number that keeps growing.
         let number = 1_000 + cluster.nodes[&leader].log.applied;
         let (lease, epoch, acked) = (Some(stays), 1, 0);
         let renewal = KeepAlive { session, lease, epoch, number, acked, short_ttl_us: None };
         cluster.node(leader).leadership.as_mut().expect("leads").hold_keep_alive(renewal);
     }
+    // These writes push the expiry out of the leader's short log.
     super::snapshots::fill(&mut cluster, leader, "more", 100);
     assert!(!lives(&cluster, leader, ends) && lives(&cluster, leader, stays));
     assert!(lives(&cluster, at, ends), "it has heard nothing");
@@ -222,7 +233,8 @@ fn keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     assert_eq!(sessions.len(), tickets.len());
     let first = cluster.nodes[&at].status().last_index;
     cluster.outputs.get_mut(&at).expect("runs").clear();
-    // Like handles, each sends a keep-alive every third of its TTL, spread over the ticks.
+    // Like a client, each session sends a keep-alive every third of its TTL, which is every `each`
+    // ticks. The sessions are spread evenly over those ticks.
     let (seconds, each) = (20, 3_333 / 50);
     for tick in 0..seconds * 20 {
         for session in sessions.iter().skip(tick % each).step_by(each) {
@@ -257,8 +269,8 @@ fn an_idle_cluster_whose_leases_have_ended_writes_nothing() {
     assert_eq!(cluster.disks[&at].writes, writes);
 }
 
-/// All are due at once. Each renewal interval expires a few, earliest deadline first, which
-/// together own no more znodes than one session may.
+/// Ten sessions are due at once. Each renewal interval expires at most four, earliest deadline
+/// first, which together own no more than the six znodes that one session may own.
 #[test]
 fn piled_up_expiries_are_spread() {
     let limits = Limits { expiries_max: 4, ephemerals_max: 6, ..Limits::default() };
@@ -293,6 +305,7 @@ fn piled_up_expiries_are_spread() {
         }
         spread.extend((ended.len() > before).then_some(ended.len() - before));
     }
+    // The first two sessions own five znodes each, so they cannot share an entry.
     assert_eq!(spread, [1, 4, 4, 1], "two with five nodes, and four at a time");
     let expected: Vec<_> = sessions.iter().map(|it| it.lease()).collect();
     assert_eq!(ended, expected);

@@ -9,7 +9,8 @@ use crate::wire::{Body, FRAME_BYTES_MAX};
 /// One second, in [`TICK`]s.
 const SECOND: usize = 20;
 
-/// Submits one request of each kind that a follower forwards to its leader.
+/// Submits one request of each kind that a follower forwards to its leader: a write, the opening of
+/// a session, and a membership change.
 fn ask(cluster: &mut Cluster, at: NodeId) -> [Ticket; 3] {
     let secret = Secret::from_bytes([9; 16]);
     let session = open(secret, Duration::from_secs(10));
@@ -32,16 +33,17 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
     let large = Op::Set { path: crate::Path::root(), data: vec![7; 900_000].into(), version: None };
     let ticket = cluster.submit_seq(at, session, 1, Txn::from(large)).unwrap();
     cluster.run(60 * SECOND);
-    // Each takes 7 s at 1 Mbit/s.
+    // One copy of 900 kB takes 7 s at 1 Mbit/s, so such a link could carry eight in a minute.
     assert!((3..=6).contains(&copies.get()), "it was sent {} times", copies.get());
     assert!(cluster.answer(at, ticket).is_some());
 
     cluster.lose = Box::new(|_| false);
-    // The longest timeout, and the time of one copy.
+    // This covers the longest resend timeout, and the time of one copy.
     cluster.run(11 * SECOND);
     assert_eq!(cluster.nodes[&at].pending.len(), 0, "it is applied soon after the link is free");
 }
 
+/// Only the large frame is lost, so the follower's read rounds keep being answered.
 #[test]
 #[ignore = "slow"]
 fn a_large_write_that_reads_overtake_is_not_repeated_while_it_may_be_on_its_way() {
@@ -58,10 +60,11 @@ fn a_large_write_that_reads_overtake_is_not_repeated_while_it_may_be_on_its_way(
     let large = Op::Set { path: crate::Path::root(), data: vec![7; 900_000].into(), version: None };
     cluster.submit_seq(at, session, 1, Txn::from(large)).unwrap();
     cluster.run(60 * SECOND);
-    // Each takes 7 s at 1 Mbit/s.
+    // One copy of 900 kB takes 7 s at 1 Mbit/s, so such a link could carry eight in a minute.
     assert!((3..=8).contains(&copies.get()), "it was sent {} times", copies.get());
 }
 
+/// Returns whether each of the requests from `ask` has succeeded.
 fn answered(cluster: &Cluster, at: NodeId, tickets: [Ticket; 3]) -> [bool; 3] {
     tickets.map(|ticket| match cluster.answer(at, ticket) {
         Some(Output::Reply { result, .. }) => result.is_ok(),
@@ -70,6 +73,7 @@ fn answered(cluster: &Cluster, at: NodeId, tickets: [Ticket; 3]) -> [bool; 3] {
     })
 }
 
+/// Asserts that the requests from `ask` have left one session, and one znode besides the root.
 fn once(cluster: &Cluster, at: NodeId) {
     let status = cluster.nodes[&at].status();
     assert_eq!((status.sessions, status.znodes), (1, 2), "each took effect once");
@@ -82,6 +86,7 @@ fn the_first_requests_of_a_restarted_follower_are_answered_within_a_second() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     cluster.restart(at);
+    // Hold back the handshake until a forwarded command has been sent.
     let mut overtaken = false;
     cluster.lose = Box::new(move |frame| {
         overtaken |= frame.from == at && matches!(frame.body, Body::Forward(_));
@@ -124,6 +129,7 @@ fn a_command_without_a_sequence_that_never_arrives_ends_unknown() {
     let txn = create_as("/p-", CreateMode::PersistentSequential);
     let ticket = cluster.submit(at, plain(txn));
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
+    // The request times out after 200 ticks.
     cluster.run(199);
     assert!(cluster.answer(at, ticket).is_none());
     cluster.run(3);
@@ -139,6 +145,8 @@ fn a_command_without_a_sequence_that_never_arrives_ends_unknown() {
 fn a_command_lost_with_a_leader_is_resent_to_the_next_one() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
+    // A sequential znode is created each time that the command is applied, which exposes
+    // duplicates.
     let txn = || create_as("/p-", CreateMode::PersistentSequential);
     let ticket = cluster.submit(at, plain(txn()));
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
@@ -198,6 +206,7 @@ fn a_duplicated_frame_of_plain_commands_is_applied_once() {
         frame.is_ok_and(|it| it.to == leader && matches!(it.body, Body::Forward(_)))
     };
     let frames: Vec<Bytes> = cluster.sent.iter().filter(commands).cloned().collect();
+    // There is one frame for the creation and one for each set.
     assert!(frames.len() >= 4);
     let version = |cluster: &mut Cluster| {
         cluster.run(3);
@@ -227,12 +236,14 @@ fn a_duplicated_frame_of_plain_commands_is_applied_once() {
     assert_eq!(version(&mut cluster), Some(3), "repeated much later");
 }
 
+/// Returns the number of children of the root.
 fn children(cluster: &Cluster, at: NodeId) -> u64 {
     let (_, root) = cluster.nodes[&at].view().read(&crate::Path::root()).expect("the root");
     root.children
 }
 
-/// Each boot of each member numbers its tickets from 1.
+/// Each boot of each member numbers its tickets from 1, so a ticket alone does not identify a
+/// request.
 #[test]
 fn a_command_of_another_member_or_boot_answers_no_request() {
     let mut cluster = Cluster::elected(1);
@@ -272,6 +283,7 @@ fn a_change_that_a_new_leader_has_accepted_is_not_lost_with_the_earlier_terms() 
     assert_eq!(cluster.changed(at, ticket), Some(Ok(())));
 }
 
+/// The leader holds a forwarded frame that has overtaken another, to keep their order.
 #[test]
 fn a_frame_behind_a_lost_one_is_handled_at_a_tick_although_nothing_else_arrives() {
     let mut cluster = Cluster::elected(3);
@@ -285,6 +297,7 @@ fn a_frame_behind_a_lost_one_is_handled_at_a_tick_although_nothing_else_arrives(
     }
     assert!(!cluster.exists(leader, "/held"));
 
+    // No retransmission arrives, so only the leader's own ticks can release the held frame.
     cluster.lose = Box::new(|_| true);
     let before = cluster.node(leader).status().last_index;
     cluster.run(2);

@@ -1,4 +1,8 @@
 //! Tests of membership changes, requested on any member.
+//!
+//! The leader refuses a change unless the voters that have responded recently, and do not lag, form
+//! a quorum after it. A voter counts as silent after an election timeout of 10 ticks, and as
+//! lagging once it lacks an entry that is 30 ticks old. The longer runs let those times pass.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -27,6 +31,7 @@ fn any_member_accepts_a_change_and_returns_the_same_refusal() {
     // The learner can also request its own promotion.
     assert_eq!(cluster.change(id(4), Request::Promote(id(4))), Ok(()));
     assert!(cluster.nodes[&leader].status().members[&id(4)].voter);
+    // Member 5 is now a used id, and member 6 a learner that never starts.
     assert_eq!(cluster.change(other, Request::AddLearner(id(5))), Ok(()));
     assert_eq!(cluster.change(one, Request::Remove(id(5))), Ok(()));
     assert_eq!(cluster.change(one, Request::AddLearner(id(6))), Ok(()));
@@ -98,6 +103,8 @@ fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
     for learner in 4..24 {
         cluster.join(learner);
         assert_eq!(cluster.change(leader, Request::AddLearner(id(learner))), Ok(()));
+        // The run differs in length, so that the promotions fall on different phases of the
+        // leader's timers.
         cluster.run(30 + learner as usize);
         assert_eq!(cluster.change(leader, Request::Promote(id(learner))), Ok(()));
         assert_eq!(cluster.change(leader, Request::Remove(id(learner))), Ok(()));
@@ -105,7 +112,8 @@ fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
     }
 }
 
-/// The leader has heard from it recently, so it still appears to be alive.
+/// The leader has heard from the stopped member recently, so it still appears to be alive. Each
+/// case requests a change after which the quorum would need that member.
 #[test]
 fn a_member_that_has_just_stopped_is_no_majority() {
     let mut cluster = Cluster::elected(1);
@@ -148,6 +156,7 @@ fn an_operator_can_force_a_removal() {
     cluster.run(3);
     cluster.kill(down);
     cluster.run(25);
+    // The remaining voters are the leader and the one that is down, so there is no quorum.
     assert_eq!(cluster.change(healthy, Request::ForceRemove(healthy)), Ok(()));
     cluster.kill(healthy);
     cluster.run(50);
@@ -158,7 +167,8 @@ fn an_operator_can_force_a_removal() {
     cluster.elect();
 }
 
-/// It has no peer to send a handshake to, and would retry forever.
+/// The joiner knows no peer that it could contact, so it would wait forever. The leader notifies it
+/// when its id is to be added again.
 #[test]
 fn a_joiner_that_was_removed_before_it_had_the_tree_is_notified() {
     let (mut cluster, leader, _) = three();
@@ -234,10 +244,12 @@ fn an_unanswered_change_is_unknown_and_an_unsent_one_has_no_effect() {
     cluster.run(3);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ChangeAsk(_)));
     let lost = cluster.submit(one, Request::AddLearner(id(4)));
+    // The request times out after 200 ticks.
     cluster.run(210);
     let unknown = Err(RequestError::Unknown(Unknown::TimedOut));
     assert_eq!(cluster.changed(one, lost), Some(unknown));
     [leader, other].into_iter().for_each(|it| cluster.kill(it));
+    // The member loses its leader, so it never sends the next request.
     cluster.run(50);
     let nobody = cluster.submit(one, Request::AddLearner(id(4)));
     cluster.run(210);
@@ -265,6 +277,7 @@ fn a_change_is_taken_once_and_in_its_term_alone() {
     });
     cluster.node(leader).step(one, asks[0].clone()).expect("it is no mistake");
     cluster.run(3);
+    // The leader would refuse the change if it examined it, because member 4 has been added.
     assert_eq!(refusals.get(), 0, "a repeated frame is not looked at");
     // Send the request with other terms, and finally with the current one.
     let mut frame = Frame::decode(&asks[0], usize::MAX).expect("our own");
@@ -286,6 +299,7 @@ fn a_malformed_change_is_refused() {
     assert_eq!(cluster.change(one, Request::AddLearner(id(4))), Ok(()));
     let frames = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("our own"));
     let mut frame = frames.filter(|it| matches!(it.body, Body::ChangeAsk(_))).last().expect("sent");
+    // The context of a change has 16 bytes.
     let short = MembershipChange::AddLearner(id(5)).encode(Bytes::from_static(b"short"));
     for (n, bytes) in [(1, Bytes::new()), (2, Bytes::from_static(b"rubbish")), (3, short)] {
         let Body::ChangeAsk(ask) = &mut frame.body else { panic!("it is one") };
@@ -307,11 +321,13 @@ fn a_removed_leader_informs_the_last_member() {
         Body::Raft(message) => frame.from == from && kinds.contains(&message.kind),
         _ => false,
     };
+    // These are message types of raft-rs. `answer` is the response to an append.
     let [append, answer, vote, heartbeat, pre_vote] = [3, 4, 5, 8, 17];
     cluster.lose = Box::new(move |it| raft(it, &[answer], goes));
     cluster.submit(stays, Request::Remove(goes));
     cluster.run(2);
-    // The member to be removed is the leader, and its last commit index is lost.
+    // `goes` must win the next election, so no append, heartbeat or vote request of `stays`
+    // arrives. It then commits its own removal, but its messages with that commit index are lost.
     let index = cluster.nodes[&goes].status().last_index;
     cluster.lose = Box::new(move |frame| {
         let late = matches!(&frame.body, Body::Raft(it) if it.commit >= index);

@@ -1,4 +1,7 @@
 //! Tests that the holder of a claim learns of its end, and of the cause (docs/design/claims.md).
+//!
+//! A *claim* is the ephemeral znode by which a session holds a lock. The session's member *tracks*
+//! it, and produces one update when the znode is removed or the session is detached.
 
 use std::iter;
 
@@ -22,6 +25,7 @@ fn track(cluster: &mut Cluster, at: NodeId, claim: &Claim) -> WatchId {
     id
 }
 
+/// Takes the updates of the claims that a member tracks.
 fn updates(cluster: &mut Cluster, at: NodeId) -> Vec<(WatchId, ClaimStatus)> {
     iter::from_fn(|| cluster.node(at).claims.next_update()).collect()
 }
@@ -41,6 +45,7 @@ fn a_claim_ends_once_with_its_znode_its_attachment_or_its_node() {
         cluster.submit(id(1), attach(claim.session, Secret::from_bytes([1; 16]), 2));
     };
     let stop: End = |cluster, _| cluster.node(id(1)).disk_failed("input/output error");
+    // Tracking the same claim a second time ends the first registration.
     let name_again: End = |cluster, claim| {
         track(cluster, id(1), claim);
     };
@@ -81,6 +86,7 @@ fn an_installed_snapshot_ends_the_claims_that_it_lacks() {
 
     cluster.lose = Box::new(move |frame| frame.to == at);
     cluster.write(leader, Op::Delete { path: evicted.path, version: None }.into()).unwrap();
+    // The follower then misses more than the log keeps, and learns of the deletion from a snapshot.
     cluster.submit(leader, snapshots::overflow_log());
     cluster.settle();
     cluster.lose = Box::new(|_| false);

@@ -1,5 +1,9 @@
 //! Conflicts between a cluster and its configured peers (docs/design/identity.md, "Configured
 //! peers").
+//!
+//! Members that were each started alone have separate histories, and remain sole voters even if
+//! they are later configured as one cluster. Each must then refuse clients instead of diverging
+//! further.
 
 use super::*;
 use crate::request::{Consistency, Read, ReadOp};
@@ -20,6 +24,8 @@ fn alone_then_together(count: u8) -> Cluster {
     cluster
 }
 
+/// Returns whether the node reports a conflict, and asserts that it refuses reads, writes and
+/// sessions exactly if it does.
 fn refuses_clients(node: &mut Node) -> bool {
     let consistency = Consistency::Local;
     let read = node.read(Read { caller: Caller::world(), op: ReadOp::Barrier, consistency });
@@ -46,6 +52,7 @@ fn sole_voters_with_different_histories_refuse_clients() {
     cluster.run(100);
     assert!(refuses_clients(cluster.node(id(1))));
 
+    // The conflict ends once the peers have come back with empty disks.
     cluster.founders = vec![id(1)];
     for member in [2, 3] {
         cluster.disks.insert(id(member), Disk::new(20 + member as u8));
@@ -55,6 +62,7 @@ fn sole_voters_with_different_histories_refuse_clients() {
     assert!(!refuses_clients(cluster.node(id(1))));
 }
 
+/// Member 2 is restored from a backup of member 1, which makes it the successor of that cluster.
 #[test]
 fn a_predecessor_is_no_conflict_but_a_successor_is() {
     let mut cluster = Cluster::elected(1);

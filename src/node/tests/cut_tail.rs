@@ -1,8 +1,13 @@
 //! Damaged tails that were cut off the log and may have been acknowledged (docs/design/storage.md,
 //! "Rules").
+//!
+//! A member with a *cut tail* must not vote until it has caught up with a leader, or an operator
+//! sets `accept_cut_tail`. "Storage rule S5" is the row of that page that says so. The runs of 300
+//! ticks exceed the 100 ticks without a leader after which the member reports `Waiting::CutTail`.
 
 use super::*;
 
+/// Crashes a member, and removes its last entry as the recovery of a damaged log would.
 fn cut(cluster: &mut Cluster, member: NodeId) {
     cluster.kill(member);
     let disk = cluster.disks.get_mut(&member).expect("a disk");
@@ -37,8 +42,9 @@ fn a_single_voter_waits_for_its_operator_to_accept_a_cut_tail() {
     assert_eq!(waiting(&cluster, id(1)), None);
     assert!(cluster.exists(id(1), "/n3") && !cluster.exists(id(1), "/n4"));
     cluster.write(id(1), create("/on")).expect("it goes on");
+    // The lost record may have held a vote, so the member skips terms.
     assert!(cluster.nodes[&id(1)].status().term > term + 1, "whatever it voted is behind it");
-    // Once is enough.
+    // The option is needed for only one start.
     cluster.accept_cut_tail = false;
     cluster.restart(id(1));
     cluster.elect();
@@ -78,6 +84,7 @@ fn a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
     for member in 1..=2 {
         assert_eq!(waiting(&cluster, id(member)), Some(Waiting::CutTail));
     }
+    // With the intact member 3, one accepted tail makes a quorum.
     cluster.accept_cut_tail = true;
     cluster.restart(id(1));
     cluster.elect();
@@ -88,8 +95,8 @@ fn a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
     cluster.write(id(2), create("/on")).expect("it goes on");
 }
 
-/// A disk may return any term. One that wraps around would let the member vote again in a past
-/// term.
+/// The member skips terms when it accepts a cut tail, and a disk may return any term. If the sum
+/// wrapped around, the member could vote again in a past term.
 ///
 /// Storage rule S5.
 #[test]

@@ -1,5 +1,14 @@
 //! Tests that a majority detects corrupt states, which are then replaced
 //! (docs/design/divergence.md).
+//!
+//! Members compare *digests* (hashes of their state) at entries that the leader chooses. One that
+//! differs from a majority of the voters is *quarantined*: it takes no part in the cluster until it
+//! has copied the state of a peer. It first searches the peer's *marks*, the digests after each
+//! transaction, for the first transaction that differs.
+//!
+//! The tests corrupt the memory of the member `bad` directly. A changed value (`flip`) enters the
+//! digest only when its znode is next written. A changed clock (`corrupt_clock`) shows at the next
+//! comparison. A digest of 7 stands for any wrong one.
 
 use super::*;
 use crate::{
@@ -11,14 +20,17 @@ use crate::{
     wire::{Body, Chunk, DigestReport},
 };
 
+/// The number of entries between two comparisons.
 const FEW: usize = 4;
 
-/// Returns a cluster that compares states after only a few entries, and its leader.
+/// Returns a cluster with the znodes `/a` and `/b` that compares states after only a few entries,
+/// and its leader.
 fn cluster(voters: u64) -> (Cluster, NodeId) {
     with_limits(voters, Limits::default())
 }
 
 fn with_limits(voters: u64, limits: Limits) -> (Cluster, NodeId) {
+    // Small chunks make the transfer of a state take several frames.
     let limits = Limits { compare_entries_max: FEW, snapshot_chunk_bytes: 512, ..limits };
     let mut cluster = Cluster::with_limits(voters, limits);
     let leader = cluster.elect();
@@ -41,6 +53,7 @@ fn write_some(cluster: &mut Cluster, at: NodeId) {
     }
 }
 
+/// Replaces the data of `/a` in one member's memory, bypassing the log.
 fn flip(cluster: &mut Cluster, member: NodeId, data: &'static [u8]) {
     cluster.node(member).namespace.corrupt_data("/a", Bytes::from_static(data));
 }
@@ -58,11 +71,13 @@ fn quarantined(cluster: &Cluster) -> Vec<NodeId> {
     nodes.map(|it| *it.0).collect()
 }
 
-/// Blocks all state transfers.
+/// Blocks all state transfers, so that a quarantined member stays quarantined.
 fn hold_states(cluster: &mut Cluster) {
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::StateOffer { .. }));
 }
 
+/// Asserts that the member's state was replaced and that all members agree. If `first_bad` is
+/// given, the member must name that transaction as the first one that differed.
 fn assert_replaced(cluster: &mut Cluster, member: NodeId, first_bad: Option<Zxid>) {
     match divergence(cluster, member) {
         Some(Divergence::Replaced { mismatch, .. }) if first_bad.is_some() => {
@@ -167,6 +182,7 @@ fn a_leader_whose_state_was_replaced_still_recognizes_a_repeated_frame() {
     let (mut cluster, bad) = cluster(3);
     let sender = followers(&cluster, bad)[0];
     let term = cluster.node(bad).consensus.term();
+    // The leader records frame number 1,000, which it must still know after the replacement.
     assert!(cluster.node(bad).accept_forwarded_frame(sender, term, 1_000));
     cluster.node(bad).namespace.corrupt_clock();
     for _ in 0..4 * FEW {
@@ -197,10 +213,12 @@ fn nothing_is_acknowledged_in_quarantine() {
     let node = cluster.node(bad);
     let (write, token) = node.ready().and_then(|ready| ready.write).expect("an entry");
     assert!(!write.entries.is_empty());
+    // Quarantine the member while the write of the entry is in flight.
     node.integrity.quarantine = Some(Quarantine::reopened(node.log.applied));
     assert_eq!(node.confirm_and_take(token), Ok(Vec::new()));
 }
 
+/// A peer asks for the digest of an entry that this member has not applied yet.
 #[test]
 fn an_early_request_is_answered_later() {
     // No comparison happens this early.
@@ -274,6 +292,7 @@ fn lost_reports_are_requested_again() {
     let mut lost = 0;
     cluster.lose = Box::new(move |frame| {
         let report = matches!(frame.body, Body::DigestReport(_)) && frame.to == bad;
+        // The first six reports to the corrupt member are lost.
         lost += usize::from(report);
         report && lost <= 6
     });
@@ -296,6 +315,7 @@ fn lost_reports_are_requested_again() {
 
 #[test]
 fn a_member_that_installs_a_later_snapshot_skips_the_comparison() {
+    // The log is so short that the stopped member will need a snapshot.
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
     let (mut cluster, leader) = with_limits(3, limits);
     let other = followers(&cluster, leader)[0];
@@ -368,6 +388,8 @@ fn a_corrupt_state_is_not_replaced_by_another_corrupt_one() {
     assert_replaced(&mut cluster, peer, None);
 }
 
+/// Corrupts each part of the state besides the tree: a session's cached reply, the replicated clock
+/// and the history.
 #[test]
 fn every_corruption_is_detected() {
     let limits = Limits { history_count_max: 8, ..Limits::default() };
@@ -385,7 +407,8 @@ fn every_corruption_is_detected() {
             "clock" => namespace.corrupt_clock(),
             _ => namespace.corrupt_history(),
         }
-        // The reply is acknowledged, and the change leaves the history.
+        // The corrupt reply is acknowledged and the corrupt change leaves the history, so both are
+        // gone from the state. The difference must still be detected.
         let (seq, txn) = (Seq { session, epoch: 1, seq: 3, acked: 2 }, set("/a"));
         cluster.submit(leader, Request::SessionTxn { seq, txn });
         cluster.settle();
@@ -458,6 +481,7 @@ fn a_quarantined_member_queries_peers_that_joined_later() {
     cluster.run(20);
     cluster.change(leader, Request::Promote(id(4))).expect("caught up");
     cluster.run(20);
+    // This mark in the local record makes the member start in quarantine.
     cluster.node(bad).admission.set_diverged_at(restored);
     cluster.run(1);
     cluster.restart(bad);
@@ -498,7 +522,7 @@ fn a_quarantined_member_queries_unknown_peers_of_its_cluster() {
 }
 
 /// If the new state is ahead of the log, entries are not applied twice, and pending requests are
-/// answered from it.
+/// answered from the new state.
 #[test]
 fn pending_requests_are_answered_from_the_replacement_state() {
     let (mut cluster, leader) = cluster(3);
@@ -532,6 +556,7 @@ fn pending_requests_are_answered_from_the_replacement_state() {
 #[ignore = "slow"]
 fn an_idle_cluster_writes_nothing() {
     let (mut cluster, leader) = cluster(3);
+    // The comparison after the last change follows within 200 ticks.
     cluster.run(250);
     let last = cluster.nodes[&leader].status().last_index;
     cluster.record = true;
@@ -572,7 +597,8 @@ fn with_open_comparison(limits: Limits) -> (Cluster, NodeId, [NodeId; 2]) {
     (cluster, member, [leader, other])
 }
 
-/// Reports to `node` that `voters` had another digest in its last comparison.
+/// Reports to `node` that `voters` had another digest in its last comparison. `version` is that of
+/// their digest algorithm.
 fn outvote(node: &mut Node, voters: [NodeId; 2], version: u32) {
     let report = DigestReport { index: node.integrity.digests.compared_index, version, digest: 7 };
     for voter in voters {
@@ -609,6 +635,8 @@ fn a_member_is_not_quarantined_for_a_state_that_a_snapshot_is_replacing() {
         write_some(&mut cluster, others[0]);
         cluster.run(3);
     }
+    // This is `Cluster::run`, except that it acts between the message that installs the snapshot
+    // and the member's next drain.
     for _ in 0..100 {
         cluster.now += TICK;
         cluster.tick_all();
@@ -633,6 +661,7 @@ fn a_member_is_not_quarantined_for_a_state_that_a_snapshot_is_replacing() {
 #[test]
 fn a_quarantine_stops_all_that_would_spread_or_store_the_state() {
     let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    // Begin a local snapshot that is too large for one write, and leave it unfinished.
     let large = Op::Put { path: "/large".parse().expect("valid"), data: vec![0; 100_000].into() };
     cluster.write(others[0], large.into()).expect("written");
     cluster.node(member).log.demand_snapshot();
@@ -648,6 +677,7 @@ fn a_quarantine_stops_all_that_would_spread_or_store_the_state() {
     }
 
     let node = cluster.node(member);
+    // Begin to send the state to another member, too.
     node.handle_verification_message(others[1], Body::StateAsk { index: 0 });
     assert_eq!(node.transfers.to_quarantined.len(), 1);
     outvote(node, others, Digest::VERSION);
@@ -685,7 +715,8 @@ fn a_repair_uses_only_the_answers_to_its_current_request() {
     let bytes = Bytes::from_static(&[0xff; 9]);
     let damaged = Body::SnapshotChunk(Chunk { index, term: 1, offset: 0, bytes, crc: Some(0) });
 
-    // Each step has the phase and the number of votes that follow from it.
+    // Each row has a sender, its message, and then the expected phase and number of digests that
+    // were received for the offered state. `peer` is the member that was asked.
     for (from, body, expected) in [
         (other, marks(after), ("search", 0)),
         (peer, marks(after.next()), ("search", 0)),
@@ -716,9 +747,11 @@ fn a_repair_uses_only_the_answers_to_its_current_request() {
 #[test]
 fn the_voters_of_a_copied_state_are_asked_again_and_other_intervals_end_the_member() {
     let (mut cluster, member, others) = with_open_comparison(Limits::default());
+    // The copied state lists four voters, one of which this member does not know.
     let larger = Cluster::new(4).node(id(1)).membership.clone();
     let node = cluster.node(member);
     outvote(node, others, Digest::VERSION);
+    // The copy has another tick interval, so the member must stop once a majority confirms it.
     let copy = Namespace::new(Parameters { tick_us: 1, ..*node.namespace.parameters() });
     let report = DigestReport { index: 99, version: Digest::VERSION, digest: copy.digest().value };
     quarantine(node).begin_verification(report.index, copy, &larger);

@@ -1,7 +1,12 @@
 //! Requests that need the rules of a later release, before a member knows the rules in force.
+//!
+//! The *rules* are the version of the state machine. Every member starts with those of release 0.1,
+//! and learns of later ones from the log. A request that needs later rules is *early* until then,
+//! and must wait instead of being refused (docs/design/releases.md, "Early requests").
 
 use super::*;
 
+/// Returns a write that needs the rules of release 0.3.
 fn put(path: &str) -> Request {
     plain(Op::Put { path: path.parse().expect("valid"), data: "1".into() }.into())
 }
@@ -35,6 +40,7 @@ fn an_early_request_waits_for_the_log_after_a_restart_and_on_a_joining_member() 
     cluster.reply(id(4), joining).expect("the snapshot has the rules");
 
     let member = follower(&cluster);
+    // `Cluster::start` would drain the node, and so replay its log.
     let restored = cluster.disks.get_mut(&member).expect("a disk").open();
     let node = Node::open(cluster.config(member), restored).expect("opens");
     assert_eq!(node.status().release, Release::FIRST, "the log has not been replayed");
@@ -66,6 +72,7 @@ fn an_early_request_has_no_effect_if_the_cluster_has_older_rules() {
 fn early_requests_are_bounded_in_number_and_in_time() {
     let limits = Limits { pending_count_max: 16, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
+    // Without the third founder there is no bootstrap, so the requests stay early.
     cluster.kill(id(3));
     let tickets: Vec<Ticket> = (0..16).map(|_| cluster.submit(id(1), put("/a"))).collect();
     let excess = cluster.node(id(1)).submit(put("/a"));

@@ -1,4 +1,9 @@
 //! Tests of early elections (docs/design/elections.md, "A closed connection").
+//!
+//! A *hint* is a call of `Node::disconnected`, by which a transport reports that the connection
+//! from a peer has closed. The followers of that peer, its *successors*, then campaign in the order
+//! of their ids without waiting for an election timeout. A hint is *false* if the leader is still
+//! alive.
 
 use super::*;
 use crate::wire::Body;
@@ -11,6 +16,7 @@ fn elected(voters: u64) -> (Cluster, NodeId, Vec<NodeId>) {
     (cluster, leader, (1..=voters).map(id).filter(|it| *it != leader).collect())
 }
 
+/// Tells each member in `at` that its connection from `peer` has closed.
 fn disconnect(cluster: &mut Cluster, peer: NodeId, at: &[NodeId]) {
     for member in at {
         cluster.node(*member).disconnected(peer);
@@ -171,6 +177,7 @@ fn a_frame_that_never_completes_keeps_its_leader_only_for_a_time() {
     for tick in 0..100 {
         others.iter().for_each(|other| cluster.node(*other).partial_frame(leader));
         cluster.run(1);
+        // Partial frames count as a sign of life for six election timeouts, which are 60 ticks.
         assert!(tick > 55 || cluster.leader() == Some(leader), "tick {tick}");
     }
     assert!(cluster.leader().is_some_and(|next| next != leader));

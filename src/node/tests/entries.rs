@@ -6,7 +6,8 @@ use crate::{
     wire::{Body, Forward},
 };
 
-/// Otherwise it would enter the log, where no member could decode it.
+/// A trailing slash is valid only for a sequential znode. Otherwise the path would enter the log,
+/// where no member could decode it.
 #[test]
 fn a_path_that_is_only_a_prefix_is_refused_before_it_is_encoded() {
     let mut cluster = Cluster::elected(3);
@@ -35,6 +36,7 @@ fn a_path_without_room_for_its_number_is_refused_before_it_is_encoded() {
         Op::Create { path: long(bytes).into(), data: Bytes::new(), mode, acl: None }.into()
     };
     let modes = [CreateMode::PersistentSequential, CreateMode::EphemeralSequential];
+    // The sequence number takes ten digits, so `LONGEST - 10` is the longest prefix that fits.
     for (mode, bytes) in modes.into_iter().flat_map(|mode| [(mode, LONGEST - 9), (mode, LONGEST)]) {
         for member in [leader, at] {
             let request = plain(create(bytes, mode));
@@ -68,6 +70,7 @@ fn a_field_that_cannot_be_has_no_effect_on_any_member() {
         Command::PlainTxn { origin, txn: create("/after"), identities: Identities::none() }
             .encode(),
     ];
+    // Bypass the checks of `submit`, which would refuse the second command.
     let leadership = cluster.node(leader).leadership.as_mut().expect("leads");
     leadership.push(commands.concat().into());
     cluster.run(3);
@@ -98,11 +101,13 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
     .encode();
     let mut bad = good.to_vec();
     bad.truncate(good.len() - 1);
+    // Only a leader may expire a lease or reap a znode, so these must not be forwarded.
     let expire = Command::Expire { lease: crate::LeaseId::new(1).expect("valid") }.encode();
     let path = "/good".parse().expect("valid");
     let reap = Command::ReapNode { path, czxid: crate::Zxid::new(1) }.encode();
     let term = cluster.nodes[&leader].status().term;
     let bad = [Bytes::from(bad), Bytes::from_static(&[1, 2, 3]), expire, reap];
+    // The frame numbers are unused, so that no frame is dropped as a duplicate.
     for (commands, number) in bad.into_iter().zip(1_000..) {
         let frame = Frame {
             cluster: ClusterId::named("test"),
@@ -115,6 +120,7 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
     }
     cluster.run(2);
     assert!(!cluster.exists(leader, "/good"));
+    // The complete command is decodable, so the truncation caused its refusal.
     assert!(Batch(good).next_command().is_some());
 }
 
@@ -130,6 +136,7 @@ fn a_member_stops_before_a_committed_entry_that_it_cannot_decode() {
     let intact = cluster.disks[&at].entries.clone();
     let change = intact.iter().position(|entry| entry.kind == EntryKind::Membership).unwrap();
 
+    // The command has a length of 3, and consists of the unknown protobuf field 99.
     let unknown_command = Entry::encode(0, 0, &[Bytes::from_static(&[3, 0x9a, 0x06, 0])]);
     for (position, data) in [(change, Bytes::from_static(&[0xff])), (change + 1, unknown_command)] {
         let disk = cluster.disks.get_mut(&at).expect("a disk");

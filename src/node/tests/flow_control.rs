@@ -1,4 +1,9 @@
 //! Tests of the budget of a turn, of flows and of windows (docs/design/flow-control.md).
+//!
+//! Each drain has a *budget* of estimated work. When that is used up, the node pauses, even *within
+//! an entry*, and `has_more` is set. A *flow* is one sender's requests: those of a session, or the
+//! sessionless ones of a source. Flows take turns. A *window* limits what is unacknowledged. The
+//! large counts in these tests make the work exceed one budget.
 
 use super::*;
 use crate::{
@@ -25,6 +30,7 @@ fn filled(founders: u64, count: usize) -> (Cluster, NodeId) {
     (cluster, leader)
 }
 
+/// Settles until no member has paused work.
 fn finish(cluster: &mut Cluster) {
     while cluster.nodes.values().any(Node::has_more) {
         cluster.settle();
@@ -32,12 +38,14 @@ fn finish(cluster: &mut Cluster) {
     cluster.settle();
 }
 
-/// Deletes `/a`, and fails.
+/// Returns a transaction that deletes the subtree `/a` and then fails. It costs much work and has
+/// no effect, so it can be repeated.
 fn refused_deletion() -> Txn {
     Txn::all([Op::DeleteTree { path: path("/a") }, Op::Delete { path: path("/b"), version: None }])
 }
 
-/// Leaves the only member within an entry that has writes before and after that point.
+/// Makes the only member pause within an entry, between the creation of `/first` and that of
+/// `/last`. Returns the ticket of the latter.
 fn pause_within_entry(cluster: &mut Cluster, at: NodeId) -> Ticket {
     cluster.submit(at, plain(create("/first")));
     (0..7).for_each(|_| _ = cluster.submit(at, plain(refused_deletion())));
@@ -107,6 +115,7 @@ fn a_session_finds_room_and_passes_a_flood_that_fills_the_member() {
     let small = cluster.submit_seq(at, session, 1, create("/small")).unwrap();
     cluster.settle();
     let Some(Output::Reply { zxid, .. }) = cluster.answer(at, small) else { panic!("no reply") };
+    // The zxid shows how many writes of the flood went first.
     assert!(zxid.as_u64() < 1_000, "{zxid:?}");
 }
 
@@ -115,6 +124,7 @@ fn a_session_finds_room_and_passes_a_flood_that_fills_the_member() {
 fn a_write_waits_for_the_pages_that_must_not_see_it_instead_of_reading_them_in_one_turn() {
     let (mut cluster, at) = filled(1, 2_000);
     let session = cluster.open_session(at, 1, TTL).session;
+    // No child is ephemeral, so each of these lists examines all 2,000.
     let op = ReadOp::List(List::of(path("/a")).only(Children::Ephemeral));
     let read = Read { caller: Caller::Session(session), op, consistency: Consistency::Local };
     let reads = Vec::from_iter((0..200).map(|_| cluster.node(at).read(read.clone()).unwrap()));
@@ -133,6 +143,7 @@ fn a_write_waits_for_the_pages_that_must_not_see_it_instead_of_reading_them_in_o
 #[ignore = "slow"]
 fn a_session_whose_replies_fill_the_window_goes_on_as_soon_as_it_acknowledges_them() {
     let (mut cluster, at) = filled(3, 1);
+    // About eight replies of this size fill the session's window of 4 MiB.
     cluster.write(at, put("/file", 500_000).into()).unwrap();
     let session = cluster.open_session(at, 1, TTL).session;
     let get = || Txn::new(Op::Get { path: path("/file") });
@@ -149,6 +160,8 @@ fn a_session_whose_replies_fill_the_window_goes_on_as_soon_as_it_acknowledges_th
     }
 }
 
+/// Only the caller with the address 10.0.0.N may read `/a/N`, for N of 1 and 2. All may read
+/// `/a/3`.
 #[test]
 fn watches_share_events_only_if_they_may_see_the_same() {
     let (mut cluster, at) = filled(1, 20);
@@ -169,6 +182,7 @@ fn watches_share_events_only_if_they_may_see_the_same() {
     let txn = Txn::new(Op::DeleteTree { path: path("/a") });
     cluster.submit(at, Request::Txn { identities: Identities::superuser(), txn });
     cluster.settle();
+    // These watches get the same transaction from the history.
     watches.extend([1, 2, 3].map(|last| watch(&mut cluster, last, Some(from))));
     cluster.settle();
     for (id, last) in watches {
@@ -183,6 +197,7 @@ fn watches_share_events_only_if_they_may_see_the_same() {
     }
 }
 
+/// A *bare* node has no `Host`, so it copies shared events for each watch itself.
 #[test]
 fn a_bare_node_hands_out_the_events_of_many_watches_over_several_drains_before_the_reply() {
     let (mut cluster, at) = filled(1, 2_000);
@@ -191,6 +206,7 @@ fn a_bare_node_hands_out_the_events_of_many_watches_over_several_drains_before_t
     let ticket = cluster.submit(at, plain(Op::DeleteTree { path: path("/a") }.into()));
     let delivered = |cluster: &Cluster| {
         let is_whole = |output: &&Output| match output {
+            // There is one event for `/a` and one for each child.
             Output::Events { events, .. } => events.len() == 2_001,
             _ => false,
         };
@@ -210,6 +226,8 @@ fn the_znodes_that_the_lists_of_a_transaction_skip_are_limited() {
     cluster.write(at, Txn::all((0..32).map(|n| put(&format!("/a/{n}"), 0)))).unwrap();
     let lists =
         |count| Txn::all(vec![Op::List(List::of(path("/a")).only(Children::Ephemeral)); count]);
+    // Each list skips 32 znodes, and 16 skips are charged as one znode, so five lists reach the
+    // limit.
     assert!(cluster.write(at, lists(5)).is_ok());
     let Err(RequestError::Op(OpError::InTxn { index: 5, cause })) = cluster.write(at, lists(6))
     else {
@@ -226,6 +244,7 @@ fn a_higher_limit_for_deletions_lets_lists_skip_no_more() {
     cluster.write(at, Txn::all((0..1_600).map(|n| put(&format!("/a/{n}"), 0)))).unwrap();
     let list = Op::List(List::of(path("/a")).only(Children::Ephemeral));
     let error = cluster.write(at, Txn::all(vec![list; 2_000])).unwrap_err();
+    // Skips have their own limit of 10,000 znodes, and each list is charged 1,600 / 16.
     assert!(matches!(error, RequestError::Op(OpError::InTxn { index: 100, .. })), "{error:?}");
 }
 

@@ -1,4 +1,8 @@
 //! Tests of the log that a member keeps, in memory and on disk (docs/design/snapshots.md).
+//!
+//! The *tail* is the log in memory, of which a member keeps up to 2 MiB while no member lags. By
+//! default, a snapshot is due after the log on disk has grown by 8 MiB. The last tests cover other
+//! memory that must be released: the history of changes, scans, and transfers to removed members.
 
 use super::*;
 use crate::config::{ConfigBuilder, Retention};
@@ -22,10 +26,12 @@ fn overwrite(cluster: &mut Cluster, at: NodeId, count: usize) {
     }
 }
 
+/// Returns the bytes of each member's log in memory.
 fn tails(cluster: &Cluster) -> Vec<usize> {
     cluster.nodes.values().map(|node| node.log.tail.bytes).collect()
 }
 
+/// Returns limits under which the history does not keep the overwritten values.
 fn short_history() -> Limits {
     Limits { history_count_max: 1, ..Limits::default() }
 }
@@ -33,6 +39,7 @@ fn short_history() -> Limits {
 #[test]
 fn the_log_in_memory_is_short_while_no_member_lags() {
     let (mut cluster, leader) = cluster(short_history());
+    // This writes 5 MiB.
     overwrite(&mut cluster, leader, 40);
     assert!(tails(&cluster).iter().all(|bytes| (MIB..=2 * MIB).contains(bytes)));
 }
@@ -80,7 +87,7 @@ fn a_member_that_is_catching_up_may_exceed_the_limit() {
         frame.to == slow && has_entries
     });
     overwrite(&mut cluster, leader, 1);
-    // The leader then no longer keeps to its pace.
+    // After this time the leader stops slowing down its proposals for that member.
     cluster.run(10);
     overwrite(&mut cluster, leader, 11);
     cluster.lose = Box::new(|_| false);
@@ -93,9 +100,10 @@ fn a_member_that_is_catching_up_may_exceed_the_limit() {
 #[ignore = "slow"]
 fn voters_take_turns_with_snapshots_that_are_ten_seconds_apart() {
     let (mut cluster, leader) = cluster(short_history());
+    // The ticks at which each member has begun a snapshot, apart from the bootstrap snapshot.
     let mut starts: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
     for tick in 0..560 {
-        // 8 MiB in 6.4 s.
+        // One write in every second tick makes 8 MiB in 6.4 s.
         overwrite(&mut cluster, leader, tick as usize % 2);
         cluster.run(1);
         for (member, disk) in &cluster.disks {
@@ -114,6 +122,8 @@ fn voters_take_turns_with_snapshots_that_are_ten_seconds_apart() {
 #[ignore = "slow"]
 fn a_configured_log_size_decides_when_a_snapshot_is_due() {
     let (mut cluster, leader) = cluster(Limits { snapshot_log_bytes: 16 * MIB, ..short_history() });
+    // This writes 12.5 MiB, which exceeds the default threshold. The 28 writes below complete the
+    // 16 MiB.
     overwrite(&mut cluster, leader, 100);
     cluster.run(300);
     assert!(cluster.disks.values().all(|disk| disk.begun == 1), "only the bootstrap snapshot");
@@ -123,6 +133,7 @@ fn a_configured_log_size_decides_when_a_snapshot_is_due() {
         cluster.run(1);
         begun.insert(cluster.disks.values().map(|disk| disk.begun).sum::<usize>());
     }
+    // The total starts at the three bootstrap snapshots, and passes through every value.
     assert_eq!(begun, (3..=6).collect(), "one member after the other, and none above the limit");
 }
 
@@ -149,6 +160,7 @@ fn the_log_of_an_idle_session_is_compacted_although_its_entries_are_tiny() {
 
 #[test]
 fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_history() {
+    // Returns the cluster's `history_bytes_max`, if member 3 runs the release `oldest`.
     let history = |configure: fn(ConfigBuilder) -> ConfigBuilder, oldest: Release| {
         let mut cluster = Cluster::new(0);
         cluster.founders = (1..=3).map(id).collect();

@@ -1,4 +1,10 @@
 //! Tests of the bootstrap: at most one cluster forms, whichever disks and messages are lost.
+//!
+//! An empty founder first *listens* for an existing cluster, for 5 s (100 ticks) if it is the only
+//! founder and otherwise for 3 s. `found_at_once`, the fixture's default, skips that. Founders then
+//! exchange *greetings* (`Hello` frames), in which they *pin* (durably record) each other's stores.
+//! The bootstrap snapshot has term 1, so a member in that term has never voted. The store 99 is a
+//! new, empty disk (docs/design/identity.md).
 
 use prost::Message as _;
 
@@ -8,7 +14,8 @@ use crate::{
     wire::{Body, Hello},
 };
 
-/// Returns a cluster that one member bootstrapped and two others joined.
+/// Returns a cluster that member 1 bootstrapped and two others joined. A founder that starts later
+/// listens first.
 fn grown() -> Cluster {
     let mut cluster = Cluster::new(1);
     cluster.elect();
@@ -70,7 +77,7 @@ fn a_sole_voter_elects_itself_in_its_first_tick_unless_it_expects_others() {
 
 #[test]
 fn a_founder_that_lost_its_disk_founds_no_second_cluster() {
-    // Its messages may be lost, because it knows no addresses.
+    // The frames of the wiped founder may be lost, because it knows no addresses of the others.
     for is_heard in [true, false] {
         for pause in [0, 5, 60] {
             let mut cluster = grown();
@@ -108,9 +115,13 @@ fn a_second_cluster_stops_on_contact_with_the_first() {
     cluster.elect();
 }
 
-/// Connecting another cluster to it must not stop a cluster.
+/// Contact from another cluster must not stop a cluster, unless that is a sole founder which was
+/// bootstrapped later than the caller's cluster.
 #[test]
 fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
+    // Greets member 1 as member 8 of a cluster that records another store for member 1.
+    // `member_since_ms` is when the caller became a member, or 0 if it is in contact with its own
+    // member 1.
     let call = |cluster: &mut Cluster, member_since_ms| {
         let own = cluster.nodes[&id(1)].admission.greeting(true);
         let receiver = Some(StoreId::from_bytes([77; 16]));
@@ -180,6 +191,7 @@ fn contact_with_a_bootstrapped_founder_completes_the_bootstrap() {
 #[test]
 fn a_founder_that_loses_its_disk_before_the_founding_takes_part_with_the_new_one() {
     let mut cluster = Cluster::new(3);
+    // The bootstrap cannot complete while member 3 is not heard.
     cluster.lose = Box::new(|it| it.from == id(3));
     cluster.run(20);
     let old = cluster.disks[&id(2)].clone();
@@ -226,6 +238,7 @@ fn a_founder_that_the_others_do_not_list_is_notified() {
 #[test]
 fn an_id_that_was_started_twice_founds_no_two_clusters() {
     let mut first = Cluster::new(3);
+    // `second` holds only the second process of member 3. Each frame is delivered by hand.
     let mut second = Cluster::new(0);
     second.founders = first.founders.clone();
     second.disks.insert(id(3), Disk::new(99));
@@ -237,11 +250,14 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
         hear(&mut first, 3, 1, greeting);
         exchange(&mut first, &[(2, 1), (3, 2), (1, 2)]);
     }
+    // These greetings of member 1 name the second process, and are delivered late.
     let late = [2, 3].map(|to| greeting(&mut first, 1, to));
+    // Member 1 switches to the first process.
     pass(&mut first, 1);
     for _ in 0..3 {
         exchange(&mut first, &[(3, 1), (2, 1), (2, 3), (1, 3)]);
     }
+    // Member 2 switches to the second process, and both get the late greetings.
     pass(&mut first, 2);
     let [to_founder, to_second] = late;
     for _ in 0..3 {
@@ -252,6 +268,7 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
         hear(&mut second, 2, 3, greeting);
         hear(&mut second, 1, 3, to_second.clone());
     }
+    // Returns the store of member 3 with which a founder has bootstrapped, if it has.
     let founded = |member: u64| {
         let admission = &first.nodes[&id(member)].admission;
         if admission.takes_part_in_raft() {
@@ -264,7 +281,8 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
     assert!(stores.contains(&None) || stores[0] == stores[1], "two clusters: {stores:?}");
 }
 
-/// Lets an election timeout pass in which the member receives nothing.
+/// Lets four election timeouts pass in which the member receives nothing. It then accepts another
+/// store for a silent founder.
 fn pass(cluster: &mut Cluster, member: u64) {
     for _ in 0..40 {
         cluster.now += TICK;
@@ -275,12 +293,14 @@ fn pass(cluster: &mut Cluster, member: u64) {
     cluster.network.clear();
 }
 
+/// Returns the greeting that `from` would now send to `to`.
 fn greeting(cluster: &mut Cluster, from: u64, to: u64) -> Bytes {
     let node = cluster.node(id(from));
     node.greet(id(to), false);
     node.drain.messages.pop().expect("a greeting").bytes
 }
 
+/// Delivers a greeting, and discards the responses.
 fn hear(cluster: &mut Cluster, from: u64, at: u64, greeting: Bytes) {
     let heard = cluster.node(id(at)).step(id(from), greeting);
     assert!(heard.is_ok(), "{at} hears {from}: {heard:?}");
@@ -288,6 +308,7 @@ fn hear(cluster: &mut Cluster, from: u64, at: u64, greeting: Bytes) {
     cluster.network.clear();
 }
 
+/// Delivers a current greeting for each pair of sender and receiver.
 fn exchange(cluster: &mut Cluster, ways: &[(u64, u64)]) {
     for &(from, to) in ways {
         let greeting = greeting(cluster, from, to);
@@ -303,6 +324,7 @@ fn a_waiting_founder_names_only_the_founder_that_is_down() {
     assert_eq!(cluster.node(id(1)).status().waiting, Some(Waiting::Founders(vec![id(3)])));
 }
 
+/// Member 9 is a cluster of its own. Founder 1 meets it once, and must not bootstrap afterwards.
 #[test]
 fn empty_founders_remember_a_cluster_that_has_gone_silent() {
     let mut cluster = Cluster::new(0);
@@ -334,11 +356,13 @@ fn one_founder_that_may_not_found_keeps_all_from_it() {
     cluster.configure = |_, config| config;
     cluster.restart(id(2));
     cluster.elect();
+    // The option has no effect on members that have data.
     cluster.configure = |_, config| config.never_found(true);
     (1..=3).for_each(|member| cluster.restart(id(member)));
     cluster.elect();
 }
 
+/// Only member 2 has met the cluster of member 9, and must tell founder 1 about it.
 #[test]
 fn a_sole_founder_waits_beside_an_empty_member_that_has_met_a_cluster() {
     let mut cluster = Cluster::new(0);

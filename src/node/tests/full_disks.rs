@@ -2,6 +2,8 @@
 
 use super::*;
 
+/// Sets whether a member's disk is full, and runs until the others know. A member reports that once
+/// per election timeout.
 fn fill(cluster: &mut Cluster, member: u64, is_full: bool) {
     cluster.node(id(member)).set_disk(DiskUse { is_full, ..DiskUse::default() });
     cluster.run(25);
@@ -36,6 +38,7 @@ fn a_burst_enters_a_full_log_gradually() {
     }
     let commit = cluster.nodes[&leader].status().commit;
     for node in cluster.nodes.values_mut() {
+        // This leaves 8 KiB beyond the reserve for votes, while the deletions take more than 30 KB.
         let log_room_bytes = Some(24 << 10);
         node.set_disk(DiskUse { is_full: true, log_room_bytes, ..DiskUse::default() });
     }

@@ -1,5 +1,14 @@
 //! Tests that stores are pinned, and that lost or swapped ones are refused
 //! (docs/design/identity.md).
+//!
+//! A *boot* is one opening of a store, with a counter and a random nonce. Each member *pins*
+//! (durably records) the store and the latest boot of every peer, which it learns from the peer's
+//! handshake (`Hello`). A member is *wiped* if it returns with another store, and *rolled back* if
+//! it returns with an older copy of its own.
+//!
+//! An `image` is such a copy of a `Disk`. Setting its field `image` gives its boots other nonces
+//! than those of the original, as real randomness would. "Hazard H4" is a row in
+//! docs/design/raft.md.
 
 use prost::Message as _;
 
@@ -48,6 +57,8 @@ fn the_first_committed_entry_records_the_stores() {
     assert_eq!(pinned.len(), 3);
 }
 
+/// Member 2 is wiped after each possible number of ticks, before and after the bootstrap.
+///
 /// Hazard H4.
 #[test]
 fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
@@ -84,6 +95,7 @@ fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
             cluster.elect();
         }
     }
+    // In most runs the bootstrap was complete before the wipe.
     assert!(refused > 30);
 }
 
@@ -117,6 +129,7 @@ fn the_newest_boot_is_durable_at_the_peers() {
     cluster.restart(victim);
     cluster.run(5);
     cluster.kill(victim);
+    // The peers restart, so they know the latest boot only from their disks.
     for peer in cluster.nodes.keys().copied().collect::<Vec<_>>() {
         cluster.restart(peer);
     }
@@ -148,8 +161,8 @@ fn a_rolled_back_disk_that_was_opened_often_is_refused() {
         }
         cluster.run(20);
         let ended = cluster.nodes[&victim].ended().cloned();
-        // The rollback is not detected once the peers' boot has dropped out of the store's boot
-        // history.
+        // The store remembers its 16 latest boots. The rollback is not detected once the boot that
+        // the peers know would have dropped out of that list.
         let told = matches!(ended, Some(Ended::RolledBack { .. }));
         assert_eq!(told, openings <= 17, "{openings}: {ended:?}");
     }
@@ -197,7 +210,7 @@ fn a_disk_that_lost_a_vote_is_refused() {
     cluster.kill(before);
     let leader = cluster.elect();
     let victim = (1..=3).map(id).find(|&it| it != leader && it != before).expect("the third");
-    // Its only write in the new term is its vote.
+    // The image gets the new term and all entries, so that it lacks only the vote.
     let mut image = images[&victim].clone();
     let hard_state = cluster.disks[&victim].hard_state.expect("it has voted");
     assert_eq!(hard_state.vote, leader.as_u64());
@@ -229,6 +242,7 @@ fn a_disk_that_lost_only_unacknowledged_entries_is_accepted() {
         cluster.kill(leader);
         let disk = cluster.disks.get_mut(&leader).expect("a disk");
         disk.entries.retain(|entry| entry.index + lost <= promised);
+        // In every second case, another leader is elected before the old one returns.
         if lost % 2 == 0 {
             cluster.lose = Box::new(|_| false);
             cluster.elect();
@@ -371,6 +385,7 @@ fn a_record_with_the_maximum_boot_number_is_read() {
     let disk = cluster.disks.get_mut(&id(1)).expect("a disk");
     let record = disk.local.clone().expect("it was founded");
     let mut record = proto::LocalRecord::decode(record).expect("its own");
+    // These are 16 earlier boots, each with a counter and a nonce of `u64::MAX`.
     record.earlier = vec![0xff; 16 * 16].into();
     disk.local = Some(record.encode_to_vec().into());
     cluster.restart(id(1));

@@ -1,4 +1,8 @@
 //! Tests of the inputs of a node in each of its states, and of the limits on its requests.
+//!
+//! A node is *drained* once `ready` has returned all its outputs, and refuses a tick until then. It
+//! is *blocked* while it waits for its disk, which `set_withdrawn` simulates. The *reserve* is room
+//! beyond the limits on pending requests, for senders that have few of them.
 
 use testkit::log::LogCapture;
 
@@ -46,6 +50,8 @@ fn tick(cluster: &mut Cluster, at: NodeId) -> Result<(), Misuse> {
     cluster.node(at).tick(now)
 }
 
+/// Returns how the leader sends entries to `peer`. Raft changes from `Replicate` to `Probe` when it
+/// is told that the peer is unreachable.
 fn replication(node: &Node, peer: NodeId) -> Replication {
     node.consensus.progress(peer).expect("a member").replication
 }
@@ -72,6 +78,7 @@ fn every_input_must_be_drained_before_the_next_tick() {
     }
 }
 
+/// The node holds back the write of an entry so that the response to a read can leave first.
 #[test]
 fn raft_gets_no_input_while_a_write_is_held_back() {
     let (mut cluster, leader, peer) = elected();
@@ -84,7 +91,7 @@ fn raft_gets_no_input_while_a_write_is_held_back() {
     assert_eq!(node.transfer_leader(peer), Err(Misuse::NotDrained.into()));
     node.unreachable(peer);
     assert_eq!(replication(node, peer), Replication::Replicate);
-    // A drain that continues earlier work has had no input.
+    // Even without new input, the held write alone makes the node refuse the tick.
     node.drain.is_due = false;
     assert_eq!(tick(&mut cluster, leader), Err(Misuse::NotDrained));
 
@@ -168,6 +175,8 @@ fn a_stopping_leader_attempts_one_transfer() {
     assert!(!cluster.node(leader).hand_over(), "it is blocked");
     cluster.node(leader).set_withdrawn(false);
 
+    // This is raft's `MsgTimeoutNow`, which tells the target to campaign. Without it the transfer
+    // times out.
     let timeout_now = 14;
     cluster.lose = Box::new(
         move |frame| matches!(&frame.body, Body::Raft(message) if message.kind == timeout_now),
@@ -184,6 +193,7 @@ fn the_time_allowed_for_a_transfer_follows_the_last_read_round() {
     let (mut cluster, leader, _) = elected();
     cluster.node(leader).read(barrier(Caller::world(), Consistency::Linearizable)).unwrap();
     cluster.drain(leader);
+    // The round takes two ticks, and a transfer is allowed three such round trips.
     for _ in 0..2 {
         tick(&mut cluster, leader).unwrap();
         cluster.drain(leader);
@@ -196,6 +206,7 @@ fn the_time_allowed_for_a_transfer_follows_the_last_read_round() {
 fn the_status_explains_each_change_of_leader() {
     /// Deposes the leader, which is the first member given. Returns a member that knows the cause.
     type Depose = fn(&mut Cluster, NodeId, NodeId) -> NodeId;
+    // Each case has a text that the explanation must contain.
     let cases: [(&str, Depose); 5] = [
         ("on request", |cluster, leader, other| {
             cluster.node(leader).transfer_leader(other).unwrap();
@@ -251,6 +262,7 @@ fn a_write_that_hangs_is_logged_and_requests_learn_how_long_it_has_blocked_the_n
     let log = LogCapture::default();
     cluster.node(id(1)).config.logger = log.logger();
     cluster.submit(id(1), plain(create("/a")));
+    // The token is kept but never confirmed. After an election timeout, the node is blocked.
     let _hung = cluster.node(id(1)).ready().unwrap().write.unwrap();
     for _ in 0..10 {
         while cluster.node(id(1)).ready().is_some() {}
@@ -270,6 +282,7 @@ fn a_long_time_without_a_leader_is_logged_once() {
     cluster.kill(id(3));
     let log = LogCapture::default();
     cluster.node(id(1)).config.logger = log.logger();
+    // The warning is due after 20 election timeouts, which are 200 ticks.
     cluster.run(210);
     assert_eq!(log.text().matches("no leader is known").count(), 1, "{}", log.text());
 }
@@ -278,6 +291,7 @@ fn a_long_time_without_a_leader_is_logged_once() {
 fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick_interval() {
     let mut pieces = Vec::new();
     let frame = Message::new(id(1), vec![7; 1_000].into());
+    // Split the frame into pieces of 256 bytes, of which only the first will arrive.
     Fragments::new(Some(256), 0).send(frame, &mut pieces);
     for ticks_per_default in [1, 5] {
         let mut cluster = single(Limits::default());
@@ -290,6 +304,7 @@ fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick
             cluster.tick_all();
             ticks += 1;
         }
+        // The request leaves within the second 50 ms.
         assert!((ticks_per_default + 1..=2 * ticks_per_default).contains(&ticks), "{ticks}");
     }
 }
@@ -349,7 +364,8 @@ fn a_node_is_crowded_once_reads_or_writes_take_more_than_half_of_its_capacity() 
 
 #[test]
 fn the_reserve_is_for_senders_that_hold_little() {
-    // With this limit, one pending request is too much for the reserve.
+    // A flow may use the reserve while it has fewer than `pending_count_max` / 4,096 pending
+    // requests. With this limit, one is too many.
     let mut cluster = single(Limits { pending_count_max: 4_096, ..Limits::default() });
     let node = cluster.node(id(1));
     let busy = Source::Connection { queue: 1, number: 1 };
@@ -365,6 +381,7 @@ fn the_reserve_is_for_senders_that_hold_little() {
     assert!(!node.has_reserve_for(quiet, 1), "its read would be refused");
 }
 
+/// A lineage identifies a cluster's history. A member has none before its cluster has formed.
 #[test]
 fn the_lineage_of_a_watch_counts_only_if_it_resumes_on_a_node_that_has_one() {
     let other = Some(Lineage::from_bytes([7; 16]));

@@ -1,5 +1,8 @@
 //! Any input from a peer or a disk must give a typed error or a typed stop. It must never cause a
 //! panic, a decreasing term or commit index, or the loss of an acknowledged write.
+//!
+//! The main test is a fuzzer with a fixed seed. It records the frames of a real run, mutates them,
+//! and feeds them to nodes in every role.
 
 use std::{
     panic,
@@ -16,11 +19,13 @@ use crate::wire::{
 struct Random(XorShift);
 
 impl Random {
+    /// Returns a number below `n`.
     fn next(&mut self, n: u64) -> u64 {
         self.0.below(n)
     }
 
-    /// Returns a boundary value, a value close to `near`, or a random one.
+    /// Returns a boundary value, a value close to `near`, or a random one. Terms and indexes must
+    /// be below 2^62, so that is one of the boundaries.
     fn number(&mut self, near: u64) -> u64 {
         match self.next(8) {
             0 => 0,
@@ -83,10 +88,12 @@ fn real_frames() -> Vec<Frame> {
     let frames: Vec<Frame> = frames.collect::<Result<_, _>>().expect("our own frames");
     let kinds: Vec<_> = frames.iter().map(|it| std::mem::discriminant(&it.body)).collect();
     let distinct: std::collections::HashSet<_> = kinds.into_iter().collect();
+    // The run has produced every kind of frame except `Refused`.
     assert_eq!(distinct.len(), 18, "all but a refusal");
     frames
 }
 
+/// Changes one field. The message types include some that raft does not have.
 fn mutate_raft(draw: &mut Random, message: &mut RaftMessage) {
     match draw.next(14) {
         0 => message.kind = draw.next(25) as u32,
@@ -195,7 +202,8 @@ fn mutate(draw: &mut Random, body: &mut Body) {
     }
 }
 
-/// Returns a running cluster with a node in each role.
+/// Returns a cluster with a leader, a pre-candidate, a quarantined follower, the learner 4, and the
+/// empty node 5 that was never added.
 fn subjects() -> Cluster {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -219,6 +227,7 @@ fn subjects() -> Cluster {
 
 /// The message type in raft-rs.
 const PRE_VOTE_RESPONSE: u32 = 18;
+/// Returns the number of frames to feed, which is lower unless the tests run at full length.
 fn frame_count() -> usize {
     length::pick(2_000, 100_000)
 }
@@ -250,6 +259,8 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
         let mut frame = frames[draw.next(frames.len() as u64) as usize].clone();
         frame.from = from;
         frame.to = to;
+        // Give the frame the identity of its sender, and often the current term, so that it passes
+        // the first checks.
         if let Some(sender) = cluster.nodes.get(&from) {
             frame.incarnation = sender.admission.incarnation();
         }
@@ -280,6 +291,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
         assert!(after.term >= status.term, "the term goes back: {status:?} {after:?}");
         assert!(after.commit >= status.commit, "the commit goes back: {status:?} {after:?}");
         cluster.network.clear();
+        // Replace the cluster when a node has stopped, and occasionally so that the roles return.
         if after.ended.is_some() || draw.next(500) == 0 {
             renewed += 1;
             cluster = subjects();
@@ -299,6 +311,7 @@ fn a_command_that_does_not_fit_a_leaders_frame_is_refused() {
     cluster.run(3);
     let leader = cluster.leader().expect("elected");
     let other = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
+    // The size makes the forwarded frame just fit, as the assertion below confirms.
     let (path, data) = (crate::Path::root(), vec![0; FRAME_BYTES_MAX - 130].into());
     let txn = Op::Set { path, data, version: None }.into();
     let session = SessionId::new(1).expect("not 0");

@@ -1,5 +1,12 @@
 //! Tests of keep-alive acknowledgements and of replicated time (docs/design/sessions.md,
 //! "Keep-alives").
+//!
+//! A holder sends *keep-alives* through its member. The leader *holds* them, and logs them together
+//! once per renewal interval of 10 ticks. The member then reports a *renewal*: a deadline of 99% of
+//! the TTL after the keep-alive was sent. The missing 1% allows for clock drift.
+//!
+//! Leases expire by the *replicated clock*, which advances only by the time that leaders put into
+//! entries. It counts microseconds, so a tick is 50,000.
 
 use testkit::{
     length,
@@ -9,8 +16,10 @@ use testkit::{
 use super::*;
 use crate::{LeaseId, wire::Body};
 
+/// 40 ticks, which is the least TTL that the default limits allow.
 pub(super) const TTL: Duration = Duration::from_secs(2);
 
+/// Returns each deadline that the member has reported for a session.
 fn renewals(cluster: &Cluster, at: NodeId) -> Vec<Duration> {
     let outputs = cluster.outputs[&at].iter();
     outputs
@@ -120,6 +129,7 @@ pub(super) fn check_random_faults(kind: LeaseKind, seed: u64) {
     let Subject { at, session, mut until, .. } = subject;
     let mut losses = SplitMix(seed);
     cluster.lose = Box::new(move |_| losses.below(8) == 0);
+    // The keep-alives and the changes of leader stop at this tick. The message loss goes on.
     let quiet_from = 60 + draw(100);
     let mut lived = true;
     for tick in 0..400 {
@@ -175,6 +185,7 @@ fn keep_alives_of_any_number_fit_into_frames() {
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, Duration::from_secs(60)).session;
     let before = cluster.nodes[&at].namespace.clock_us();
+    // The large numbers give each keep-alive a long encoding.
     for n in 0..200_000 {
         let held = crate::command::KeepAlive {
             short_ttl_us: None,
@@ -210,10 +221,12 @@ fn forwarded_commands_are_split_into_entries_that_fit() {
         assert!(cluster.reply(at, ticket).is_ok());
     }
     let longest = cluster.disks[&at].entries.iter().map(|entry| entry.data.len()).max();
+    // An entry may exceed the limit of 1,024 bytes for its commands by its header.
     assert!(longest.is_some_and(|bytes| bytes < 1_100), "{longest:?}");
 }
 
-/// A renewal 1 ms before a tick, then a transfer: the new leader's first tick does not count.
+/// A new leader does not know how much of its first tick passed before its election, so counting
+/// that tick could advance the replicated clock too far.
 #[test]
 fn a_leaders_first_tick_does_not_count() {
     let mut cluster = Cluster::elected(3);
@@ -250,6 +263,7 @@ fn missed_ticks_are_not_made_up_for() {
     cluster.now += Duration::from_secs(3_600);
     cluster.run(1);
     cluster.write(id(1), create("/a")).expect("written");
+    // The clock gains at most the unproposed renewal interval before the pause, and one tick.
     assert!(cluster.nodes[&id(1)].namespace.clock_us() - before <= 11 * 50_000);
     assert!(cluster.nodes[&id(1)].namespace.session(session).is_some());
 }
@@ -274,7 +288,7 @@ fn the_clock_moves_while_a_deadline_exists_and_an_idle_cluster_writes_nothing() 
 }
 
 /// Transfers the leadership while a nearly expired lease has a keep-alive that is not yet logged.
-/// Returns the new leader and the remaining time.
+/// Returns the new leader and the time at which the keep-alive was sent.
 fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (NodeId, Duration) {
     let old = cluster.leader().expect("elected");
     let new = (1..=3).map(id).find(|&it| it != old && it != at).expect("a third");
@@ -284,6 +298,7 @@ fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (No
         let deadline_us = node.namespace.session(session).expect("lives").deadline_us;
         deadline_us - node.namespace.clock_us() - waiting
     };
+    // Wait until the session has at most two ticks left.
     while left_us(cluster) > 100_000 {
         cluster.run(1);
         // A write puts the elapsed time into the log, so that it is not lost with the leader.
@@ -395,6 +410,7 @@ fn containers_and_ttl_znodes_expire_on_replicated_time() {
     let delete = crate::Op::Delete { path: "/c/x".parse().expect("valid"), version: None };
     cluster.write(at, delete.into()).expect("deleted");
     let left = |cluster: &Cluster| (0..5).filter(|n| cluster.exists(at, &format!("/t{n}"))).count();
+    // The container's grace period is 20 ticks, and the TTL is 40.
     cluster.run(19);
     assert!(cluster.exists(at, "/c") && left(&cluster) == 5, "nothing goes early");
     cluster.run(20);
@@ -417,6 +433,7 @@ fn containers_and_ttl_znodes_expire_on_replicated_time() {
     assert_eq!(cluster.nodes[&at].status().applied, applied, "an idle cluster writes nothing");
 }
 
+/// What is full here is the leader's log of uncommitted entries, because no frame arrives.
 #[test]
 fn a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
     let limits =
@@ -471,6 +488,7 @@ fn a_new_leader_also_renews_the_keep_alives_that_arrive_after_the_first_ones() {
     assert_eq!(renewals(&cluster, leader).len(), 1);
 }
 
+/// Both times are 10 ticks, and the repeated keep-alive then waits for the leader's next renewal.
 #[test]
 fn a_lost_keep_alive_is_repeated_after_a_renewal_interval_and_an_election_timeout() {
     let mut cluster = Cluster::elected(3);
@@ -488,6 +506,7 @@ fn a_lost_keep_alive_is_repeated_after_a_renewal_interval_and_an_election_timeou
     assert_eq!(renewals(&cluster, at), [sent + ttl / 100 * 99]);
 }
 
+/// The short TTL is below the cluster's minimum of 2 s.
 #[test]
 fn one_member_with_a_fast_takeover_lets_sessions_shorten_their_ttl() {
     const SHORT: Duration = Duration::from_secs(1);

@@ -28,7 +28,9 @@ fn limits_are_changed_at_any_member_and_hold_on_all_of_them() {
     let wider = Limits { txn_ops_max: 4_096, nodes_max: 3, ..limits(&cluster, 1) };
     assert_eq!(set(&mut cluster, 2, wider.clone()), Ok(()));
     assert!((1..=3).all(|at| limits(&cluster, at) == wider));
+    // The transaction now passes the limit, and fails only because its znodes do not exist.
     assert!(matches!(cluster.write(leader, many()), Err(RequestError::Op(OpError::InTxn { .. }))));
+    // The root is the first of the three znodes.
     cluster.write(leader, create("/a")).expect("the second");
     cluster.write(leader, create("/b")).expect("the third");
     let full = cluster.write(leader, create("/c")).expect_err("3 are allowed");
@@ -116,6 +118,7 @@ fn limits_that_cannot_be_are_refused_and_so_are_all_while_a_member_cannot_take_t
 
     let mut cluster = Cluster::new(0);
     cluster.founders = (1..=3).map(id).collect();
+    // Member 3 runs release 0.1, which cannot apply a change of the limits.
     cluster.earlier = [id(3)].into();
     (1..=3).for_each(|member| cluster.join(member));
     cluster.elect();
@@ -153,6 +156,7 @@ fn acls_and_paths_of_a_transaction_count_together() {
         mode: CreateMode::Persistent,
         acl: Some(acl),
     };
+    // Each operation has a path of 60 kB and an ACL of 32 kB, and no data.
     let txn = Txn::all(std::iter::repeat_n(create, 1_800));
     let refused = cluster.node(id(1)).submit(plain(txn)).map(drop);
     assert!(

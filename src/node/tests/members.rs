@@ -100,7 +100,8 @@ fn a_lost_member_is_replaced_by_a_learner_that_is_promoted() {
     cluster.elect();
 }
 
-/// On its own connections it receives only a handshake, and the fact that there is a leader.
+/// The member receives handshakes and Raft messages, but not the snapshot. It therefore knows the
+/// leader, and must name it as the member that it waits for.
 #[test]
 fn an_unreachable_new_member_reports_the_leader_that_must_reach_it() {
     let mut cluster = Cluster::elected(3);
@@ -190,6 +191,7 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
 fn pins_of_removed_members_are_dropped() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
+    // These are more ids than the 64 members that a cluster can have at once.
     for member in 4..=75 {
         cluster.join(member);
         cluster.submit(leader, Request::AddLearner(id(member)));
@@ -243,6 +245,7 @@ fn a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
     assert_eq!(refused, Err(OpenError::OtherParameters(other)));
 }
 
+/// The test applies a committed change by hand, which removes an id that is not a member.
 #[test]
 fn a_change_that_is_not_possible_when_its_turn_comes_is_answered() {
     let mut cluster = Cluster::elected(3);
@@ -305,6 +308,7 @@ fn the_same_inputs_give_the_same_bytes() {
         let mut count = 0u64;
         cluster.lose = Box::new(move |_| {
             count += 1;
+            // This hash of the counter loses about one frame in 16, the same ones in each run.
             count.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60 == 0
         });
         for round in 0..300 {

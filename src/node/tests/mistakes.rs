@@ -1,4 +1,7 @@
 //! Mistakes in a loop around a bare node are refused, named in the status, or harmless.
+//!
+//! A *bare* node is driven by the application's own loop instead of a `Host`. A mistake is *named*
+//! if `Status::mistakes` lists it.
 
 use super::*;
 use crate::{
@@ -21,6 +24,8 @@ fn a_repeated_boot_nonce_is_refused() {
     }
 }
 
+/// The loop calls `confirm` instead of `confirm_and_take`, so the messages that a write releases
+/// must come out of the next `ready`.
 #[test]
 fn a_loop_that_only_sends_the_messages_of_ready_elects_a_leader() {
     let mut cluster = Cluster::new(3);
@@ -69,6 +74,7 @@ fn ticks_of_an_undrained_node_are_named_but_a_repeated_tick_is_not() {
             cluster.run(1)
         }
         assert_eq!(cluster.node(id(1)).status().mistakes, [Mistake::TicksRefused]);
+        // A mistake is reported for 1,200 ticks.
         cluster.run(1_201);
         assert_eq!(cluster.node(id(1)).status().mistakes, []);
     }
@@ -116,6 +122,8 @@ fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
     let path: crate::Path = "/lock".parse().expect("valid");
     let mut lock = Lock::new(Layout::Curator, path.clone());
     let mut seq = 0;
+    // A minimal loop around the recipe: it feeds replies to the lock, and performs the lock's
+    // actions.
     let mut run = |cluster: &mut Cluster, lock: &mut Lock, ticks| {
         for _ in 0..ticks {
             for output in std::mem::take(cluster.outputs.get_mut(&at).expect("started")) {
@@ -147,6 +155,7 @@ fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
     lock.acquire([1; 16], Bytes::new());
     run(&mut cluster, &mut lock, 2);
     lock.release();
+    // This is more than two request timeouts.
     run(&mut cluster, &mut lock, 450);
     cluster.lose = Box::new(|_| false);
     run(&mut cluster, &mut lock, 100);

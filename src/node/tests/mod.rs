@@ -1,5 +1,22 @@
-//! Tests of a manually driven cluster of nodes, with controllable frame loss and disks that contain
-//! exactly the persisted writes.
+//! Tests of whole nodes, and the `Cluster` fixture that they share.
+//!
+//! A `Cluster` runs real nodes in one thread. The test drives time, decides which frames are lost,
+//! and can inspect the private state of each node. Writes are durable immediately, and frames
+//! arrive in order and take no time. A member is *drained* when its outputs have been collected,
+//! and the cluster has *settled* when no frame is in flight.
+//!
+//! Members have the ids 1, 2, 3 and so on. The first ones are the *founders*, which bootstrap the
+//! cluster. Others *join* with an empty disk and wait to be added. In the tests, `at` is the member
+//! that gets a request or is inspected. A *plain* request has no session.
+//!
+//! The number in `cluster.run(n)` is in ticks, and usually follows from one of these defaults:
+//!
+//! - A tick takes 50 ms, and the leader sends a heartbeat every 2 ticks.
+//! - The election timeout is 10 ticks. A follower campaigns after 10 to 20 ticks of silence.
+//! - The renewal interval, for which the leader collects keep-alives, is 10 ticks.
+//! - A request times out after 200 ticks.
+//!
+//! A run of 2 to 5 ticks typically lets a heartbeat and its responses pass.
 
 mod acl;
 mod additional_leases;
@@ -73,6 +90,7 @@ pub(super) fn id(id: u64) -> NodeId {
     NodeId::new(id).expect("ids are not 0")
 }
 
+/// Returns a transaction that creates a persistent znode with the data `x`.
 pub(super) fn create(path: &str) -> Txn {
     create_as(path, CreateMode::Persistent)
 }
@@ -95,7 +113,7 @@ pub(super) fn attach(session: SessionId, secret: Secret, epoch: u64) -> Request 
     Request::Attach { session, secret, epoch, identities: Identities::none() }
 }
 
-/// Returns a follower in a cluster of three.
+/// Returns the follower with the lowest id in a cluster of three.
 fn follower(cluster: &Cluster) -> NodeId {
     let leader = cluster.leader().expect("elected");
     (1..=3).map(id).find(|&it| it != leader).expect("a follower")
@@ -105,22 +123,29 @@ fn follower(cluster: &Cluster) -> NodeId {
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     pub(super) store: StoreId,
+    /// The number of times that the disk was opened.
     pub(super) boots: u64,
-    /// Makes the nonces of two images of one disk differ.
+    /// Is added to each boot nonce. A test sets it on a copy of a disk, so that the boots of the
+    /// copy differ from those of the original.
     pub(super) image: u64,
+    /// The local record, which holds the member's identity and the stores of its peers.
     pub(super) local: Option<Bytes>,
     pub(super) hard_state: Option<HardState>,
     pub(super) entries: Vec<LogEntry>,
+    /// The index, the term and the chunks of the installed snapshot.
     pub(super) snapshot: Option<(u64, u64, Vec<Bytes>)>,
+    /// The same for the snapshot that is being written.
     staged: Option<(u64, u64, Vec<Bytes>)>,
-    /// The number of snapshots that were started.
+    /// The number of snapshots that were started, including a founder's bootstrap snapshot.
     pub(super) begun: usize,
+    /// The number of persisted writes.
     pub(super) writes: usize,
     /// Whether its last record was truncated, and may have been acknowledged.
     pub(super) tail_cut: bool,
 }
 
 impl Disk {
+    /// Returns an empty disk whose store id consists of the byte `store`.
     pub(super) fn new(store: u8) -> Self {
         Self {
             store: StoreId::from_bytes([store; 16]),
@@ -166,6 +191,7 @@ impl Disk {
                 SnapshotWrite::Discard => self.staged = None,
             }
         }
+        // The node has noted the cut in its local record, so the disk no longer reports it.
         self.tail_cut &= write.local.is_none();
         self.local = write.local.clone().or(self.local.take());
         if let Some(first) = write.entries.first() {
@@ -180,8 +206,10 @@ impl Disk {
         }
     }
 
+    /// Begins a new boot, and returns what a store would recover.
     pub(super) fn open(&mut self) -> Restored {
         self.boots += 1;
+        // The nonce is reproducible, and differs between boots, stores and copies of a store.
         let nonce = (self.boots << 8) + (u64::from(self.store.as_bytes()[0]) << 32) + self.image;
         let boot = Boot { counter: self.boots, nonce };
         let mut restored = Restored::new(self.store, boot);
@@ -196,21 +224,33 @@ impl Disk {
     }
 }
 
+/// Members, their disks and the network between them.
+///
+/// The fields that describe a configuration apply to members that start afterwards. To set them for
+/// the founders, a test begins with `Cluster::new(0)`, which has no members, and calls `join`.
 pub(super) struct Cluster {
+    /// The running members.
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) disks: BTreeMap<NodeId, Disk>,
+    /// All outputs of each member. They survive a restart, although the new node numbers its
+    /// tickets from 1 again, so a test may have to clear them.
     pub(super) outputs: BTreeMap<NodeId, Vec<Output>>,
+    /// The frames in flight, with their sender and receiver.
     network: VecDeque<(NodeId, NodeId, Bytes)>,
     /// Returns whether a frame is lost.
     pub(super) lose: Box<dyn FnMut(&Frame) -> bool>,
     pub(super) now: Duration,
     pub(super) founders: Vec<NodeId>,
     pub(super) limits: Limits,
+    /// The operations per second and the burst that each session is allowed.
     pub(super) session_rate: Option<(u32, u32)>,
+    /// The frames that were sent while `record` was set, including the lost ones.
     pub(super) sent: Vec<Bytes>,
     pub(super) record: bool,
     pub(super) accept_cut_tail: bool,
+    /// Whether the founders skip the period in which they listen for an existing cluster.
     pub(super) found_at_once: bool,
+    /// The name from which the cluster id is derived.
     pub(super) name: &'static str,
     /// The backup from which the founders start.
     pub(super) backup: Option<Vec<Bytes>>,
@@ -231,6 +271,7 @@ pub(super) struct Cluster {
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
 impl Cluster {
+    /// Starts that many founders. No tick has passed, so there is no leader yet.
     pub(super) fn new(founders: u64) -> Self {
         Self::with_limits(founders, Limits::default())
     }
@@ -268,7 +309,8 @@ impl Cluster {
         this
     }
 
-    /// Returns three founders of a new cluster that is restored from a backup.
+    /// Returns three founders of a new cluster that is restored from a backup, with a leader. Their
+    /// disks get consecutive store ids, beginning with `stores`.
     pub(super) fn restored(name: &'static str, stores: u8, backup: &[Bytes]) -> Self {
         let mut this = Self::new(0);
         this.founders = (1..=3).map(id).collect();
@@ -281,13 +323,14 @@ impl Cluster {
         this
     }
 
-    /// A cluster with a leader.
+    /// Returns a cluster of that many founders, with a leader.
     pub(super) fn elected(founders: u64) -> Self {
         let mut this = Self::new(founders);
         this.elect();
         this
     }
 
+    /// Runs until there is a leader, and returns it. This takes at least one tick.
     pub(super) fn elect(&mut self) -> NodeId {
         for _ in 0..400 {
             self.run(1);
@@ -298,7 +341,7 @@ impl Cluster {
         panic!("no leader: {:#?}", self.nodes.values().map(Node::status).collect::<Vec<_>>());
     }
 
-    /// Returns the leader that a majority follows, if it has committed an entry in its term.
+    /// Returns the leader with the highest term, if it has committed an entry in that term.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leaders = self.nodes.values().filter(|node| node.is_leader());
         let latest = leaders.max_by_key(|node| node.status().term)?;
@@ -329,6 +372,7 @@ impl Cluster {
         }
     }
 
+    /// Opens a node on the member's disk.
     pub(super) fn start(&mut self, member: NodeId) {
         let restored = self.disks.get_mut(&member).expect("a disk").open();
         let node = Node::open(self.config(member), restored).expect("opens");
@@ -337,12 +381,15 @@ impl Cluster {
         self.drain(member);
     }
 
+    /// Starts a member on an empty disk. It is a founder if `founders` lists it, and otherwise
+    /// waits to be added.
     pub(super) fn join(&mut self, member: u64) {
         let store = u8::try_from(member).expect("few");
         self.disks.insert(id(member), Disk::new(store));
         self.start(id(member));
     }
 
+    /// Crashes a member. Its disk remains, and the frames from and to it are lost.
     pub(super) fn kill(&mut self, member: NodeId) {
         self.nodes.remove(&member);
         self.network.retain(|(from, to, _)| *from != member && *to != member);
@@ -397,6 +444,7 @@ impl Cluster {
             let Some(node) = self.nodes.get_mut(&to) else {
                 continue;
             };
+            // Frames may be refused, for example those of a removed member.
             let _ = node.step(from, bytes);
             self.drain(to);
         }
@@ -411,6 +459,7 @@ impl Cluster {
         }
     }
 
+    /// Ticks and drains each member, without advancing `now` or delivering frames.
     pub(super) fn tick_all(&mut self) {
         let now = Now { mono: self.now, wall_ms: 1_000_000 + self.now.as_millis() as u64 };
         for member in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -423,6 +472,7 @@ impl Cluster {
         self.node(at).submit(request).expect("taken")
     }
 
+    /// Returns the response to a request, if there is one yet.
     pub(super) fn answer(&self, at: NodeId, ticket: Ticket) -> Option<&Output> {
         self.outputs[&at].iter().find(|output| match output {
             Output::Reply { ticket: it, .. }
@@ -449,6 +499,8 @@ impl Cluster {
         self.reply(at, ticket)
     }
 
+    /// Opens a session whose secret consists of the byte `secret`. The same byte repeats the
+    /// request, so each session needs its own. A new session has epoch 1.
     pub(super) fn open_session(&mut self, at: NodeId, secret: u8, ttl: Duration) -> Attachment {
         let secret = Secret::from_bytes([secret; 16]);
         let ticket = self.submit(at, open(secret, ttl));
@@ -464,12 +516,14 @@ impl Cluster {
         let ticket = self.submit(at, request);
         self.run(3);
         if self.changed(at, ticket).is_none() {
-            // It waits for a heartbeat.
+            // The leader confirms the quorum of some changes with a round of heartbeats.
             self.run(3);
         }
         self.changed(at, ticket).expect("answered")
     }
 
+    /// Returns the result of a request that has no outcome, such as a membership change, if it has
+    /// been answered.
     pub(super) fn changed(&self, at: NodeId, ticket: Ticket) -> Option<Result<(), RequestError>> {
         match self.answer(at, ticket)? {
             Output::Reply { result, .. } => Some(result.clone().map(|none| assert_eq!(none, None))),
@@ -477,6 +531,8 @@ impl Cluster {
         }
     }
 
+    /// Submits the write with the sequence number `seq` in the first epoch of a session. It
+    /// acknowledges no earlier reply.
     pub(super) fn submit_seq(
         &mut self,
         at: NodeId,
@@ -488,6 +544,7 @@ impl Cluster {
         self.node(at).submit(Request::SessionTxn { seq, txn })
     }
 
+    /// Returns whether the member's own tree has the znode, regardless of ACLs.
     pub(super) fn exists(&self, at: NodeId, path: &str) -> bool {
         let stat = self.nodes[&at].view().stat(&path.parse().expect("valid"));
         stat.expect("it sees everything").is_some()

@@ -1,5 +1,10 @@
 //! Tests that a running cluster yields nothing to a copy of it, or to another cluster of its name
 //! (docs/design/identity.md, "Neighbors").
+//!
+//! A *copy* runs on duplicates of the disks of `production`, so it has the same member ids and
+//! stores. A *server* has a fixed number, and gets a new member id if it loses its store. Ids that
+//! are equal modulo 1,000 belong to one server. A member *dials* the peers for which its transport
+//! has an address.
 
 use super::*;
 
@@ -17,6 +22,8 @@ fn run_beside(caller: &mut Cluster, called: &mut Cluster, ticks: usize) {
     }
 }
 
+/// Asserts that no member has stopped, that the leader and the term are unchanged, and that every
+/// founder still accepts writes.
 fn assert_undisturbed(cluster: &mut Cluster, leader: NodeId, term: u64) {
     for node in cluster.nodes.values() {
         let status = node.status();
@@ -95,6 +102,7 @@ fn servers(founders: u64) -> Cluster {
     cluster
 }
 
+/// Tells `node` that its transport dials exactly `peers`, and whether those connections are up.
 #[cfg(feature = "driver")]
 fn dial(node: &mut Node, peers: &[NodeId], is_connected: bool) {
     let peer = |id: &NodeId| (*id, Peer::new(format!("server-{id}:2888"), is_connected));

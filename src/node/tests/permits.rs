@@ -1,4 +1,12 @@
 //! Tests of long, inherited and extended permits. The test plays the `Member` and its anchor.
+//!
+//! With automatic recovery, a leader serves only while it has a *permit*, which it gets by a
+//! *renewal* of the record in the anchor (docs/design/outage.md, "The rules"). Other instances may
+//! replace the cluster once the record's *wait* has passed without a renewal. If the record *lists*
+//! the voters, their *promises* not to begin a recovery extend the permit without the anchor.
+//!
+//! The *setting* is the option `recover_after`, here at its minimum of 20 s. A lease may take half
+//! of that, so a usual permit lasts 10 s, and every wait is 10 s longer than its permit.
 
 use super::*;
 use crate::{
@@ -6,8 +14,10 @@ use crate::{
     wire::{Body, PermitPromise},
 };
 
+/// Asks for a permit that promises can extend to 60 s, to outlast an outage of the anchor.
 const OUTLASTING: PermitNeeds =
     PermitNeeds { permit_time: Duration::ZERO, extended_time: seconds(60) };
+/// Asks for a permit of 25 s, as a member with a slow anchor does.
 const SLOW: PermitNeeds = PermitNeeds { permit_time: seconds(25), extended_time: Duration::ZERO };
 
 const fn seconds(count: u64) -> Duration {
@@ -18,6 +28,7 @@ fn setting() -> Option<RecoveryWait> {
     RecoveryWait::new(RecoveryWait::MIN)
 }
 
+/// Configures the founder of a cluster that has an anchor and automatic recovery.
 fn anchored(builder: crate::ConfigBuilder) -> crate::ConfigBuilder {
     builder.anchored(AnchoredStart {
         positions: Vec::new(),
@@ -62,6 +73,7 @@ fn add_voter(cluster: &mut Cluster, member: u64) {
     cluster.run(2);
 }
 
+/// Renews the leader's permit, as if the anchor had accepted the write immediately.
 fn renew(cluster: &mut Cluster, needs: PermitNeeds) -> PermitRequest {
     let leader = cluster.leader().unwrap();
     let request = cluster.node(leader).request_permit(needs).unwrap();
@@ -80,6 +92,7 @@ fn remaining(cluster: &mut Cluster) -> Duration {
     until.unwrap_or_default().saturating_sub(cluster.now)
 }
 
+/// Returns the number of promises that a member has made.
 fn promises(cluster: &mut Cluster, member: u64) -> u64 {
     cluster.node(id(member)).status().permit.unwrap().promises
 }
@@ -94,7 +107,9 @@ fn hand_over(cluster: &mut Cluster, to: u64) {
 #[test]
 fn the_waits_of_a_renewal_cover_its_permit_and_only_several_voters_are_listed() {
     let both = PermitNeeds { extended_time: seconds(60), ..SLOW };
+    // An extension that ends no later than the permit itself is useless.
     let in_vain = PermitNeeds { extended_time: seconds(25), ..SLOW };
+    // The times are in seconds. `short_wait` is the wait of the listed voters, if there is a list.
     for (voters, needs, permit, wait, short_wait) in [
         (1, PermitNeeds::default(), 10, 20, None),
         (1, SLOW, 25, 35, None),
@@ -116,6 +131,7 @@ fn the_waits_of_a_renewal_cover_its_permit_and_only_several_voters_are_listed() 
 fn a_renewal_covers_a_longer_permit_without_prolonging_it() {
     let mut cluster = cluster(1);
     renew(&mut cluster, SLOW);
+    // The long permit runs down until the usual one of 10 s ends later.
     for (wait, permit) in [(30, 20), (25, 15), (20, 10), (20, 10)] {
         run(&mut cluster, seconds(5));
         assert_eq!(renew(&mut cluster, PermitNeeds::default()).record_wait, Some(seconds(wait)));
@@ -159,10 +175,12 @@ fn no_voter_is_asked_without_a_list_and_each_counts_its_promises() {
 
 #[test]
 fn a_permit_needs_every_listed_voter_and_is_not_revived() {
+    // Member 3 is silent for this many seconds. After 10 s, the last extension has lapsed.
     for (silence, is_extended) in [(5, true), (10, false)] {
         let mut cluster = cluster(3);
         renew(&mut cluster, OUTLASTING);
         run(&mut cluster, seconds(20));
+        // A follower's promises travel in its `ReadIndex` frames.
         cluster.lose =
             Box::new(|frame| frame.from == id(3) && matches!(frame.body, Body::ReadIndex { .. }));
         run(&mut cluster, seconds(silence));
@@ -182,12 +200,15 @@ fn a_promise_to_another_term_or_from_the_future_does_not_count() {
     for (term_offset, ahead, counts) in [(0, 0, true), (1, 0, false), (0, 1, false)] {
         let mut cluster = cluster(2);
         renew(&mut cluster, OUTLASTING);
+        // The real promises are lost, so that only the one below can extend the permit.
         cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndex { .. }));
         run(&mut cluster, seconds(5));
         let term = cluster.node(id(1)).status().term + term_offset;
         let promise = PermitPromise { term, asked_at: cluster.now + seconds(ahead) };
         cluster.node(id(1)).handle_promise(id(2), promise);
         run(&mut cluster, seconds(1));
+        // After 6 s, the permit has 4 s left. A promise gives 10 s from the time when it was asked
+        // for.
         assert_eq!(remaining(&mut cluster), seconds(if counts { 9 } else { 4 }));
     }
 }
@@ -229,6 +250,7 @@ fn a_leader_that_cannot_commit_asks_for_no_promise() {
 fn a_renewal_without_a_reply_ends_the_extensions_within_its_own_wait() {
     let mut cluster = cluster(2);
     renew(&mut cluster, OUTLASTING);
+    // The renewal is never granted, but it may have replaced the record by one without a list.
     cluster.node(id(1)).request_permit(PermitNeeds::default()).unwrap();
     run(&mut cluster, seconds(8));
     assert_eq!(remaining(&mut cluster), seconds(2));
@@ -270,6 +292,7 @@ fn only_the_leader_of_the_next_term_inherits_a_permit_and_it_cannot_extend_it() 
     let mut cluster = cluster(3);
     renew(&mut cluster, PermitNeeds { extended_time: seconds(60), ..SLOW });
     run(&mut cluster, seconds(3));
+    // The leader announces its permit in these responses, so member 3 learns of none.
     cluster.lose =
         Box::new(|frame| frame.to == id(3) && matches!(frame.body, Body::ReadIndexReply { .. }));
     hand_over(&mut cluster, 2);

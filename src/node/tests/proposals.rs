@@ -1,11 +1,17 @@
 //! Tests of when a leader proposes commands and time (docs/design/flow-control.md, "The slowest
 //! member", and docs/design/sessions.md, "Replicated time").
+//!
+//! The leader keeps a *window* of unacknowledged entries for each follower, and delays the commands
+//! of clients while one is full. A *backlog* is a lasting queue of such commands. A follower may
+//! hold it up for a fifth of the request timeout. Proposals also wait for room on the disk and in
+//! the uncommitted log.
 
 use super::*;
 use crate::wire::Body;
 
 const TTL: Duration = Duration::from_secs(10);
 
+/// Returns a write with a payload of that size.
 fn set_root(bytes: usize) -> Txn {
     Op::Set { path: crate::Path::root(), data: vec![0; bytes].into(), version: None }.into()
 }
@@ -14,6 +20,7 @@ fn last_index(cluster: &Cluster, at: NodeId) -> u64 {
     cluster.nodes[&at].consensus.last_index()
 }
 
+/// Returns the member's replicated clock.
 fn clock(cluster: &Cluster, at: NodeId) -> Duration {
     Duration::from_micros(cluster.nodes[&at].namespace.clock_us())
 }
@@ -76,13 +83,15 @@ fn a_leader_writes_no_more_entries_than_its_disk_has_room_for() {
     cluster.open_session(at, 1, TTL);
     let before = last_index(&cluster, at);
     let room = |bytes| DiskUse { log_room_bytes: Some(bytes), ..DiskUse::default() };
+    // With room for one byte, no entry fits.
     cluster.node(at).set_disk(room(1));
     cluster.run(15);
     assert_eq!(last_index(&cluster, at), before, "not even the clock advances");
 
     cluster.node(at).set_disk(DiskUse::default());
     cluster.run(1);
-    // Entries may take half of the room beyond a reserve of 16 KiB.
+    // Entries may take half of the room beyond a reserve of 16 KiB. That is 2,500 bytes here, or
+    // two of the writes.
     cluster.node(at).set_disk(room((16 << 10) + 2 * 2_500));
     for _ in 0..5 {
         cluster.submit(at, plain(set_root(1_000)));
@@ -99,6 +108,7 @@ fn a_command_stays_unsent_while_the_buffer_of_its_leader_is_full() {
     let at = cluster.elect();
     let node = cluster.node(at);
     node.set_disk(DiskUse { log_room_bytes: Some(1), ..DiskUse::default() });
+    // Fill the leader's buffer, which the full disk keeps from being proposed.
     node.leadership.as_mut().unwrap().push(vec![0; pending_bytes_max].into());
     let ticket = cluster.submit(at, plain(create("/a")));
     cluster.run(5);
@@ -117,6 +127,8 @@ fn with_short_uncommitted_log() -> (Cluster, NodeId) {
 fn the_clock_waits_while_the_uncommitted_log_has_no_room_for_a_renewal() {
     let (mut cluster, leader) = with_short_uncommitted_log();
     cluster.open_session(leader, 1, TTL);
+    // This is raft's `MsgAppendResponse`. Heartbeats still pass, so the leader stays and commits
+    // nothing.
     let append_response = 4;
     cluster.lose = Box::new(
         move |frame| matches!(&frame.body, Body::Raft(message) if message.kind == append_response),
@@ -135,6 +147,7 @@ fn the_commands_of_a_refused_entry_are_proposed_again() {
     cluster.submit(leader, plain(set_root(2_000)));
     cluster.drain(leader);
     let before = last_index(&cluster, leader);
+    // Size the next command so that it exactly fills the rest of the uncommitted log.
     let room = 4_096 - cluster.disks[&leader].entries.last().unwrap().data.len();
 
     let origin = cluster.node(leader).origin_id(Ticket(2));
@@ -158,6 +171,7 @@ fn a_write_follows_all_the_time_before_it_although_one_entry_cannot_carry_that_m
     cluster.open_session(at, 1, TTL);
     let opened_at = clock(&cluster, at);
     let before = last_index(&cluster, at);
+    // One entry advances the clock by at most an election timeout, which is 10 ticks.
     cluster.run(15);
     assert_eq!(last_index(&cluster, at), before, "no renewal is due");
     cluster.write(at, create("/a")).unwrap();
@@ -174,6 +188,7 @@ fn a_stall_of_a_host_counts_for_the_clock_and_postpones_expiries() {
     let opened_at = clock(&cluster, at);
     cluster.run(25);
 
+    // The host stalls, so that the next tick covers 20 and the TTL of 40 ticks has passed.
     cluster.now += 19 * TICK;
     cluster.run(1);
     assert_eq!(clock(&cluster, at) - opened_at, 45 * TICK);
@@ -214,6 +229,8 @@ fn a_large_probe_is_not_repeated_for_each_heartbeat_on_a_congested_link() {
                 && matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty())
         });
         cluster.run(1);
+        // Raft now *probes* the peer: it sends one append, and repeats it for each heartbeat
+        // response.
         cluster.node(leader).unreachable(peer);
         cluster.write(leader, set_root(5_000)).unwrap();
         cluster.record = true;

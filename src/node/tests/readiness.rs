@@ -1,9 +1,13 @@
 //! Tests of readiness (docs/design/requests.md, "Readiness").
+//!
+//! A member is *ready* if it has recently confirmed with the leader that its tree is current. It
+//! does so with a read *round*, which it starts once per second even without reads.
 
 use super::*;
 use crate::wire::Body;
 
-/// The ticks after which a member that has fallen behind must have noticed.
+/// The ticks after which a member that has fallen behind must have noticed: the allowed lag of ten
+/// election timeouts, and two more ticks.
 const LIMIT_TICKS: usize = 102;
 
 fn readiness(cluster: &Cluster, at: NodeId) -> Result<(), NotReady> {
@@ -24,6 +28,7 @@ fn idle_members_stay_ready_with_one_round_of_the_leader_per_second() {
         assert!((1..=5).all(|member| readiness(&cluster, id(member)).is_ok()));
     }
     let frames = cluster.sent.iter().map(|bytes| Frame::decode(bytes, usize::MAX).expect("ours"));
+    // Each round has its own context in the leader's heartbeats. 200 ticks are 10 s.
     let contexts =
         frames.filter(|frame| frame.from == leader).filter_map(|frame| match frame.body {
             Body::Raft(message) if !message.context.is_empty() => Some(message.context),

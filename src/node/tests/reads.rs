@@ -1,5 +1,9 @@
 //! Tests of read rounds, and of the order of a session's reads and writes (docs/design/requests.md,
 //! "Linearizable reads").
+//!
+//! A *round* is one request to the leader for its commit index (`ReadIndex`), which a batch of
+//! linearizable reads shares. Its *context* identifies it. A *page* is the result of a list or a
+//! scan, and uses up some of the limited work of a drain.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -8,6 +12,7 @@ use crate::wire::Body;
 
 const TTL: Duration = Duration::from_secs(10);
 
+/// Returns a linearizable read that reads nothing, and only waits until the member is current.
 fn barrier() -> Read {
     let consistency = Consistency::Linearizable;
     Read { caller: Caller::world(), op: ReadOp::Barrier, consistency }
@@ -19,6 +24,7 @@ fn an_unconfirmed_read_times_out() {
     let at = follower(&cluster);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndexReply { .. }));
     let ticket = cluster.node(at).read(barrier()).expect("taken");
+    // The read times out after 200 ticks.
     cluster.run(199);
     assert!(cluster.answer(at, ticket).is_none());
     cluster.run(10);
@@ -74,6 +80,7 @@ fn a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
     let leader = cluster.leader().expect("elected");
     let first = follower(&cluster);
     let second = (1..=3).map(id).find(|&it| it != leader && it != first).expect("a third");
+    // These are message types of raft-rs.
     let (heartbeat_response, append) = (9, 3);
     let raft = |frame: &Frame, kind| matches!(&frame.body, Body::Raft(it) if it.kind == kind);
     // The first round is in flight and unconfirmed. The second follower receives no entries.
@@ -113,6 +120,7 @@ fn a_round_that_overtakes_an_earlier_one_is_answered_without_a_retry() {
         tickets.push(cluster.node(at).read(barrier()).expect("taken"));
         cluster.drain(at);
     }
+    // Deliver the requests of the two rounds in reverse order.
     for (from, _, bytes) in std::mem::take(&mut cluster.network).into_iter().rev() {
         let _ = cluster.node(leader).step(from, bytes);
     }
@@ -274,6 +282,7 @@ fn pages_whose_filter_matches_nothing_use_up_the_budget_of_a_drain() {
     for op in [ReadOp::List(list.clone()), ReadOp::Scan { list: Box::new(list), snapshot: None }] {
         let page = Read { caller: Caller::world(), op, consistency: Consistency::Local };
         let pages = [(); 100].map(|()| cluster.node(at).read(page.clone()).expect("taken"));
+        // The 100 pages examine 50,000 znodes, which takes two drains.
         for is_complete in [false, true] {
             cluster.drain(at);
             assert_eq!(cluster.answer(at, pages[99]).is_some(), is_complete);
@@ -313,6 +322,7 @@ fn a_write_is_applied_between_the_parts_of_a_page_unless_it_follows_in_the_sessi
     let at = id(1);
     let path = |number| format!("/kv/{number:03}").parse().expect("valid");
     let put = |number| Op::Put { path: path(number), data: Bytes::new() };
+    // A drain examines 512 znodes of a page, so this one takes two parts.
     cluster.write(at, Txn::all((0..999).map(put))).expect("written");
     let session = cluster.open_session(at, 1, TTL).session;
     let children = |cluster: &Cluster, ticket| match cluster.answer(at, ticket)? {

@@ -1,7 +1,12 @@
 //! The rate at which the leader removes empty containers and expired TTL znodes.
+//!
+//! To *reap* is to remove such a znode. The leader proposes one batch per tick. A batch has up to
+//! `reaps_max` znodes, and more if clients have recently created more. A due znode may wait for a
+//! renewal interval (10 ticks) before the leader notices it.
 
 use super::*;
 
+/// The TTL of a znode, and the grace period of a container: 10 ticks.
 const LIFETIME: Duration = Duration::from_millis(500);
 
 fn cluster(reaps_max: usize) -> Cluster {
@@ -11,6 +16,7 @@ fn cluster(reaps_max: usize) -> Cluster {
     cluster
 }
 
+/// Returns the number of znodes, including the root.
 fn znodes(cluster: &Cluster, at: NodeId) -> usize {
     cluster.nodes[&at].namespace.znodes().0
 }
@@ -51,7 +57,8 @@ fn reaping_keeps_up_with_creation_far_above_reaps_max() {
     (1..=3).for_each(|member| cluster.join(member));
     cluster.elect();
     let at = follower(&cluster);
-    // Each of two levels waits for its lifetime and for a renewal interval, 10 ticks each.
+    // An item leaves three znodes, on two levels. Each level waits for its lifetime and for a
+    // renewal interval, 10 ticks each.
     let bound = 3 * ITEMS_PER_TICK * 2 * (10 + 10);
     for tick in 0..200 {
         for item in 0..ITEMS_PER_TICK {
@@ -82,6 +89,7 @@ fn reaping_keeps_up_with_ttls_that_are_put_on_existing_znodes() {
         cluster.run(1);
     }
     let count = znodes(&cluster, id(1));
+    // With 20 znodes per tick, this is the output of 5 to 40 ticks out of 200.
     assert!((20 * 5..=20 * 40).contains(&count), "{count} znodes");
 }
 
@@ -103,6 +111,7 @@ fn a_backlog_is_reaped_in_bounded_batches_between_client_writes() {
     create_burst(&mut cluster, at, 200);
     let path = "/value".parse().expect("valid");
     let set = Txn::new(Op::Set { path, data: Bytes::new(), version: None });
+    // The lifetime, a renewal interval, and a tick for each batch.
     for _ in 0..40 + 11 + 200 / 4 {
         let before = znodes(&cluster, at);
         cluster.run(1);
@@ -117,6 +126,7 @@ fn a_batch_is_not_proposed_again_while_it_is_uncommitted() {
     let mut cluster = cluster(4);
     let leader = cluster.leader().expect("elected");
     create_burst(&mut cluster, leader, 40);
+    // Wait for the first batch. The tree has the root and 40 others until then.
     for _ in 0..100 {
         if znodes(&cluster, leader) <= 40 {
             break;

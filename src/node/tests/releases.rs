@@ -1,5 +1,10 @@
 //! Tests of mixed releases. New behaviour starts once all members support it. A member that finds
 //! an entry of a later release stops, and names that release.
+//!
+//! The *rules* of a release are its version of the state machine. They take effect when all members
+//! have run that release for the upgrade delay (400 ticks here), or at `Request::FinishUpgrade`.
+//! All nodes run the current code, and only claim an earlier release. A test upgrades a member by
+//! removing it from `Cluster::earlier` (release 0.1) or a similar set, and restarting it.
 
 use prost::Message as _;
 
@@ -24,8 +29,9 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 
 #[test]
 fn an_entry_of_a_later_release_names_that_release() {
+    // `needs_release` has the major version in its upper 16 bits, so this is 0.99.
     let later = proto::EntryRecord { version: 2, needs_release: 99, ..Default::default() };
-    // A command of an unknown kind, in an entry of the current version.
+    // A command of an unknown kind (protobuf field 99), in an entry of the current version.
     let unknown = proto::EntryRecord {
         version: 1,
         commands: Bytes::from_static(&[3, 0x9a, 0x06, 0]),
@@ -33,6 +39,7 @@ fn an_entry_of_a_later_release_names_that_release() {
         ..Default::default()
     };
     let unnamed = proto::EntryRecord { needs_release: 0, ..unknown.clone() };
+    // An entry that names a release which this member supports does not explain the failure either.
     let own = proto::EntryRecord { needs_release: 1, ..unknown.clone() };
     // A later release may change the rules without adding a command.
     let next = Release { minor: Release::OWN.minor + 1, ..Release::OWN };
@@ -163,7 +170,8 @@ fn an_administrator_finishes_an_upgrade_once_all_members_run_the_release() {
     cluster.assert_agreement();
 }
 
-/// The first release could decode neither command.
+/// The first release could decode neither. It allows 4,096 bytes in a path, including the ten
+/// digits of a sequential znode, and 4,096 operations.
 #[test]
 fn long_paths_and_long_transactions_wait_for_the_release_that_takes_them() {
     let mut cluster = earlier(3);
@@ -256,6 +264,7 @@ fn assert_0_3_is_refused(cluster: &mut Cluster, rules: Release, held_back_by: &[
     let Some(proto::snapshot_record::Kind::Head(head)) = record.kind else {
         panic!("a snapshot starts with its head");
     };
+    // The snapshot keeps a format that the oldest member can read.
     let expected = if rules == Release::FIRST { (1, 0) } else { (2, 2) };
     assert_eq!((head.version, head.release), expected);
     cluster.assert_agreement();
@@ -350,6 +359,7 @@ fn txns_of_0_4() -> Vec<Txn> {
         Op::List(list.with_count()),
     ];
     let places = |op: Op| [Txn::new(op.clone()), Txn::all([]).or_else([op])];
+    // Earlier rules allow 64 guards.
     let guarded = [vec![optional], vec![guard(Check::Exists(true)); 65]];
     let guarded = guarded.map(|guards| guards.into_iter().fold(Txn::all([]), Txn::guard));
     ops.into_iter().flat_map(places).chain(guarded).collect()

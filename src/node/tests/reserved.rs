@@ -1,4 +1,7 @@
 //! The znodes that only members may change.
+//!
+//! Members mark their own transactions as `internal`. Even the superuser cannot change these znodes
+//! otherwise.
 
 use super::*;
 use crate::{Identities, Path, Quota};
@@ -7,6 +10,7 @@ fn path(text: &str) -> Path {
     Path::new(text).expect("a valid path")
 }
 
+/// Returns a transaction that sets a quota of one znode, which leaves no room below `on`.
 fn quota(on: &str) -> Txn {
     let quota = Quota { nodes_hard: Some(1), ..Quota::default() };
     Txn::new(Op::SetQuota { path: path(on), quota: Some(quota) })

@@ -1,5 +1,9 @@
 //! Tests of the signs of life on which a membership change or the trust in a leader depends
 //! (docs/design/membership.md, "Keeping a quorum"; docs/design/elections.md, "Large frames").
+//!
+//! Before a change, the leader checks that the voters which remain can form a quorum. Only
+//! responses after the request count, and only those of voters that lack no entry older than 30
+//! ticks.
 
 use super::*;
 use crate::{node::cluster::fragments::Fragments, wire::Body};
@@ -73,7 +77,8 @@ fn run_with_slow_disk(
         for bytes in std::mem::take(&mut cluster.sent) {
             let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
             if frame.to == member {
-                // The frames of a removed member are refused.
+                // The frames of a member that is being removed may be refused, so errors are
+                // ignored.
                 let _ = node.step(frame.from, bytes);
             }
         }
@@ -97,10 +102,12 @@ fn a_leader_counts_for_the_quorum_of_a_change_while_its_slow_disk_is_behind() {
     let (mut cluster, leader, followers) = elected(3);
     let mut node = cluster.nodes.remove(&leader).expect("it runs");
     let write = |path: &str| (0, plain(create(path)));
-    // A disk that is always slow may take several election timeouts for one write.
+    // The leader learns that its disk is always slow. It then allows one write several election
+    // timeouts without blocking.
     for number in 0..8 {
         run_with_slow_disk(&mut cluster, &mut node, 7, [write(&format!("/{number}"))].into());
     }
+    // When the change is requested, the leader's own disk has lacked an entry for 35 ticks.
     let requests = [write("/slowest"), (35, Request::Remove(followers[0]))];
     let outputs = run_with_slow_disk(&mut cluster, &mut node, 40, requests.into());
     run_with_slow_disk(&mut cluster, &mut node, 7, BTreeMap::new());
@@ -120,6 +127,7 @@ fn a_follower_shows_its_leader_that_it_is_alive_while_a_frame_of_that_leader_arr
     let (mut cluster, leader, followers) = elected(3);
     cluster.node(followers[0]).partial_frame(leader);
     let now = Now { mono: cluster.now, wall_ms: 0 };
+    // The tick is refused because the node has a frame to send.
     assert_eq!(cluster.node(followers[0]).tick(now), Err(Misuse::NotDrained));
     cluster.drain(followers[0]);
     let (_, to, bytes) = cluster.network.pop_front().expect("it sends a frame");

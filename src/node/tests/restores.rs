@@ -1,5 +1,13 @@
 //! Tests that a cluster that is restored from a backup has a new lineage (docs/design/snapshots.md,
 //! "Backups").
+//!
+//! A *lineage* identifies the history of a cluster, and the lineages that it was restored from are
+//! its *predecessors*. A restored cluster skips at least 2^40 zxids and ids, so that its fencing
+//! tokens exceed those of its predecessor. It serves clients only once it has a majority of its
+//! configured voters, unless it is a *rescue*.
+//!
+//! Numbers such as 11 and 21 in the calls are store ids, which differ from those of the original
+//! cluster.
 
 use super::*;
 use crate::{
@@ -27,11 +35,13 @@ fn old() -> (Cluster, Vec<Bytes>, SessionId) {
     (old, backup, session)
 }
 
+/// Returns a watch of the whole tree that resumes after `from` in that lineage.
 fn resume(lineage: Option<Lineage>, from: Zxid) -> Watch {
     let filter = Filter::Subtree("/".parse().expect("valid"));
     Watch { from: Some(from), lineage, ..Watch::of(filter, 100) }
 }
 
+/// Returns the leader, the lineage and the latest zxid.
 fn state(cluster: &mut Cluster) -> (NodeId, Lineage, Zxid) {
     let at = cluster.elect();
     let status = cluster.nodes[&at].status();
@@ -85,6 +95,7 @@ fn a_watch_resumes_only_in_its_own_history() {
     assert_eq!(one.nodes[&at].view().lineage(), lineage);
     let (there, other, _) = state(&mut two);
     assert!(lineage != other, "of one backup, and yet not the same");
+    // The second cluster gets further, so that it has also used the last zxid of the first.
     for (cluster, at, count) in [(&mut one, at, 3), (&mut two, there, 9)] {
         for n in 0..count {
             cluster.write(at, create(&format!("/n{n}"))).expect("made");
@@ -148,6 +159,7 @@ fn tokens_increase_when_a_backup_is_restored_again() {
         let source = backup.clone();
         let mut lineages = Vec::new();
         for store in stores {
+            // Each restore happens at a later time, from which its first zxid is derived.
             let mut new = restore_alone(&source, store, store.into(), |_, config| config);
             let path = format!("/lock-{store}");
             let Ok(Outcome::Created { stat, .. }) = new.write(id(1), create(&path)) else {
@@ -212,6 +224,7 @@ fn a_restored_cluster_waits_only_once() {
     // This makes the commit of the removal durable.
     new.write(id(1), create("/before")).expect("it is in service");
     new.kill(id(2));
+    // The restarted node reuses tickets, so the old replies must not be found.
     new.outputs.clear();
     new.restart(id(1));
     new.elect();
@@ -270,6 +283,7 @@ fn an_empty_founder_joins_a_restored_peer_with_the_same_store() {
     new.run(40);
     for member in [2, 3] {
         assert_eq!(waiting(&new, member), Some(Waiting::RestoredPeer(id(1))));
+        // Do what the server does in this state: turn the founder's store into that of a joiner.
         new.founders.retain(|&founder| founder != id(member));
         let disk = new.disks.get_mut(&id(member)).expect("a disk");
         let mut restored = disk.clone().open();
@@ -299,12 +313,14 @@ fn two_restored_and_a_joiner(configure: Configure) -> Cluster {
     both.disks.insert(id(2), Disk::new(12));
     both.start(id(2));
     both.run(40);
+    // The restart causes another election, which raises the term.
     both.restart(id(2));
     both.run(40);
     both.join(3);
     both
 }
 
+/// A joiner *applies* by telling a cluster that it waits to be added.
 #[test]
 fn a_joiner_applies_to_one_cluster_until_that_is_silent() {
     let mut both = two_restored_and_a_joiner(|_, config| {

@@ -1,9 +1,14 @@
 //! Tests of write tokens, the order of the run loop, and the messages that may be sent before a
 //! write is durable (docs/design/run-loop.md).
+//!
+//! Each write comes with a *token*, which the caller returns once the write is durable. A write is
+//! *out* until then. A *barrier* is a write, such as that of a new term, during which the node
+//! accepts no input. Most tests drive one node by hand, so that they can leave writes out.
 
 use super::*;
 use crate::wire::Body;
 
+/// Returns the only founder of a cluster, before its first drain.
 fn single() -> (Node, Disk) {
     let mut disk = Disk::new(1);
     let config = Config::founding(ClusterId::named("test"), id(1), [id(1)]);
@@ -42,6 +47,7 @@ fn drain_until(
     None
 }
 
+/// Ticks the node until it has long been the leader. The next tick is at `100 * TICK`.
 fn lead(node: &mut Node, disk: &mut Disk) {
     drain(node, disk);
     for n in 1..100 {
@@ -117,6 +123,7 @@ fn with_plain_entries_pending_the_node_continues_and_answers_in_order() {
     }
     assert_eq!(replies, 3);
     let restored = disk.entries.len();
+    // Index 1 is the bootstrap snapshot, which is not an entry.
     assert_eq!(restored as u64, node.status().applied - 1, "all that was answered is on the disk");
 }
 
@@ -130,6 +137,7 @@ fn bytes_of_its_own_snapshot_delay_nothing() {
         .found_at_once(true);
     let mut node = Node::open(config.build().expect("valid"), disk.open()).expect("opens");
     lead(&mut node, &mut disk);
+    // Write more than `snapshot_log_bytes` without a tick, so that the next tick begins a snapshot.
     for n in 0..400 {
         node.submit(plain(create(&format!("/n{n:0>50}")))).expect("taken");
         drain(&mut node, &mut disk);
@@ -195,6 +203,7 @@ fn a_member_that_is_restarted_again_and_again_shortens_its_log() {
     for _ in 0..3 {
         node = open(&mut disk);
         drain(&mut node, &mut disk);
+        // Each boot ends after four ticks as the leader.
         let mut led = 0;
         for n in 1.. {
             node.tick(Now { mono: TICK * n, wall_ms: 0 }).expect("drained");
@@ -341,6 +350,8 @@ fn a_new_term_releases_nothing_before_it_is_durable() {
     assert_eq!(elections, 1);
 }
 
+/// `Write::takes` decides whether two writes can be merged. The index after `u64::MAX` must not
+/// wrap around to 0.
 #[test]
 fn a_write_that_is_not_handed_out_is_not_joined_to_another() {
     let write = |index| {
@@ -379,6 +390,7 @@ fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
 fn a_barrier_never_precedes_a_response() {
     let mut cluster = Cluster::elected(1);
     let (node, mut early) = (between_two_entries(&mut cluster), None);
+    // Discarding a snapshot makes the next write a barrier.
     node.disk.next.snapshot.push(SnapshotWrite::Discard);
     let ready = node.ready_ahead(Some(&mut |it| early = it.write)).expect("an answer");
     assert!(early.is_none() && ready.outputs.len() == 1 && !node.is_blocked());

@@ -1,5 +1,12 @@
 //! Tests of sequence numbers, repeated open requests, and attachments that replace others
 //! (docs/design/sessions.md).
+//!
+//! Each write of a session has the next *sequence number*, and is applied only once and in order. A
+//! *gap* is a write that arrives before its predecessor. An *attachment* binds a session to one
+//! member, and each new one has a higher *epoch*. An open request with the same secret is a
+//! repetition, and gives the same session.
+//!
+//! The names of sequential znodes show how often and in which order writes were applied.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -56,6 +63,7 @@ fn exactly_once_in_order_under_loss_and_crashes() {
         let mut cluster = Cluster::elected(3);
         let at = follower(&cluster);
         let session = cluster.open_session(at, 1, Duration::from_secs(60)).session;
+        // The multiplication spreads the small seeds, and the generator needs a nonzero state.
         let mut random = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         cluster.lose = Box::new(move |frame| {
             let state = random.next_u64();
@@ -95,8 +103,8 @@ fn a_leader_does_not_repeat_its_own_commands() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let session = cluster.open_session(leader, 1, Duration::from_secs(60)).session;
-    // Heartbeats get through but appends are not acknowledged, so the leader remains and nothing
-    // commits.
+    // Heartbeats get through but the responses to appends (kind 4) are lost, so the leader remains
+    // and nothing commits.
     let appended = |body: &Body| matches!(body, Body::Raft(it) if it.kind == 4);
     cluster.lose = Box::new(move |frame| appended(&frame.body));
     let tickets: Vec<Ticket> = (1..=50)
@@ -161,6 +169,8 @@ fn an_applied_write_is_answered_again_by_a_member_with_a_full_disk() {
     let attached = cluster.answer(next, ticket);
     assert!(matches!(attached, Some(Output::Session { result: Ok(it), .. }) if it.last_seq == 3));
     cluster.node(next).set_disk(DiskUse { is_full: true, ..DiskUse::default() });
+    // Submits a write in the new epoch. The outer result is the member's, and the inner one the
+    // reply.
     let mut again = |seq, acked, path| {
         let seq = Seq { session, epoch: 2, seq, acked };
         let ticket = cluster.node(next).submit(Request::SessionTxn { seq, txn: create(path) })?;
@@ -318,6 +328,7 @@ fn a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
     }
     cluster.record = true;
     cluster.run(35);
+    // Only the newest commands are repeated while nothing shows that the others were lost.
     let resent: usize = cluster.sent.iter().map(Bytes::len).sum();
     assert!((100_000..500_000).contains(&resent), "{resent} of 1,000,000 bytes");
     cluster.lose = Box::new(|_| false);
@@ -340,6 +351,8 @@ fn a_reported_gap_has_the_lost_commands_sent_again_without_a_timeout() {
     assert!(cluster.reply(at, lost).is_ok() && cluster.reply(at, next).is_ok());
 }
 
+/// A session pauses when its cached replies reach their limit. The error of any other limit must be
+/// returned to the client.
 #[test]
 fn only_the_limit_on_cached_replies_pauses_a_session() {
     let limits = Limits { nodes_max: 2, ..Limits::default() };

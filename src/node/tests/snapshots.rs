@@ -1,4 +1,12 @@
 //! Tests of writing, sending, resuming and installing snapshots (docs/design/snapshots.md).
+//!
+//! A follower that lacks entries which the leader no longer has in memory gets a snapshot. The
+//! leader *offers* it, the follower *pulls* its chunks and *stages* them on its disk, and a Raft
+//! message then *installs* it. A *local* snapshot is one that a member writes to shorten its own
+//! log. The *origin* of a request is the member to which it was submitted.
+//!
+//! Other test files use the fixtures of this one. "Storage rule" refers to docs/design/storage.md,
+//! "Rules".
 
 use std::{cell::Cell, rc::Rc};
 
@@ -10,7 +18,8 @@ use crate::{
     wire::{Body, SnapshotMeta},
 };
 
-/// Returns limits with so short a log tail that any lagging follower needs a snapshot.
+/// Returns limits with so short a log tail that any lagging follower needs a snapshot. Its transfer
+/// takes many chunks, and no member writes a local snapshot.
 pub(super) fn small() -> Limits {
     Limits {
         log_tail_bytes_max: 2_000,
@@ -21,12 +30,15 @@ pub(super) fn small() -> Limits {
     }
 }
 
+/// Returns three members with the `small` limits and a leader.
 pub(super) fn cluster() -> Cluster {
     let mut cluster = Cluster::with_limits(3, small());
     cluster.elect();
     cluster
 }
 
+/// Creates the znodes `/name-0` and so on, each in its own entry. 100 of them overflow the log
+/// tail.
 pub(super) fn fill(cluster: &mut Cluster, at: NodeId, name: &str, count: usize) {
     for n in 0..count {
         cluster.write(at, create(&format!("/{name}-{n}"))).expect("written");
@@ -44,7 +56,8 @@ fn watch_all(credit: u32) -> Watch {
     Watch::of(filter, credit)
 }
 
-/// Makes a follower miss more entries than the log retains.
+/// Stops a follower, and makes it miss more entries than the log retains, up to the creation of
+/// `/missed-99`. Returns the leader and that follower.
 pub(super) fn lagging(cluster: &mut Cluster) -> (NodeId, NodeId) {
     let leader = cluster.leader().expect("elected");
     let lagging = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -166,6 +179,7 @@ fn pending_commands_are_answered_from_an_installed_snapshot() {
     cluster.settle();
     assert!(cluster.exists(leader, "/mine-1") && cluster.exists(leader, "/plain"));
     fill(&mut cluster, leader, "more", 100);
+    // The third write is lost on its way, so the snapshot does not cover it.
     let third = cluster.submit_seq(at, session, 3, create("/mine-3")).expect("taken");
     cluster.lose = Box::new(move |frame| frame.from == at);
     cluster.settle();
@@ -194,7 +208,7 @@ fn reads_and_later_writes_follow_the_events_of_an_installed_snapshot() {
     let mut cluster = cluster();
     let leader = cluster.leader().expect("elected");
     let at = follower(&cluster);
-    // They need more than one drain to catch up.
+    // So many watches need more than one drain to catch up.
     let watches = 3_000;
     (0..watches).for_each(|_| drop(cluster.node(at).watch(watch_all(1_000)).expect("armed")));
     cluster.lose = Box::new(move |frame| frame.to == at);
@@ -267,6 +281,7 @@ fn replies_from_an_installed_snapshot_follow_the_earlier_events() {
             assert!(replied(ticket) > late, "{:?} before {late:?}", replied(ticket));
         }
         let count = |it: &&Output| matches!(it, Output::Events { watch: its, .. } if *its == watch);
+        // The events are those of 6,999 sets and three creations.
         assert_eq!(outputs.iter().filter(count).count(), 7_002);
     }
     assert!(cluster.reply(at, first).is_ok() && cluster.reply(at, second).is_ok());
@@ -307,6 +322,7 @@ fn a_session_that_expired_meanwhile_answers_unknown() {
     let session = cluster.open_session(at, 1, Duration::from_secs(2)).session;
     cluster.lose = Box::new(move |frame| frame.to == at);
     let ticket = cluster.submit_seq(at, session, 1, create("/mine")).expect("taken");
+    // The TTL of 40 ticks passes twice.
     cluster.run(80);
     fill(&mut cluster, leader, "more", 100);
     assert_eq!(cluster.nodes[&leader].status().sessions, 0);

@@ -1,5 +1,9 @@
-//! Tests of the only voter while its anchor's record says that it is idle. The test plays the
-//! `Member`.
+//! Tests of the only voter while its anchor's record says that it is idle (docs/design/stopping.md,
+//! "Idling"). The test plays the `Member`.
+//!
+//! The `Member` *suspends* the node before it declares the cluster idle. The node then serves
+//! nothing, and lets no other member lead. It may be allowed one *partner*, a second voter, because
+//! two voters have no quorum without it.
 
 use super::*;
 use crate::consensus::OfferId;
@@ -25,6 +29,7 @@ fn only_a_sole_voter_that_has_applied_its_log_confirms_a_suspension() {
 #[test]
 fn a_suspended_node_serves_nothing_and_allows_no_quorum_without_itself() {
     let mut cluster = Cluster::elected(1);
+    // An open offer in the record lets the partner go on alone later (see `ties`).
     let offer = RecordedOffer::Open(OfferId::new(7).unwrap());
     cluster.node(id(1)).set_recorded(Recorded { offer, ..Recorded::default() });
     cluster.run(2);

@@ -1,4 +1,9 @@
-//! Tests of the node's part in a tie-break. The test plays the `Member` and its anchor.
+//! Tests of the node's part in a tie-break (docs/design/tie-break.md). The test plays the `Member`
+//! and its anchor.
+//!
+//! Each of two voters is the other's *partner*. The anchor's record holds an *offer*, a random
+//! number that the leader *confirms* in the log. A voter that has lost its partner reports a *tie*,
+//! and its `Member` *claims* the offer. The one that *wins* it demotes the other and goes on alone.
 
 use super::*;
 use crate::{
@@ -14,9 +19,11 @@ fn pair() -> (Cluster, [NodeId; 2]) {
     cluster.run(2);
     record(&mut cluster, RecordedOffer::Open(OFFER));
     let leader = cluster.leader().unwrap();
+    // The ids are 1 and 2, so this is the other voter.
     (cluster, [leader, id(3 - leader.as_u64())])
 }
 
+/// Tells every member what the anchor's record says about the offer.
 fn record(cluster: &mut Cluster, offer: RecordedOffer) {
     for node in cluster.nodes.values_mut() {
         node.set_recorded(Recorded { offer, ..Recorded::default() });
@@ -24,6 +31,7 @@ fn record(cluster: &mut Cluster, offer: RecordedOffer) {
     cluster.run(2);
 }
 
+/// Tells a member that its current boot has won the offer.
 fn win(cluster: &mut Cluster, winner: NodeId) {
     let node = cluster.node(winner);
     node.win_offer(OFFER, node.status().incarnation.boot.nonce);
@@ -91,6 +99,7 @@ fn a_closed_connection_is_a_tie_at_once_and_silence_after_a_second() {
 
         cluster.kill(lost);
         let ticks = ticks_until_tie(&mut cluster, survivor).unwrap();
+        // A partner counts as lost after two election timeouts of silence.
         assert!((18..=22).contains(&ticks), "{ticks}");
         cluster.run(10);
         assert!(!cluster.node(survivor).has_new_tie(), "the owner hurries only at first");
@@ -121,6 +130,7 @@ fn only_the_voter_with_room_has_a_tie_when_a_disk_is_full() {
     fill_disk(&mut cluster, follower);
     let ticket = submit_large_write(&mut cluster, leader);
     let ticks = ticks_until_tie(&mut cluster, leader).unwrap();
+    // The leader counts as stalled after three election timeouts without a commit.
     assert!((29..=31).contains(&ticks), "{ticks}");
     assert_eq!(ticks_until_tie(&mut cluster, follower), None);
     win(&mut cluster, leader);
@@ -129,6 +139,7 @@ fn only_the_voter_with_room_has_a_tie_when_a_disk_is_full() {
 
 #[test]
 fn no_member_counts_on_a_leader_that_cannot_commit_until_there_is_room_again() {
+    // The positions in `members` whose disks fill up: the leader's, or those of both followers.
     for full in [&[0][..], &[1, 2]] {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().unwrap();
@@ -155,6 +166,7 @@ fn no_member_counts_on_a_leader_that_cannot_commit_until_there_is_room_again() {
 
 #[test]
 fn a_restarted_partner_counts_only_after_a_win_or_once_the_offer_is_gone() {
+    // The tie ends by a win (`None`), by the removal of the offer, or by a new offer.
     let ends = [None, Some(RecordedOffer::Missing), Some(RecordedOffer::Open(OfferId::MAX))];
     for (survivor, end) in ends.into_iter().flat_map(|end| [(0, end), (1, end)]) {
         let (mut cluster, voters) = pair();
@@ -236,6 +248,7 @@ fn the_first_voter_goes_on_if_the_second_never_acknowledges_its_promotion() {
     assert_eq!(cluster.node(leader).membership.voters(), [leader].into());
 }
 
+/// The anchor's record has the latest known commit. `informed` lists the members that have read it.
 #[test]
 fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
     for (voters, informed) in [(1, &[1][..]), (2, &[1]), (2, &[2]), (3, &[1, 2])] {
@@ -270,7 +283,7 @@ fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
 #[test]
 fn voters_that_hear_each_other_and_elect_no_leader_have_a_tie() {
     let (mut cluster, [_, follower]) = pair();
-    // Only requests for pre-votes arrive.
+    // Only requests for pre-votes (kind 17) arrive.
     cluster.lose = Box::new(|frame| matches!(&frame.body, Body::Raft(raft) if raft.kind != 17));
     assert!(ticks_until_tie(&mut cluster, follower).is_some_and(|ticks| ticks > 30));
     win(&mut cluster, follower);

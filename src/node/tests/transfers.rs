@@ -1,5 +1,10 @@
 //! Tests of snapshot transfers with lost messages and unusual timing (docs/design/snapshots.md,
 //! "Transfer").
+//!
+//! The leader *offers* a snapshot. The follower *pulls* its chunks, *stages* them on its disk and
+//! reports that. Raft's snapshot message then *installs* it. The fixtures come from `snapshots`:
+//! the follower `lagging` has caught up once it has `/missed-99`, and a transfer times out after 60
+//! ticks.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -15,6 +20,8 @@ fn is_transfer(body: &Body) -> bool {
     pulled || matches!(body, Body::SnapshotOffer { .. } | Body::SnapshotStaged { .. })
 }
 
+/// Returns the number of snapshots that a member has begun to write. A transfer that starts over
+/// adds one.
 fn begun(cluster: &Cluster, at: NodeId) -> usize {
     cluster.disks[&at].begun
 }
@@ -22,6 +29,7 @@ fn begun(cluster: &Cluster, at: NodeId) -> usize {
 #[test]
 #[ignore = "slow"]
 fn losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
+    // About one in `every` frames of the transfer is lost.
     for every in [2, 3, 7] {
         let mut cluster = cluster();
         let (leader, lagging) = lagging(&mut cluster);
@@ -71,6 +79,7 @@ fn a_transfer_resumes_after_a_long_silence() {
     assert!(cluster.exists(lagging, "/missed-99"), "{:?}", cluster.nodes[&lagging].status());
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(begun(&cluster, lagging) - before, 1, "it never began anew");
+    // Five chunks of 512 bytes had arrived, so no pull starts near the beginning.
     assert!(offsets.get() > 1_000, "it went on at {}", offsets.get());
 }
 
@@ -132,7 +141,8 @@ fn a_finished_transfer_releases_the_log_at_once() {
     assert!(cluster.garbage > 0, "the frozen state is dropped elsewhere");
 }
 
-/// Returns a receiver that has staged a whole snapshot, but missed the message to install it.
+/// Lets a follower stage a whole snapshot, but miss the message to install it. Returns the leader,
+/// the follower and that message.
 fn staged(cluster: &mut Cluster) -> (NodeId, NodeId, crate::wire::RaftMessage) {
     let (leader, lagging) = lagging(cluster);
     cluster.lose = Box::new(|frame| match &frame.body {
@@ -150,6 +160,7 @@ fn staged(cluster: &mut Cluster) -> (NodeId, NodeId, crate::wire::RaftMessage) {
     (leader, lagging, message)
 }
 
+/// Delivers a frame directly, without a drain. The receiver may refuse it.
 fn tell(cluster: &mut Cluster, from: NodeId, to: NodeId, body: Body) {
     let frame = cluster.nodes[&from].frame(to, body);
     let _ = cluster.node(to).step(from, frame.bytes);
@@ -218,6 +229,7 @@ fn members_that_differ_from_those_that_were_staged_end_the_node_before_it_instal
             matches!(ended, Some(Ended::Consensus { why }) if why.contains("members")),
             "{ended:?}"
         );
+        // The disk still has the bootstrap snapshot, whose index is 1.
         assert!(cluster.disks[&lagging].snapshot.as_ref().expect("the founding").0 == 1);
     }
 }

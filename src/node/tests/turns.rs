@@ -1,5 +1,9 @@
 //! Tests of work that the budget of a turn has cut short (docs/design/flow-control.md, "The budget
 //! of a turn"). They use up the budget in advance, so that small inputs take several drains.
+//!
+//! The budget has a stage for applying entries and one for the events of watches. A node that runs
+//! out of it can *pause* within an entry. A *switch* is the replacement of the state by a snapshot
+//! or by a peer's copy, which `resume_after_switch` simulates. A *bare* node has no `Host`.
 
 use super::*;
 use crate::{
@@ -21,6 +25,7 @@ const FEW_COMMANDS: Spend =
 const FEW_EVENTS: Spend =
     |budget| budget.charge(Stage::Events, TURN_WORK_MAX - Duration::from_nanos(500));
 
+/// Drains a member with the budget that `spend` leaves.
 fn drain_with(cluster: &mut Cluster, at: NodeId, spend: Spend) {
     spend(&mut cluster.node(at).drain.budget);
     cluster.drain(at);
@@ -95,6 +100,7 @@ fn a_turn_that_completes_a_paused_entry_ends_before_the_next_one() {
     assert!(cluster.node(at).is_within_entry());
     assert_eq!(cluster.node(at).status().digest, before.digest);
 
+    // The first drain completes only the paused entry, and the second applies the other two.
     for entries in [1, 3] {
         cluster.drain(at);
         assert!(!cluster.node(at).is_within_entry());
@@ -158,6 +164,7 @@ fn applying_does_not_pause_in_an_entry_that_a_copied_state_includes() {
     }
     assert!(cluster.node(at).is_quarantined());
 
+    // This budget would pause after every command.
     let one_step: Spend =
         |budget| budget.charge(Stage::Apply, TURN_WORK_MAX - Duration::from_nanos(1));
     cluster.lose = Box::new(|_| false);
@@ -170,6 +177,8 @@ fn applying_does_not_pause_in_an_entry_that_a_copied_state_includes() {
 
 #[test]
 fn a_watch_that_is_registered_just_before_a_write_is_applied_keeps_the_order() {
+    // A current watch gets the event before the reply. One that replays the history does not delay
+    // the reply.
     let cases =
         [(None, ["/new", "reply"].as_slice()), (Some(Zxid::ZERO), &["reply", "/old", "/new"])];
     for (from, expected) in cases {
@@ -187,6 +196,7 @@ fn a_watch_that_is_registered_just_before_a_write_is_applied_keeps_the_order() {
 
 #[test]
 fn a_watch_catches_up_in_steps_whether_or_not_the_history_has_its_events() {
+    // The first watch selects all 21 changes, and the second has to skip 20 of them.
     for (path, count) in [("/", 21), ("/last", 1)] {
         let mut cluster = Cluster::elected(1);
         let at = id(1);
@@ -204,7 +214,8 @@ fn a_watch_catches_up_in_steps_whether_or_not_the_history_has_its_events() {
     }
 }
 
-/// Otherwise the queue of lists could grow faster than it is copied.
+/// The events of a large transaction are built once as a shared list, and then copied for each
+/// watch. If applying went on, the queue of such lists could grow faster than it is copied.
 #[test]
 fn a_bare_node_applies_nothing_while_shared_events_wait_to_be_copied() {
     let mut cluster = Cluster::elected(1);

@@ -1,4 +1,8 @@
 //! Tests of reads that wait for a later state, and of the requests that wait for such reads.
+//!
+//! The reads of a session are answered in order, so one that waits *blocks* the later ones. A
+//! *page* is a list or a scan, which takes long to read. The *read floor* is the position that an
+//! earlier node of the same process had reached, and below which local reads must not go.
 
 use super::*;
 use crate::{
@@ -71,7 +75,8 @@ fn a_session_is_closed_as_soon_as_its_earlier_reads_are_answered() {
     assert!(cluster.reply(AT, close).is_ok());
 }
 
-/// The pages may take 120 ms, which exceeds a third of the queue time of the shorter TTL.
+/// The 30 pages may take 120 ms. That exceeds a third of the time for which requests may queue
+/// under the shorter TTL, which is an eighth of that TTL.
 #[test]
 fn a_write_waits_for_fewer_pages_of_its_session_if_a_ttl_is_short() {
     for (ttl, waits) in [(TTL, false), (Duration::from_secs(2), true)] {

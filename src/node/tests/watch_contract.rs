@@ -1,5 +1,9 @@
 //! Tests etcd's watch guarantees (ordered, unique, reliable, atomic, resumable and bookmarkable)
 //! under message loss, leader changes and snapshot installation.
+//!
+//! Each test builds a `FaultRun` with its own seed, and checks one guarantee against the history of
+//! a member. A watch delivers events only while it has *credit*, which a reader returns as it
+//! consumes them.
 
 use std::{cell::Cell, num::NonZeroU32};
 
@@ -20,7 +24,7 @@ struct Reader {
     seen: usize,
     /// The received transactions, in order. Progress notifications have no events.
     delivered: Vec<(u64, Vec<Event>)>,
-    /// The positions at which it resumed.
+    /// The length of `delivered` at each time that it resumed.
     resumed: Vec<usize>,
 }
 
@@ -31,6 +35,8 @@ impl Reader {
         Self { at, watch, filter, seen, delivered, resumed }
     }
 
+    /// Registers a watch with little credit, so that it often lags, and frequent progress
+    /// notifications.
     fn arm(cluster: &mut Cluster, at: NodeId, filter: &Filter, from: Option<Zxid>) -> WatchId {
         let progress_ticks = NonZeroU32::new(3);
         let watch = Watch { from, progress_ticks, ..Watch::of(filter.clone(), 10) };
@@ -85,10 +91,13 @@ struct FaultRun {
     readers: Vec<Reader>,
     /// The events of each transaction, from a member's history.
     truth: Vec<(u64, Vec<Event>)>,
+    /// The number of progress notifications that the readers received.
     progress: usize,
 }
 
 impl FaultRun {
+    /// Runs three cycles of four faults: message loss, a crash of the leader, a partition that ends
+    /// with a snapshot, and a reader that leaves and resumes.
     fn new(seed: u64) -> Self {
         let mut cluster = super::snapshots::cluster();
         let mut random = SplitMix(seed);
@@ -152,6 +161,7 @@ impl FaultRun {
         self.truth.iter().map(matching).filter(|it| !it.1.is_empty()).collect()
     }
 
+    /// Loses a quarter of all frames for 20 ticks.
     fn lose_some(cluster: &mut Cluster, random: &mut SplitMix, readers: &mut [Reader]) {
         let draws = Cell::new(random.next_u64());
         cluster.lose = Box::new(move |_| {
@@ -187,6 +197,7 @@ impl FaultRun {
     }
 
     /// Partitions a member for longer than the log retains entries. Its watches stay active.
+    /// Returns the number of snapshots that it has begun to receive.
     fn cut_off(cluster: &mut Cluster, random: &mut SplitMix, readers: &mut [Reader]) -> usize {
         let leader = cluster.elect();
         let cut = readers.iter().map(|reader| reader.at).find(|at| *at != leader);
@@ -204,6 +215,7 @@ impl FaultRun {
         cluster.disks[&cut].begun - begun
     }
 
+    /// Ends the faults, and lets the members and the readers catch up.
     fn calm(cluster: &mut Cluster, readers: &mut [Reader]) {
         cluster.lose = Box::new(|_| false);
         for _ in 0..30 {
@@ -212,7 +224,8 @@ impl FaultRun {
         }
     }
 
-    /// Submits a random transaction to a random member, without waiting.
+    /// Submits a random transaction to a random member other than `but`, without waiting. It may
+    /// fail.
     fn write(cluster: &mut Cluster, random: &mut SplitMix, but: Option<NodeId>) {
         let at = loop {
             let at = id(random.below(3) + 1);
@@ -251,6 +264,7 @@ fn ordered() {
     let storm = FaultRun::new(1);
     for reader in &storm.readers {
         for pair in reader.delivered.windows(2) {
+            // Only a progress notification may share its zxid with a neighbor.
             let marks = pair[0].1.is_empty() || pair[1].1.is_empty();
             assert!(pair[0].0 < pair[1].0 || (marks && pair[0].0 == pair[1].0), "{pair:?}");
         }

@@ -1,4 +1,8 @@
 //! Tests that watches resume, can lag within the history, and never skip events silently.
+//!
+//! A watch has *credit*, the number of events that it may still deliver. Without credit it *lags*,
+//! and later continues from the member's bounded *history* of changes. It is *compacted* if its
+//! position has left that history. Zxids count the transactions of each test from 1.
 
 use super::*;
 use crate::flow::Source;
@@ -256,7 +260,8 @@ fn events(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<Event> {
     delivered.flatten().collect()
 }
 
-/// Describes the outputs of a watch, without their events.
+/// Describes the outputs of a watch: "3" for the events of zxid 3, "to 3" for a progress
+/// notification up to that zxid, and the cause for its end.
 fn marks(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<String> {
     let outputs = cluster.outputs[&at].iter();
     let mark = |output: &Output| match output {
@@ -287,6 +292,8 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
     let again = Watch { from: Some(Zxid::ZERO), ..once(Filter::Subtree(path("/")), &[]) };
     let mut arm = |watch: &Watch| cluster.node(at).watch(watch.clone()).expect("armed").id;
     let ids = [arm(&data), arm(&child), arm(&exists), arm(&again)];
+    // `/a` was created at zxid 1. The ACL is zxid 2, the sets are 3 and 4, and the creations 5 to
+    // 7.
     let acl = crate::Acl::open();
     cluster.write(at, Op::SetAcl { path: path("/a"), acl, version: None }.into()).expect("set");
     for _ in 0..2 {
@@ -360,7 +367,7 @@ fn a_watch_reports_its_progress() {
     cluster.write(at, create("/c")).expect("written");
     cluster.run(2);
     assert_eq!(marks(&cluster, at, quiet), ["to 2", "3", "to 4"]);
-    // Its credit is used up, and so is the other's after one request.
+    // A notification uses credit too. `quiet` has none left, and `asked` has enough for one.
     cluster.write(at, create("/d")).expect("written");
     cluster.run(10);
     assert_eq!(marks(&cluster, at, quiet).len(), 3);
@@ -387,6 +394,7 @@ fn other_flows_do_not_wait_for_the_replays_of_one_client() {
     for _ in 0..2_000 {
         node.watch(subtree("/other", Some(Zxid::ZERO), 10)).expect("armed");
     }
+    // The next watch belongs to another client, and so to another flow.
     node.set_source(Source::Connection { queue: 1, number: 1 });
     let other = node.watch(subtree("/n8", Some(Zxid::ZERO), 10)).expect("armed");
     cluster.drain(at);

@@ -1,3 +1,10 @@
+//! Tests of `BootstrapCheck`, which decides whether an empty founder may start a cluster.
+//!
+//! The founders are named `a` and `b`. This process (`OWN`) normally answers at `a`, and process 2
+//! at `b`. The listening period is 3 s, and times are given in whole seconds. A process *answers*
+//! when it is asked, *contacts* this one by itself, or *claims* to hold a name. Any report other
+//! than `Empty` is an *objection*. A *seed* is a further address at which to look for a cluster.
+
 use super::*;
 use crate::invariant::assert_detected;
 
@@ -21,7 +28,7 @@ fn check(options: CheckOptions) -> BootstrapCheck {
     BootstrapCheck::new(OWN, [name("a"), name("b")], options)
 }
 
-/// Lets both founders answer as empty, and decides.
+/// Lets both founders answer as empty at that `second`, and decides.
 fn decide(check: &mut BootstrapCheck, second: u64) -> Result<Permit, Wait> {
     check.answered(&name("a"), OWN, Report::Empty, seconds(second));
     check.answered(&name("b"), ProcessId(2), Report::Empty, seconds(second));
@@ -36,6 +43,7 @@ fn the_period_starts_when_the_own_name_leads_here() {
     assert_eq!(decide(&mut check, 10), Err(Wait::Listening(OPTIONS.period)));
     assert_eq!(decide(&mut check, 12), Err(Wait::Listening(OPTIONS.period)));
     assert_eq!(decide(&mut check, 13).unwrap().founder, name("a"));
+    // Answers count for only 5 s.
     assert_eq!(check.decide(seconds(19)), Err(Wait::SilentFounders(vec![name("a"), name("b")])));
 }
 
@@ -43,6 +51,8 @@ fn the_period_starts_when_the_own_name_leads_here() {
 fn a_seed_is_waited_for_until_it_has_one_result() {
     let mut check = check(OPTIONS);
     let seed = BTreeSet::from([name("seed")]);
+    // The first set has the names without any result yet, and the second those that have not
+    // answered.
     check.set_unanswered(seed.clone(), seed.clone());
     decide(&mut check, 0).unwrap_err();
     assert_eq!(decide(&mut check, 60), Err(Wait::Pending(name("seed"))));
@@ -94,6 +104,8 @@ fn a_second_objector_is_heard_for_a_whole_period() {
 fn a_founder_that_restarts_is_not_taken_for_a_shared_name() {
     let mut check = check(OPTIONS);
     check.answered(&name("a"), OWN, Report::Empty, seconds(0));
+    // Process 9 holds the name first, and process 2 replaces it. The name is shared only if the
+    // earlier process shows up again.
     check.answered(&name("b"), ProcessId(9), Report::Empty, seconds(0));
     assert_eq!(decide(&mut check, 4), Err(Wait::Listening(OPTIONS.period)));
     decide(&mut check, 7).unwrap();
@@ -103,6 +115,7 @@ fn a_founder_that_restarts_is_not_taken_for_a_shared_name() {
 
 #[test]
 fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
+    // Returns the decision if these processes answer at `a` and `b`. Process 1 is this one.
     let answer = |processes: [u128; 2]| {
         let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
         for (founder, process) in ["a", "b"].into_iter().zip(processes) {
@@ -133,6 +146,7 @@ fn a_permit_without_its_evidence_is_detected() {
         decide(&mut check, 0).expect("both founders are empty");
         check
     };
+    // Each corruption comes with a text that the reported violation must contain.
     assert_detected::<BootstrapCheck>(
         valid,
         |check| check.check_permit(NOW),

@@ -1,4 +1,10 @@
 //! The transitions of a founder, from an empty store to a cluster or to waiting for one.
+//!
+//! Founders bootstrap once each has durably pinned all stores, and has confirmed that to the others
+//! (`agrees`). A founder agrees only with a *permit*, which it gets after listening for an existing
+//! cluster for 3 s, or 5 s if it is the only founder. `Waiting::Calls` means that it is merely
+//! listening. A *survivor* is a member of the cluster that a restore replaces. The parent module
+//! explains the numbers in the frames.
 
 use slog::Level;
 use testkit::log::LogCapture;
@@ -64,6 +70,7 @@ fn a_founder_that_restarts_before_the_bootstrap_still_records_when_it_became_a_m
 #[test]
 fn a_bootstrap_needs_durable_pins_and_every_confirmation() {
     let confirmation = || Hello { agrees: true, ..hello_with_all_pins() };
+    // The last confirmation and the write of the pins may come in either order.
     for persists_first in [false, true] {
         let mut fixture = Fixture::open(founding(&[1, 2, 3]).found_at_once(true), None);
         fixture.greeted_by(2, founder_hello());
@@ -165,6 +172,7 @@ fn a_founder_probes_everyone_that_it_knows_once_per_heartbeat_until_the_bootstra
     let mut fixture = Fixture::open(founding(&[1]).configured_members([id(1), id(4)]), None);
     fixture.dial(5);
     for _ in 0..2 {
+        // The heartbeat interval is two ticks.
         assert_eq!(describe(&fixture.tick()), "probe 4, probe 5");
         assert_eq!(describe(&fixture.tick()), "");
     }

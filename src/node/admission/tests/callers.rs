@@ -1,4 +1,9 @@
 //! The clusters that an empty server may join (docs/design/identity.md, "Callers").
+//!
+//! A *caller* sends frames that the server has not asked for, here usually as member 8. The server
+//! has *reached* a cluster once a member of it has answered a probe at an address that the server
+//! dials, here that of server 2. Only then does it *apply*, by setting `is_joining` in its probes.
+//! The parent module explains the numbers in the frames.
 
 use super::*;
 use crate::config::MEMBERS_MAX;

@@ -1,5 +1,9 @@
 //! The probes of a transport that reaches every address of a name (docs/design/identity.md, "The
 //! bootstrap check").
+//!
+//! The transport reports its results as `Findings`. A *presence* is a probe that it has exchanged
+//! by itself, either with a name that it has asked or with a caller. A connection is *misdirected*
+//! if it was meant for another member id. The parent module explains the numbers of the members.
 
 use std::net::IpAddr;
 
@@ -34,8 +38,8 @@ fn a_finding_can_forbid_or_delay_a_bootstrap() {
     let misdirected =
         |to| Findings { misdirected: [(id(8), id(to))].into(), ..Findings::default() };
     let forbidden = PeerProbe { only_joins: true, ..empty_probe() };
-    // Each case has whether the founder waits for more than its listening period, at first and
-    // after a long time.
+    // Each case has two expectations: whether the founder at first waits for something besides its
+    // listening period, and whether it has still not bootstrapped after a long time.
     for (name, findings, expected) in [
         ("an answer with data", answer(1, 8, probe(OTHER_LINEAGE)), [true, true]),
         ("a call with data", call(8, probe(OTHER_LINEAGE)), [true, true]),

@@ -1,4 +1,8 @@
 //! The contents of the local record, and the changes of it for which a node must wait.
+//!
+//! The *local record* is the durable state of the admission. A *barrier* is a write during which
+//! the node does nothing else. A store is *recovering* while it may lack entries that were cut from
+//! the tail of its log. The parent module explains the numbers in the frames.
 
 use prost::Message as _;
 
@@ -103,6 +107,7 @@ fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
     recovering.set_recovering(false);
 
     let mut restarted = reopen(lost + 2, recovering.take_record());
+    // The store has opened with term 1, no vote and last index 1.
     restarted.set_start(1, 0, 1);
     let known = Some(pin(1, boot(1, lost)));
     restarted.check_rejection(Refusal::RolledBack, known, Promise::default()).is_some()
@@ -120,6 +125,7 @@ fn a_boot_whose_record_was_in_a_cut_tail_is_not_taken_for_that_of_a_copy() {
 fn a_pin_counts_as_durable_only_when_the_record_that_contains_it_is() {
     for is_taken_early in [true, false] {
         let mut fixture = Fixture::follower();
+        // Member 2 is not the leader, so the pin of its restart needs no barrier.
         fixture.node.leader = Some(id(3));
         fixture.receive_all(&[plain(4, 4, 1)]);
         fixture.admission.take_record().expect("the learner is pinned");
@@ -162,6 +168,7 @@ fn the_restart_of_a_peer_does_not_lift_the_barrier_of_another_change() {
 /// Members come and go for as long as a cluster runs.
 #[test]
 fn a_removed_member_leaves_nothing_behind() {
+    // The id is distinctive, so that the debug output can be searched for it.
     const REMOVED_ID: u64 = 987_654;
     let report = |counter| {
         let pins = vec![pin(REMOVED_ID, boot(8, counter))];

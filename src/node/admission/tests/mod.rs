@@ -1,4 +1,17 @@
 //! Tests of [`Admission`] alone, without a node, a log or a network.
+//!
+//! The `Fixture` is always member 1, and the tests hand it frames from other members. The module
+//! doc of `admission` defines boot, pin, probe, founder, joiner and server. The numbers mean:
+//!
+//! - Members 2 and 3 are the other voters or founders, 4 is a learner, and 5 was removed.
+//! - Members 6 to 9 are unknown to member 1.
+//! - Each member's original store has that member's number. Store 9 is any other store.
+//! - With `numbered`, ids that are equal modulo 100 belong to one server, so 201 is another id of
+//!   this server, and 202 and 203 are replacements of the servers 2 and 3.
+//!
+//! A frame is written as sender, store and boot counter: `plain(2, 9, 1)` is from member 2, on the
+//! first boot of store 9. `check` runs a table of cases, and compares the actions in the words of
+//! `describe`.
 
 mod bootstrap;
 mod callers;
@@ -32,6 +45,7 @@ const CHECKSUM: u32 = 7;
 /// Longer than any listening period.
 const LONG: Duration = Duration::from_secs(10);
 
+// The verdicts that `check` compares. From `WIPED` on, they are the reasons for refusing a frame.
 const ACCEPTED: &str = "accepted";
 const RESTARTED: &str = "accepted after a restart";
 const CONSUMED: &str = "consumed";
@@ -50,7 +64,8 @@ fn cluster() -> ClusterId {
     ClusterId::named("test")
 }
 
-/// Returns a boot of a store. The original store of each member has that member's number.
+/// Returns the boot with that `counter` of a store. The original store of each member has that
+/// member's number.
 fn boot(store: u8, counter: u64) -> Incarnation {
     let nonce = 1_000 * u64::from(store) + counter;
     Incarnation { store: StoreId::from_bytes([store; 16]), boot: Boot { counter, nonce } }
@@ -93,7 +108,7 @@ fn member_hello(store: u8) -> Hello {
     Hello { founded: true, receiver: Some(boot(store, 1).store), ..founder_hello() }
 }
 
-/// Returns the response of a member whose cluster has a leader.
+/// Returns a response to a probe, from a member whose cluster has a leader.
 fn probe(lineage: Lineage) -> PeerProbe {
     PeerProbe {
         lineage,
@@ -127,6 +142,7 @@ struct Fixture {
     record: Option<Bytes>,
 }
 
+/// The values that a node would provide in the `Context`.
 struct NodeState {
     config: Config,
     membership: Membership,
@@ -237,7 +253,7 @@ impl Fixture {
         fixture
     }
 
-    /// Does with a frame what a node does.
+    /// Passes a frame through the same checks as a node does. Returns the verdict and the actions.
     fn receive(&mut self, frame: &Frame) -> (Result<Verdict, StepError>, Vec<Action>) {
         let mut actions = Vec::new();
         let verdict = self.try_receive(frame, &mut actions);
@@ -309,6 +325,10 @@ impl Fixture {
 }
 
 /// Describes the frames to send and the reason to stop, in order.
+///
+/// "greet 2" is a `Hello` that asks member 2 for a reply, and "greet 2 back" one that does not.
+/// "probe 2" is a probe, and "answer 2" the response to one. "repeat" resends the pending requests
+/// to the leader.
 fn describe(actions: &[Action]) -> String {
     let mut words = Vec::new();
     for action in actions {
@@ -352,11 +372,12 @@ fn check(receiver: impl Fn() -> Fixture, cases: Vec<Case>) {
     }
 }
 
-/// Returns ordinary traffic from a boot of a store.
+/// Returns ordinary traffic of the member `from`, from the boot with that `counter` of `store`.
 fn plain(from: u64, store: u8, counter: u64) -> Frame {
     frame(from, boot(store, counter), traffic())
 }
 
+/// Like `plain`, but with a `Hello`.
 fn greeting(from: u64, store: u8, counter: u64, hello: Hello) -> Frame {
     frame(from, boot(store, counter), Body::Hello(hello))
 }
@@ -366,6 +387,7 @@ fn probing(from: u8, probe: PeerProbe) -> Frame {
     frame(from.into(), boot(from, 1), Body::PeerProbe(probe))
 }
 
+/// Returns a probe that asks for a response, from a member whose cluster has a leader.
 fn request(lineage: Lineage) -> PeerProbe {
     PeerProbe { is_response: false, ..probe(lineage) }
 }
@@ -376,6 +398,8 @@ fn rejection(reason: Refusal, of: Incarnation, known: Option<Incarnation>) -> Bo
     Body::Refused { reason, known, promise: Promise::default(), answers: Some(of.boot.nonce) }
 }
 
+/// Returns the frame in which `from`, on the second boot of `store`, tells member 1 that it was
+/// removed.
 fn removal(from: u64, store: u8) -> Frame {
     frame(from, boot(store, 2), rejection(Refusal::Removed, boot(1, 1), None))
 }
@@ -395,6 +419,7 @@ fn leaderless() -> Fixture {
     fixture
 }
 
+/// Turns the member into a self-healing server, which peers address by its id modulo 100.
 fn numbered(mut fixture: Fixture) -> Fixture {
     fixture.node.config.heals = true;
     fixture.node.config.id_modulus = NonZeroU64::new(100);

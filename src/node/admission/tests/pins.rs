@@ -1,5 +1,9 @@
 //! The boots that peers report, and the promises that a new boot must keep
 //! (docs/design/identity.md, "Greetings").
+//!
+//! A *promise* is a term, a vote and an index that a peer has shown to be on its disk. A later boot
+//! that lacks them was rolled back. A rejection carries the latest known boot and the promise as
+//! its evidence. The parent module explains the numbers in the frames.
 
 use super::*;
 
@@ -19,6 +23,7 @@ fn evidence(actions: &[Action]) -> (Option<Incarnation>, Promise) {
 #[test]
 fn a_boot_is_rejected_with_the_latest_one_that_any_member_knows() {
     let restart = |counter| greeting(3, 3, counter, answer_after(boot(3, counter - 1)));
+    // `latest` is the boot counter that the rejection of boot 1 must name.
     for (name, frames, latest) in [
         ("a report", vec![report(3, boot(3, 2))], 2),
         ("an older report", vec![report(3, boot(3, 3)), report(3, boot(3, 2))], 3),
@@ -70,6 +75,7 @@ fn the_promises_of_the_latest_term_add_up() {
         for promise in confirmed {
             fixture.admission.record_promise(id(2), promise);
         }
+        // The new boot reports an empty state, so it is rejected with the promise as evidence.
         let emptied = greeting(2, 2, 3, answer_after(boot(2, 2)));
         assert_eq!(evidence(&fixture.receive_all(&[emptied])).1, expected, "{confirmed:?}");
     }
@@ -78,6 +84,7 @@ fn the_promises_of_the_latest_term_add_up() {
 /// A promise may have been made after the start of the boot that receives the rejection.
 #[test]
 fn the_rejection_of_a_boot_that_is_not_new_has_no_promise() {
+    // A twin has the counter of the pinned boot, but another nonce.
     let mut twin = plain(2, 2, 2);
     twin.incarnation.boot.nonce += 100;
     for frame in [plain(2, 2, 1), twin] {
@@ -101,9 +108,11 @@ fn a_peer_that_has_reported_a_cut_tail_is_released_from_its_promises() {
 
 #[test]
 fn a_member_stops_for_a_lost_promise_only_if_an_earlier_boot_made_it_and_no_tail_was_cut() {
+    // This is the second boot. `known` is the boot that the peer has pinned.
     for (known, is_recovering, stops) in [(1, false, true), (2, false, false), (1, true, false)] {
         let mut fixture = Fixture::open(joining(), Fixture::joiner().record);
         fixture.admission.set_recovering(is_recovering);
+        // The store has opened in term 4, before the promised term.
         fixture.admission.set_start(4, 0, 0);
         let body = Body::Refused {
             reason: Refusal::RolledBack,

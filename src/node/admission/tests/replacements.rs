@@ -1,5 +1,9 @@
 //! The new member id of a numbered server (docs/design/identity.md, "Servers that lose their
 //! store"). Ids that are equal modulo 100 belong to one server.
+//!
+//! A server that has lost its store returns as a learner under a new id, and is promoted in place
+//! of its old one. An *observer* is a learner that is meant to stay one. That is recorded by adding
+//! and removing a *marker* id. The parent module explains the numbers in the frames.
 
 use super::*;
 use crate::node::cluster::numbered::observer_marker;
@@ -112,6 +116,7 @@ fn a_learner_expects_a_promotion_unless_its_leader_says_otherwise() {
 
 #[test]
 fn only_a_leader_tells_a_learner_that_it_will_not_promote_it() {
+    // Member 4 is not a configured server, member 203 is a replacement, and member 2 is a voter.
     for (leader, from, keeps_learner) in
         [(1, 4, true), (1, 203, false), (1, 2, false), (2, 4, false)]
     {

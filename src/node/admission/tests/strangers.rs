@@ -1,5 +1,9 @@
 //! Contact with other clusters of the same name (docs/design/identity.md, "Two clusters with one
 //! name").
+//!
+//! A *stranger* is a process of such a cluster, which only its lineage tells apart. A member
+//! *yields* by stopping, because its own cluster should not exist. A *survivor* is a member of the
+//! cluster that a restore has replaced. The parent module explains the numbers in the frames.
 
 use super::*;
 use crate::{config::MEMBERS_MAX, wire::RaftMessage};

@@ -1,4 +1,12 @@
 //! The verdict on each kind of frame, in each state of the receiver.
+//!
+//! Most tests are tables for `check`, whose rows have a name, the frames that arrive, and the
+//! verdict and the actions for the last frame. `plain(2, 9, 1)` is a frame from member 2, on the
+//! first boot of store 9. The parent module has the cast of members and the words for the actions.
+//!
+//! A store is *recorded* if the log names it, and a boot is *pinned* if the receiver's local record
+//! does. A *stranger* is an id that the log does not list, and is *related* if it has the same
+//! lineage.
 
 use super::*;
 
@@ -51,6 +59,7 @@ fn a_member_checks_the_store_of_each_sender() {
 fn a_member_checks_the_boot_of_each_sender() {
     let unsolicited = Hello { answers: None, ..answer_after(boot(2, 2)) };
     let of_old_release = Hello { release: Release::V0_5, ..unsolicited.clone() };
+    // A twin has the counter of the pinned boot, but another nonce.
     let mut twin = plain(2, 2, 2);
     twin.incarnation.boot.nonce += 100;
     check(
@@ -78,6 +87,9 @@ fn only_a_response_to_this_boot_admits_a_new_boot() {
     let answer = answer_after(boot(2, 2));
     let this_boot = answer.answers;
     let other_boot = this_boot.map(|nonce| nonce + 1);
+    // Each row has the sender's release, whether it asks for a reply, the boot nonce that it
+    // answers, and whether it is admitted. A real release before 0.6 sends no nonce, but a
+    // simulated one does.
     let cases = [
         ("a response", Release::OWN, false, this_boot, true),
         ("a response that asks back", Release::OWN, true, this_boot, true),
@@ -330,6 +342,8 @@ fn an_empty_server_follows_only_a_cluster_that_its_probes_have_reached() {
 
 #[test]
 fn a_sole_founder_yields_only_to_an_older_cluster() {
+    // `member_since_ms` tells when the caller became a member. It is 0 if the caller is in contact
+    // with its own member 1.
     let call =
         |member_since_ms| vec![greeting(8, 8, 1, Hello { member_since_ms, ..member_hello(9) })];
     let rejects = "reject 8 as NotAMember";

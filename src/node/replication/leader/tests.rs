@@ -1,3 +1,9 @@
+//! Tests of `Leadership`, the leader's buffer of commands, keep-alives and elapsed time.
+//!
+//! Most tests use it without a node. The arguments of `take_entry` are the size limit of the entry,
+//! the time, and whether an entry is due even without commands. A follower with 1 MiB of
+//! unacknowledged entries has a full window, so the commands of clients wait for it.
+
 use testkit::log::LogCapture;
 
 use super::*;
@@ -36,6 +42,7 @@ fn take_commands(leadership: &mut Leadership, now: Now) -> Vec<Command> {
 #[test]
 fn what_is_larger_than_the_bound_is_taken_when_nothing_else_waits() {
     let mut leadership = Leadership::default();
+    // The arguments are the size of the batch and the bound.
     assert!(leadership.has_room(10, 4), "or its origin would send it for ever");
     leadership.push(Bytes::from_static(b"0123456789"));
     assert!(!leadership.has_room(1, 4));
@@ -70,11 +77,13 @@ fn renewals_do_not_wait_for_a_slow_member_and_the_commands_of_clients_do() {
 fn a_follower_that_forwards_is_awaited_except_by_the_leaders_own_commands() {
     let mut leadership = Leadership::default();
     leadership.pace.update([(id(2), 0)].into_iter(), NOW.mono, QueueTime::default());
+    // By this time the follower would no longer count as having clients, unless it forwards.
     let later = Now { mono: Duration::from_secs(60), wall_ms: 0 };
     leadership.forwarded(id(2), later.mono);
     leadership.pace.proposed(1, 1 << 20, later.mono, &config());
     leadership.pace.update([(id(2), 0)].into_iter(), later.mono, QueueTime::default());
 
+    // This command is in the buffer of clients' commands, so it waits. The pin is the leader's own.
     leadership.push(Command::AllowShortSessions.encode());
     let store = StoreId::from_bytes([3; 16]);
     leadership.pin(id(3), store);
@@ -92,6 +101,7 @@ fn writes_that_have_waited_for_a_request_timeout_in_all_are_logged() {
     let log = LogCapture::default();
     let node = cluster.node(leader);
     node.config.logger = log.logger();
+    // Pretend that writes have already waited for all but one tick of the request timeout.
     node.leadership.as_mut().unwrap().paced_ticks =
         u64::from(node.config.limits.request_ticks_max) - 1;
 
@@ -118,6 +128,7 @@ fn at_most_three_election_timeouts_are_proposed_at_once() {
         entries.push(entry);
     }
     entries.extend(leadership.take_entry(1 << 20, NOW, true));
+    // One entry advances the clock by at most an election timeout, which is 10 ticks.
     assert_eq!(entries, vec![Entry::encode(10 * TICK_US, 0, &[]); 3]);
 }
 
@@ -161,6 +172,7 @@ fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first
 fn each_administrative_command_is_proposed_once() {
     let mut leadership = Leadership::default();
     let store = StoreId::from_bytes([2; 16]);
+    // The second round repeats the same calls, which must add nothing.
     for count in [4, 0] {
         leadership.pin(id(2), store);
         leadership.propose_founding(Release::OWN, &Command::AllowShortSessions);

@@ -1,3 +1,11 @@
+//! Tests of `Pace`, which delays the commands of clients for a follower whose window is full.
+//!
+//! The follower under test is `SLOW`. A window starts at `WINDOW_BYTES_MIN` unacknowledged bytes. A
+//! follower is *awaited* if commands wait for it, and *close* if it lacks only entries that may
+//! still be on their way. A *backlog* is a lasting queue of commands, which a follower may hold up
+//! for 40 ticks, a fifth of the request timeout. The arguments of `proposed` are the entry's index,
+//! its size and the time.
+
 use super::*;
 use crate::id::ClusterId;
 
@@ -11,6 +19,7 @@ fn config() -> Config {
     Config::founding(ClusterId::named("test"), LEADER, [LEADER, SLOW, OTHER]).build().unwrap()
 }
 
+/// Reports that `SLOW` has all entries up to `matched`.
 fn acknowledge(pace: &mut Pace, matched: u64, now: Duration) {
     pace.update([(SLOW, matched)].into_iter(), now, QueueTime::default());
 }
@@ -30,6 +39,7 @@ fn full(now: Duration) -> Pace {
 #[test]
 fn a_full_window_delays_commands_until_it_opens_or_the_least_pace_is_due() {
     let mut pace = full(MS);
+    // At the least pace of 5 Mbit/s, the last entry of 64 KiB takes about 105 ms.
     assert_eq!(pace.waits_for(100 * MS), Some(SLOW));
     assert_eq!(pace.waits_for(110 * MS), None);
     acknowledge(&mut pace, 11, 50 * MS);
@@ -71,6 +81,7 @@ struct Loaded {
     pace: Pace,
     index: u64,
     now: Duration,
+    /// The followers that were reported as left behind, in order.
     reported: Vec<NodeId>,
     are_followers_learners: bool,
 }
@@ -123,6 +134,7 @@ fn a_follower_holds_up_a_backlog_for_a_fifth_of_the_timeout_until_it_has_kept_up
     assert_eq!(leader.lag(400, 30, 0), 40);
     assert_eq!(leader.reported, [SLOW]);
 
+    // A holdup is forgotten after the follower has kept up for 5 s, which are 100 ticks.
     leader.run(50, 0, 0);
     assert_eq!(leader.lag(400, 30, 0), 0, "it has not kept up for long enough");
 
@@ -135,6 +147,7 @@ fn a_follower_holds_up_a_backlog_for_a_fifth_of_the_timeout_until_it_has_kept_up
 fn a_follower_that_is_probed_again_gets_no_new_time() {
     let mut leader = Loaded::steady();
     assert_eq!(leader.lag(50, 12, 0), 40);
+    // The leader forgets a follower while raft probes it.
     leader.pace.retain(|id| id != SLOW);
     assert_eq!(leader.run(20, 12, 0), 0);
 }
@@ -173,6 +186,7 @@ fn the_window_grows_by_the_bytes_that_the_follower_has_acknowledged() {
         pace.proposed(index, WINDOW_BYTES_MIN, MS, &config());
         acknowledge_ahead(&mut pace, index, MS);
     }
+    // The two acknowledged entries have tripled the window.
     pace.proposed(13, 3 * WINDOW_BYTES_MIN - 1, MS, &config());
     assert_eq!(pace.waits_for(MS), None);
     pace.proposed(14, 1, MS, &config());
@@ -250,6 +264,7 @@ fn a_follower_that_lacks_an_entry_for_five_seconds_is_left_behind_and_the_entry_
     for index in 1..=30 {
         pace.proposed(index, 100, Duration::ZERO, &config());
     }
+    // The follower acknowledges one entry every 250 ms, so it never counts as stopped.
     for matched in 0..=20 {
         acknowledge(&mut pace, matched.into(), matched * 250 * MS);
     }

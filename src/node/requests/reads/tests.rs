@@ -1,3 +1,10 @@
+//! Tests of `Reads`, the queues in which a member's reads wait, without a node.
+//!
+//! A *page* is a list, which needs some of a drain's budget and is *deferred* without it. A *small*
+//! read needs none. A *flow* is one sender's requests. A read of a session is *blocked* while an
+//! earlier request of that session must be answered first. A linearizable read waits for a *round*,
+//! which confirms an index with the leader.
+
 use std::{iter, time::Duration};
 
 use super::*;
@@ -58,7 +65,8 @@ fn answer(reads: &mut Reads, has_budget: bool) -> Vec<u64> {
     ready.map(|read| read.ticket.0).collect()
 }
 
-/// Returns five reads that each wait for something else.
+/// Returns five reads that each wait for something else: an index, the budget, a zxid, an earlier
+/// read of the session, and a round.
 fn waiting_in_every_way() -> Reads {
     let mut reads = reads([
         (PLAIN, SMALL, Linearizable),
@@ -83,6 +91,7 @@ fn assert_all_ended(reads: &Reads, ended: &[PendingRead], count: u64) {
 #[test]
 fn a_read_times_out_whatever_it_waits_for() {
     let mut reads = waiting_in_every_way();
+    // The arguments are the current tick and the timeout.
     assert!(reads.tick(9, 10).is_empty());
     let timed_out = reads.tick(10, 10);
     assert_all_ended(&reads, &timed_out, 5);
@@ -122,6 +131,7 @@ fn only_consecutive_linearizable_reads_of_a_session_run_together() {
     let consistencies = [Linearizable, Linearizable, Local, Linearizable];
     let mut reads = reads(consistencies.map(|consistency| (OWN, SMALL, consistency)));
     assert_eq!(confirm(&mut reads, 0), [1, 2]);
+    // `blocked` is the number of reads that still wait after each answer.
     for (ticket, blocked) in [(1, 2), (2, 1), (3, 0)] {
         assert_eq!(reads.next_ready(0, Zxid::ZERO, true, None).unwrap().ticket, Ticket(ticket));
         reads.unblock(SESSION, 0);
@@ -159,6 +169,7 @@ fn without_budget_only_small_reads_and_the_pages_before_a_write_are_answered() {
     let mut small = reads([(OWN, SMALL, Local)]);
     assert_eq!(answer(&mut small, false), [1]);
 
+    // `writer` is the session whose write is about to be applied.
     for (writer, is_answered) in [(SessionId::new(2), false), (Some(SESSION), true)] {
         let mut reads = reads([(OWN, page(), Local)]);
         assert_eq!(reads.next_ready(0, Zxid::ZERO, false, writer).is_some(), is_answered);

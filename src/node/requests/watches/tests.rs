@@ -1,3 +1,9 @@
+//! Tests of a node's watches at the edges of credit, history and progress notifications.
+//!
+//! *Credit* is the number of events that a watch may still deliver, and a progress notification
+//! uses one too. A watch *lags* if it has missed an event for lack of credit. Zxids count the
+//! writes of each test from 1. Nothing below `/quiet` changes while `/busy` is written.
+
 use std::num::NonZeroU32;
 
 use super::*;
@@ -29,6 +35,7 @@ fn subtree(root: &str, credit: u32) -> Watch {
     Watch::of(Filter::Subtree(path(root)), credit)
 }
 
+/// Returns a watch of `/quiet` that reports its progress at that interval.
 fn periodic(ticks: u32) -> Watch {
     Watch { progress_ticks: NonZeroU32::new(ticks), ..subtree("/quiet", 100) }
 }
@@ -54,7 +61,8 @@ fn credit(cluster: &mut Cluster, id: WatchId, events: u32) {
     cluster.settle();
 }
 
-/// Describes the outputs of a watch. Events are described by their zxid.
+/// Describes the outputs of a watch: "3" for the events of zxid 3, and "to 3" for a progress
+/// notification up to that zxid.
 fn outputs(cluster: &Cluster, id: WatchId) -> Vec<String> {
     let describe = |output: &Output| match output {
         Output::Events { watch, zxid, .. } if *watch == id => Some(zxid.as_u64().to_string()),
@@ -74,6 +82,8 @@ fn assert_nothing_is_left(watches: &Watches) {
 #[test]
 fn a_watch_that_has_missed_nothing_outlives_the_history_whatever_happens_to_it() {
     type Event = fn(&mut Node, WatchId);
+    // Each case has the initial credit, an action after ten unrelated writes, and the outputs.
+    // `resume_after_switch` simulates the installation of a snapshot.
     let cases: [(u32, Event, &[&str]); 5] = [
         (0, |_, _| {}, &["11"]),
         (1, |node, id| node.credit(id, 1), &["11"]),

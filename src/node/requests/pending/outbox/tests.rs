@@ -1,3 +1,13 @@
+//! Tests of when `PendingCommands` sends and resends the commands of a member to its leader.
+//!
+//! Each command starts with a number, its sequence number or its ticket, so that a test can list
+//! what was sent. Session commands usually have the numbers 1, 2, 3, and sessionless (*plain*) ones
+//! 10, 20, 30. The first resend is due after 10 ticks, and a request times out after 200.
+//!
+//! A *flow* is one sender's commands. The *window* limits the bytes in flight, and a *backlog* is
+//! more than it holds when idle. A sessionless command is *in doubt* if it was sent to an earlier
+//! leader, which may still log it. `take_plain` stands for the answer to such a command.
+
 use super::*;
 use crate::{
     command::{Batch, Command},
@@ -18,6 +28,7 @@ const RESEND: ResendTiming = ResendTiming {
 };
 
 impl PendingCommands {
+    /// Takes the commands for the leader of `term`. `room` tells whether it can accept any.
     fn take(&mut self, term: u64, room: bool) -> Outbox {
         self.take_outbox(term, room, &mut Reads::new(ReadRounds::new(&config(), 1)))
     }
@@ -33,6 +44,7 @@ fn config() -> Config {
     Config::founding(ClusterId::named("test"), id, [id]).build().expect("valid")
 }
 
+/// Returns pending commands with one session, in epoch 1 and with a TTL of 1 s.
 fn attached() -> (PendingCommands, SessionId) {
     let session = SessionId::new(1).expect("valid");
     let mut pending = PendingCommands::default();
@@ -50,6 +62,7 @@ fn answer(pending: &mut PendingCommands, session: SessionId, seq: u64) {
     assert!(pending.answer_seq(session, 1, seq, Zxid::ZERO, Ok(Outcome::Deleted)).is_some());
 }
 
+/// Advances to the tick with that number, while there is a leader.
 fn tick(pending: &mut PendingCommands, tick: u64) {
     pending.tick(&clock(tick), Some(RESEND), 200, Zxid::ZERO, &mut Vec::new());
 }
@@ -59,15 +72,17 @@ fn clock(tick: u64) -> Clock {
     Clock { now, tick, last_index: 0, counted_until: now.mono }
 }
 
-/// What leaves now, as numbers.
+/// Takes the commands that are due to be sent, and returns their numbers.
 fn sent(pending: &mut PendingCommands) -> Vec<u64> {
     pending.take(1, true).commands.iter().map(number_of).collect()
 }
 
+/// The size of a command that holds only its number.
 const SMALL: usize = 8;
 /// The size of a command that fills the window, and is a backlog.
 const LARGE: usize = WINDOW_BYTES_MIN as usize + 1;
 const LOCAL: Flow = Flow::Sessionless(Source::Local);
+/// The flow of the requests that open sessions.
 const OPENINGS: Flow = Flow::Openings(Source::Local);
 
 /// Returns a command of `bytes` that starts with `number`.
@@ -120,11 +135,12 @@ fn a_session_that_is_being_answered_sends_nothing_again() {
         tick(&mut pending, now);
         push(&mut pending, session, now);
         assert_eq!(sent(&mut pending), [now]);
+        // Each command is answered eight ticks after it was sent.
         if now > 8 {
             answer(&mut pending, session, now - 8);
         }
     }
-    // The answers stop: what is left is sent again, once in a while.
+    // The answers stop, so the remaining commands are resent at growing intervals.
     let resent: Vec<u64> = (101..=200)
         .filter(|&now| {
             tick(&mut pending, now);
@@ -148,7 +164,7 @@ fn a_repeat_has_each_command_once_and_one_gap_asks_for_one() {
     }
     pending.handle_gap(session);
     assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
-    // The others that were behind the gap: the repeat is on its way.
+    // The other commands behind the gap report it too, but the repeat is already on its way.
     pending.handle_gap(session);
     assert!(sent(&mut pending).is_empty());
     answer(&mut pending, session, 1);
@@ -163,6 +179,7 @@ fn a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
         pending.push_sessionless(Ticket(ticket), Bytes::copy_from_slice(&[ticket as u8]));
     }
     let outbox = pending.take(1, true);
+    // Each pair is a position in the outbox and a ticket.
     assert_eq!(outbox.plain, [(0, 1), (1, 2), (2, 3)]);
     pending.note_frame(7, &outbox.plain[..2]);
     pending.note_frame(8, &outbox.plain[2..]);
@@ -179,7 +196,7 @@ fn a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
         }
     }
     assert_eq!(repeated, [10, 30, 70], "more rarely each time");
-    // Another leader gets nothing of it before it is certain that it had no effect.
+    // Another leader gets these commands only once it is certain that they had no effect.
     pending.resend_all();
     assert!(pending.take_retransmits(2).is_empty());
     pending.earlier_terms_ended(2);
@@ -194,6 +211,7 @@ fn a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
         let outbox = pending.take(1, true);
         pending.note_frame(ticket, &outbox.plain);
     }
+    // A frame is answered every two ticks, except for frame 28, which was lost.
     for ticket in (1..=30).filter(|&ticket| ticket != 28) {
         tick(&mut pending, 2 * ticket);
         let repeated: Vec<u64> = pending.take_retransmits(1).into_keys().collect();
@@ -319,6 +337,7 @@ fn a_session_command_that_times_out_is_reported_once_and_still_sent() {
     assert_eq!(sent(&mut pending), [1, 2]);
 }
 
+/// A session pauses when the cluster's cache of its replies is full, until it acknowledges some.
 #[test]
 fn a_paused_session_resumes_with_its_newest_acknowledgement() {
     let acknowledgements = |pending: &mut PendingCommands| -> Vec<(u64, u64)> {
@@ -364,6 +383,7 @@ fn a_paused_session_leaves_the_window_to_other_flows() {
 #[test]
 fn a_heavy_command_waits_until_earlier_work_is_applied_or_overdue() {
     let (mut pending, session) = attached();
+    // One such command uses up all the work that may be in flight.
     let work = Duration::from_millis(200);
     for ticket in [10, 20, 30] {
         pending.push_plain(Ticket(ticket), LOCAL, Duration::ZERO, numbered(ticket, SMALL), work);
@@ -386,6 +406,7 @@ fn of_a_large_backlog_only_the_newest_command_is_repeated_and_late() {
     push(&mut pending, session, 1);
     push_large(&mut pending, session, 2);
     assert_eq!(sent(&mut pending), [1, 2]);
+    // A backlog adds five times the first timeout of 10 ticks.
     assert_eq!(first_copies(&mut pending), (60, vec![2]));
 
     let (mut pending, _) = attached();
@@ -432,6 +453,7 @@ fn the_timeout_of_a_command_that_was_sent_with_an_answered_one_counts_from_that_
 fn a_read_round_that_began_after_the_copies_of_a_large_command_leaves_at_most_one_on_the_link() {
     // Each copy takes a second on the slowest link.
     let resent_bytes = WINDOW_BYTES_MIN as usize + 128_000;
+    // The copies were last sent at tick 5, so only a round that began at tick 6 follows them.
     for (resends, confirmed_tick, ticks) in [(3, 5, 60), (3, 6, 20), (0, 6, 0)] {
         let attempt = Attempt { first_tick: 0, tick: 5, resends, resent_bytes };
         assert_eq!(ResendTiming { confirmed_tick, ..RESEND }.copying_ticks(attempt), ticks);
