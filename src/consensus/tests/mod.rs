@@ -1,8 +1,7 @@
 //! Tests of `Consensus`, the wrapper around raft-rs, and the fixtures that they share.
 //!
 //! A *hazard* is a way in which raft-rs panics or misbehaves. "Hazard C3" and the like refer to
-//! docs/design/raft.md, "Hazards", and "Storage rule" to docs/design/storage.md, "Rules". An id
-//! that is not listed there is described only by its tests.
+//! docs/design/raft.md, "Hazards", and "Storage rule" to docs/design/storage.md, "Rules".
 //!
 //! Many tests take node 1 in one role (`follower`, `pre_candidate`, `candidate` or `leader`), and
 //! feed it handmade messages from the members 2 and 3. Others use a small in-memory `Cluster`. A
