@@ -1,4 +1,7 @@
 //! Fuzzes the simulator's fault schedule.
+//!
+//! An input has one byte for the seed and one for the size of the cluster. Each fault then has
+//! five: its kind, its start, its duration, and two for its random choices.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,6 +22,7 @@ pub(super) fn cluster(data: &[u8]) {
         let id = FaultId { kind, number: *number };
         *number += 1;
         let at = FAULTY * u32::from(input.byte()) / 256;
+        // From 20 ms to about 3 s.
         let lasts = Duration::from_millis(20 + u64::from(input.byte()) * 12);
         events.push(FaultEvent { id, at, lasts, draw: u64::from(input.short()) });
     }
@@ -30,7 +34,7 @@ pub(super) fn cluster(data: &[u8]) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    // Each kind alone, and all of them one after the other.
+    // Each kind alone, twice in a run, and then all of them one after the other.
     let one = |kind: u8| vec![kind, 0, kind, 20, 100, kind, 0, kind, 90, 60, kind, 1];
     let kinds = u8::try_from(kinds().len()).expect("few");
     let stride = length::pick(usize::from(kinds), 1);
@@ -40,9 +44,11 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
+/// Returns the kinds of fault that a cluster must survive.
 fn kinds() -> Vec<FaultKind> {
     FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()).collect()
 }
 
 const EVENTS_MAX: usize = 40;
+/// The time within which the faults begin.
 const FAULTY: Duration = Duration::from_secs(4);

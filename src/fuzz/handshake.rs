@@ -4,6 +4,8 @@ use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::readers::{Reader, Reading};
 
+/// The decoders of the handshake and of certificates. The dense input repeats 0x30, the DER tag of
+/// a sequence.
 pub(super) const GREETING: Reader = Reader {
     name: "greeting",
     target: "greeting",
@@ -22,6 +24,7 @@ pub(super) const GREETING: Reader = Reader {
 pub(super) fn greeting(data: &[u8]) {
     crate::tcp::read_handshake(data);
     let subject = crate::tls::subject(&CertificateDer::from(data));
+    // Escapes and the names of attributes make the text longer than its encoding.
     assert!(subject.is_none_or(|it| it.len() <= 16 * data.len()));
 }
 

@@ -31,8 +31,11 @@ impl Input {
         u16::from_le_bytes([self.byte(), self.byte()])
     }
 
-    /// Returns a boundary value, a number close to one in `near`, or a small number.
+    /// Returns a number that is likely to reach an edge case: 0, one near `u64::MAX`, one near 2^62
+    /// (where ids and indexes end), any 16-bit number, a power of 16, or one close to an element of
+    /// `near`.
     pub(super) fn number(&mut self, near: &[u64]) -> u64 {
+        // The low three bits select the kind of number, and the high four vary it.
         let choice = self.byte();
         let by = u64::from(choice >> 4);
         match choice % 8 {
@@ -46,6 +49,7 @@ impl Input {
         }
     }
 
+    /// Consumes a length of at most `max`, and up to that many bytes.
     pub(super) fn bytes(&mut self, max: usize) -> Bytes {
         let length = self.below(max + 1).min(self.0.len());
         self.0.split_to(length)

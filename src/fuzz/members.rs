@@ -1,5 +1,8 @@
 //! A manually driven cluster of nodes, with in-memory disks and a network that can partition one
 //! member.
+//!
+//! The members 1 to 3 are the founders. Frames arrive in order and take no time, and each write is
+//! durable at once.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,9 +25,12 @@ use crate::{
     wire::{Frame, HardState, LogEntry},
 };
 
+/// The cluster.
 pub(super) struct Members {
     pub(super) all: BTreeMap<NodeId, Member>,
+    /// The recording of each member since its last start.
     lives: BTreeMap<NodeId, Recording>,
+    /// The frames in flight, each with its sender and its receiver.
     network: VecDeque<(NodeId, NodeId, Bytes)>,
     /// The member that is partitioned from all others.
     pub(super) cut_off: Option<NodeId>,
@@ -62,12 +68,16 @@ pub(super) enum NodeInput {
 /// The persisted state of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
+    /// The byte that its store id repeats.
     store: u8,
     boots: u64,
+    /// The node's local record.
     pub(super) local: Option<Bytes>,
     pub(super) hard_state: Option<HardState>,
     pub(super) entries: Vec<LogEntry>,
+    /// The index, the term and the chunks of the installed snapshot.
     pub(super) snapshot: Option<(u64, u64, Vec<Bytes>)>,
+    /// The same for a snapshot that is still being written.
     staged: Option<(u64, u64, Vec<Bytes>)>,
 }
 
@@ -159,6 +169,7 @@ impl Member {
 }
 
 impl Recording {
+    /// Replays the recording, and returns a new node in the state of the original.
     pub(super) fn again(&self) -> Member {
         let (mut member, _) = Member::start(self.member, self.disk.clone());
         self.inputs.iter().for_each(|input| drop(member.feed(input)));
@@ -248,6 +259,7 @@ impl Members {
         }
     }
 
+    /// Runs until `done`. Panics with `what` if that takes more than `ticks` ticks.
     pub(super) fn run_until(&mut self, ticks: usize, what: &str, done: impl Fn(&Self) -> bool) {
         for _ in 0..ticks {
             if done(self) {
@@ -299,6 +311,7 @@ impl Members {
         self.submit(at, Request::Txn { identities, txn });
     }
 
+    /// Begins a linearizable read through a member, and ignores its result.
     pub(super) fn read(&mut self, at: NodeId) {
         let (caller, op) = (Caller::world(), ReadOp::Barrier);
         let read = Read { caller, op, consistency: Consistency::Linearizable };
@@ -348,6 +361,7 @@ pub(super) fn config(member: NodeId) -> Config {
     }
 }
 
+/// Returns this id, or the id 1 in place of an invalid one.
 pub(super) fn id(id: u64) -> NodeId {
     NodeId::new(id).unwrap_or(NODE)
 }

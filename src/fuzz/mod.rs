@@ -61,6 +61,7 @@ pub struct Target {
 /// All targets, with their seed inputs.
 #[cfg(any(test, fuzzing))]
 pub const TARGETS: &[Target] = &[
+    // The two numbers of each target are its `inputs` and its `random_max`.
     target("frame", parse::frame, parse::frame_seeds, (2_000, 100)),
     target("entry", parse::entry, parse::entry_seeds, (2_000, 100)),
     target("snapshot", parse::snapshot, parse::snapshot_seeds, (1_000, 30)),
@@ -166,6 +167,7 @@ mod tests {
         known.sort();
         known.dedup();
         known.iter().for_each(|input| run(input));
+        // An xorshift generator with a fixed seed, so that every run tests the same inputs.
         let mut draw = 0x9e37_79b9_7f4a_7c15_u64 ^ name.len() as u64;
         let mut below = |n: usize| {
             draw ^= draw << 13;
@@ -182,6 +184,7 @@ mod tests {
                 continue;
             }
             let mut input = known[below(known.len())].clone();
+            // One to four mutations of a known input.
             for _ in 0..=below(4) {
                 let at = below(input.len() + 1);
                 match below(4) {

@@ -1,4 +1,7 @@
 //! Fuzzes startup from recovered state that a member's own disk would never return.
+//!
+//! The first byte of an input selects the layer. `Consensus` is opened on a state that the input
+//! describes from scratch, and a `Node` on the disk of a real member that the input mutates.
 
 use std::sync::OnceLock;
 
@@ -27,6 +30,8 @@ pub(super) fn open(data: &[u8]) {
     }
 }
 
+/// Returns inputs for both layers. Those that begin with 0 open `Consensus`, and those with 1 make
+/// one kind of `change` to the disk of a node.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let founder = [0, 5, 1, 1, 0, 5, 1, 1, 5, 1, 1, 5, 1, 1, 3, 1, 2, 3, 0, 0];
     let joiner = [0; 24];
@@ -36,7 +41,10 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
+/// Opens consensus on an arbitrary state. If that succeeds, neither the term nor the commit index
+/// may be below what the state has.
 fn consensus(input: &mut Input) {
+    // Numbers near these make terms, indexes and ids agree often enough for the state to open.
     let small = [1, 2, 3, 4, 5, 6];
     let hard_state =
         HardState::new(input.number(&small), input.number(&small), input.number(&small));
@@ -133,6 +141,7 @@ fn node(input: &mut Input) {
             return;
         }
     };
+    // Three seconds, which cover several election timeouts.
     for tick in 1..60_u32 {
         drained(&mut node, &mut disk);
         let now = Now { mono: TICK * tick, wall_ms: u64::from(tick) };
@@ -145,6 +154,8 @@ fn node(input: &mut Input) {
     }
 }
 
+/// Makes one change to a disk: to its hard state, its local record, the position of its snapshot,
+/// or an entry. It may also remove a whole part.
 fn change(disk: &mut Disk, input: &mut Input) {
     let hard_state = disk.hard_state.unwrap_or_default();
     let near = [hard_state.term, hard_state.commit, hard_state.vote];
@@ -215,6 +226,7 @@ fn options() -> Options {
     }
 }
 
+/// The most calls that `drive` makes.
 const STEPS_MAX: usize = 100;
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Fuzzes the ZooKeeper codec, and measures its allocations.
+//!
+//! Packets are written out in ZooKeeper's format: integers are big-endian, and a string has its
+//! length in four bytes, so `\0\0\0\x01/` is the path `/`. A request begins with its xid and its
+//! opcode. `readers.rs` explains the fields of a `Reader`.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -102,16 +106,19 @@ fn dense_requests(bytes: usize) -> Vec<Reading> {
 /// operations, ACL entries or paths.
 fn packets(bytes: usize) -> Vec<Vec<u8>> {
     let bytes = bytes.min(ConnectionOptions::default().packet_bytes_max);
+    // Repeats `each` between `head` and `tail`, and returns the count with the packet.
     let many = |head: &[u8], each: &[u8], tail: &[u8]| {
         let count = (bytes.saturating_sub(head.len() + tail.len()) / each.len()).max(1);
         (count, [head, &each.repeat(count), tail].concat())
     };
     let header = |op: OpCode| [&7_i32.to_be_bytes()[..], &op.number().to_be_bytes()].concat();
+    // A deletion of `/` at the version -1, and the header that ends a multi.
     let delete = [&part(OpCode::Delete)[..], b"\0\0\0\x01/\xff\xff\xff\xff"].concat();
     let end = b"\xff\xff\xff\xff\x01\xff\xff\xff\xff";
     let (_, multi) = many(&header(OpCode::Multi), &delete, end);
     let get = [&part(OpCode::GetData)[..], b"\0\0\0\x01/\0"].concat();
     let (_, reads) = many(&header(OpCode::MultiRead), &get, end);
+    // A packet with a list, whose length follows `before`.
     let counted = |op: OpCode, before: &[u8], each: &[u8], tail: &[u8]| {
         let head = [&header(op)[..], before, &[0; 4]].concat();
         let (count, mut packet) = many(&head, each, tail);
@@ -124,7 +131,7 @@ fn packets(bytes: usize) -> Vec<Vec<u8>> {
     vec![multi, reads, acl, watches]
 }
 
-/// Returns the header of one operation of a multi.
+/// Returns the header of one operation of a multi: its opcode, "not the last", and the error -1.
 fn part(op: OpCode) -> Vec<u8> {
     [&op.number().to_be_bytes()[..], b"\0\xff\xff\xff\xff"].concat()
 }
@@ -134,6 +141,7 @@ fn connection(data: &[u8]) -> Reading {
     read_stream(&framed(data).repeat(3))
 }
 
+/// Prepares streams of about `bytes` bytes: each of the dense packets, and many short requests.
 fn dense_connections(bytes: usize) -> Vec<Reading> {
     let mut streams: Vec<Vec<u8>> = packets(bytes).iter().map(|it| framed(it)).collect();
     let short = [OpCode::Ping, OpCode::WhoAmI, OpCode::Sync, OpCode::Exists].map(|op| {

@@ -24,6 +24,7 @@ pub(super) fn frame(data: &[u8]) {
     let _ = Frame::decode(&Bytes::copy_from_slice(data), FRAME_BYTES_MAX);
 }
 
+/// Returns a frame of each kind, as `frame` takes it: the low byte of its kind, and its body.
 pub(super) fn frame_seeds() -> Vec<Vec<u8>> {
     let seed = |body| {
         let bytes = frame_of(body).encode();
@@ -62,6 +63,7 @@ pub(super) fn entry_seeds() -> Vec<Vec<u8>> {
 pub(super) fn snapshot(data: &[u8]) {
     for bytes in [data.to_vec(), edited(real_snapshot(), data)] {
         let mut decoder = Decoder::new(cluster());
+        // A small, odd size makes records span the chunks.
         let fed = bytes.chunks(97).try_for_each(|it| decoder.feed(Bytes::copy_from_slice(it)));
         if let (Ok(()), Ok((mut namespace, ..))) = (fed, decoder.finish()) {
             namespace.begin_entry(1_000, 5);
@@ -71,6 +73,7 @@ pub(super) fn snapshot(data: &[u8]) {
     }
 }
 
+/// Returns a real snapshot, and a short list of edits to one.
 pub(super) fn snapshot_seeds() -> Vec<Vec<u8>> {
     vec![real_snapshot().to_vec(), vec![0, 1, 2, 3, 4, 5, 6, 7]]
 }
@@ -81,6 +84,7 @@ pub(super) fn path(data: &[u8]) {
     let text = std::str::from_utf8(data);
     let taken = Path::from_bytes(data);
     assert_eq!(taken.is_ok(), text.is_ok_and(is_path), "{text:?}");
+    // Any bytes are also a key, whose name must be valid, decode to that key, and sort like it.
     let name = Path::encode_key(data);
     assert!(is_path(&format!("/{name}")) || name.len() >= Path::BYTES_MAX, "{name}");
     assert_eq!(Path::decode_key(&name).as_deref(), Some(data));

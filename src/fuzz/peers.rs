@@ -1,4 +1,7 @@
 //! Fuzzes Raft and other messages between members, by mutating real ones.
+//!
+//! The first byte of an input selects the member's role (`roles.rs`). The rest selects ticks and
+//! messages. Byte 6 of an encoded frame is the kind of its body.
 
 use std::sync::OnceLock;
 
@@ -52,6 +55,7 @@ fn comes_back(role_fixture: &RoleFixture, target: Member) {
     members.all.insert(role_fixture.member, target);
     members.run(1);
     members.campaign(role_fixture.peers[0].0);
+    // Member 4 is the learner, which the check does not require to catch up.
     let there =
         |it: &Members| it.exists(role_fixture.member, "/after") || role_fixture.member.as_u64() > 3;
     members.run_until(400, "after refusals alone it is as before", there);
@@ -97,7 +101,9 @@ fn message(role_fixture: &RoleFixture, status: &Status, input: &mut Input) -> No
     NodeInput::Frame(from, samples::sealed(head, kind.into(), &body))
 }
 
-/// Adjusts a real message so that it may match the term and the log of its receiver.
+/// Adjusts a real message so that it may match the term and the log of its receiver. `how` leaves
+/// it unchanged (0), gives it the receiver's term (1) or the next one (2), or also makes it follow
+/// the receiver's last entry (3).
 fn fit(message: &mut RaftMessage, status: &Status, how: usize) {
     if how == 0 {
         return;
@@ -123,6 +129,7 @@ fn real_frames() -> &'static [Frame] {
 fn recorded() -> Vec<Frame> {
     let mut members = Members::founded();
     members.sent = Some(Vec::new());
+    // The restart repeats the greetings, which were sent before the recording began.
     (1..=3).for_each(|it| members.restart(id(it)));
     members.run_until(400, "the first leader", |it| it.leader().is_some());
     let leader = members.leader().unwrap_or(id(1));
@@ -154,6 +161,7 @@ fn thinned(sent: Vec<Frame>) -> Vec<Frame> {
     let incarnation = sent.first().map(|frame| frame.incarnation);
     let rare = samples::bodies().into_iter().map(|body| frame_of(body, incarnation));
     let kind = |frame: &Frame| match &frame.body {
+        // Each kind of Raft message, and its rejection, counts apart from the kinds of frames.
         Body::Raft(message) => 100 + u64::from(message.kind) * 2 + u64::from(message.reject),
         _ => frame.encode()[6].into(),
     };
@@ -172,7 +180,9 @@ fn frame_of(body: Body, incarnation: Option<Incarnation>) -> Frame {
     Frame { cluster: samples::cluster(), from: id(1), to: id(2), incarnation, body }
 }
 
+/// The most ticks and messages of one input.
 const MESSAGES_MAX: usize = 64;
+/// The number of frames that are kept of each kind.
 const OF_KIND_MAX: usize = 6;
 
 #[cfg(test)]
@@ -186,6 +196,8 @@ mod tests {
         assert_eq!(kinds, (1..=20).collect());
         let sent: std::collections::BTreeSet<u8> =
             recorded().iter().map(|frame| frame.encode()[6]).collect();
+        // A real run must send the hello, Raft messages, forwarded commands, reads, the transfer of
+        // a snapshot and a digest (docs/design/frames.md).
         assert!(sent.is_superset(&[1, 3, 4, 5, 6, 7, 8, 9, 10, 11].into()), "{sent:?}");
         let raft = real_frames().iter().filter_map(|frame| match &frame.body {
             Body::Raft(message) => Some(message.kind),

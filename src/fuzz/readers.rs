@@ -1,4 +1,8 @@
 //! The decoders of untrusted input, isolated so that their allocations can be measured.
+//!
+//! `tests/allocation.rs` runs each `Reader`, and checks its allocations against `times` and
+//! `beside`. A *dense* input has as many small elements as fit, which is the worst case for a
+//! decoder. Bytes 6 and 7 of a frame are the kind of its body.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -137,6 +141,7 @@ fn read_frame(bytes: Bytes) -> Reading {
     Reading::new(bytes.len(), move || drop(Frame::decode(&bytes, FRAME_BYTES_MAX)))
 }
 
+/// Prepares each kind of frame with a body of zeros, and a hello with many pins.
 fn dense_frames(bytes: usize) -> Vec<Reading> {
     let pins = vec![Pin { node: NODE, incarnation: incarnation() }; just_grown(bytes / 24)];
     let kinds = frames().into_iter().map(|frame| u16::from_le_bytes([frame[6], frame[7]]));
@@ -153,6 +158,8 @@ fn just_grown(count: usize) -> usize {
 /// Prepares the entries of a Raft message.
 fn message(data: &[u8]) -> Reading {
     let mut body = BytesMut::new();
+    // The fields of `RaftRecord`: an append (kind 3) of term 1, with `data` as its entries. The
+    // frame's own kind, 3 too, is that of Raft.
     for (tag, number) in [(1, 3), (2, 1)] {
         encode_key(tag, WireType::Varint, &mut body);
         encode_varint(number, &mut body);
@@ -169,6 +176,7 @@ fn dense_messages(bytes: usize) -> Vec<Reading> {
     records.map(|record| message(&record.repeat(bytes / record.len()))).into()
 }
 
+/// Prepares a log entry or, if the input is none, a batch of commands.
 fn entry(data: &[u8]) -> Reading {
     let bytes = Bytes::copy_from_slice(data);
     Reading::new(bytes.len(), move || {
@@ -180,6 +188,8 @@ fn entry(data: &[u8]) -> Reading {
     })
 }
 
+/// Prepares entries that each repeat one command: the largest transaction, a small one, and lists
+/// of keep-alives.
 fn dense_entries(bytes: usize) -> Vec<Reading> {
     let origin = Origin { node: NODE, boot_nonce: 5, counter: 1 };
     let identities = Identities::none();
@@ -218,6 +228,7 @@ fn read_snapshot(bytes: Vec<u8>) -> Reading {
     })
 }
 
+/// Prepares snapshots with many znodes, many sessions, and many znodes without data.
 fn dense_snapshots(bytes: usize) -> Vec<Reading> {
     let count = bytes as u64 / 100;
     let of = |more: fn(&mut Namespace, u64)| {
@@ -249,6 +260,7 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
     vec![nodes, sessions, empty]
 }
 
+/// Returns a secret that differs for each number.
 fn seeded(number: u64) -> [u8; 16] {
     u128::from(number + 8).to_le_bytes()
 }
@@ -269,7 +281,7 @@ fn read_store(fs: MemoryFs) -> Reading {
 }
 
 fn dense_logs(bytes: usize) -> Vec<Reading> {
-    // A record of an entry has 24 bytes.
+    // An entry takes 24 bytes in addition to its data, so one with 90 bytes takes 114.
     let small = stored(just_grown(bytes / 24) as u64, 0, 4096).0;
     vec![read_store(small), read_store(stored(bytes as u64 / 114, 90, 1024).0)]
 }

@@ -8,7 +8,9 @@ use super::input::Input;
 #[derive(Clone, Debug)]
 enum Value {
     Number(u64),
+    /// A fixed-size field of 64 bits.
     Long([u8; 8]),
+    /// A fixed-size field of 32 bits.
     Short([u8; 4]),
     Bytes(Vec<u8>),
 }
@@ -19,10 +21,13 @@ pub(super) fn mutated(record: &[u8], near: &[u64], input: &mut Input) -> Vec<u8>
     deeper(record, near, input, 0)
 }
 
+/// Mutates a record that is nested `depth` levels deep. Bytes that are no record are scrambled.
 fn deeper(record: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8> {
     let Some(mut fields) = fields(record).filter(|_| depth < DEPTH_MAX) else {
         return scrambled(record, input);
     };
+    // The low three bits select the mutation, and the others the field: remove it, repeat it, set
+    // any tag to a number, or change its value.
     let choice = input.byte();
     let at = usize::from(choice >> 3) % fields.len().max(1);
     match choice % 8 {
@@ -72,6 +77,7 @@ fn inside(bytes: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8
     }
 }
 
+/// Mutates raw bytes: truncates them, inserts or appends some, or overwrites one.
 fn scrambled(bytes: &[u8], input: &mut Input) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let at = usize::from(input.short()) % (bytes.len() + 1);
@@ -84,6 +90,7 @@ fn scrambled(bytes: &[u8], input: &mut Input) -> Vec<u8> {
     bytes
 }
 
+/// Splits a record into its tags and values. Returns `None` if it is not valid protobuf.
 fn fields(mut record: &[u8]) -> Option<Vec<(u32, Value)>> {
     let mut fields = Vec::new();
     while !record.is_empty() {
@@ -126,6 +133,7 @@ fn encoded(fields: &[(u32, Value)]) -> Vec<u8> {
     out
 }
 
+/// Splits bytes into length-prefixed records.
 fn delimited(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
@@ -134,12 +142,14 @@ fn delimited(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(records)
 }
 
+/// Removes and returns the first `N` bytes.
 fn first<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(*first)
 }
 
+/// Removes and returns the first length-prefixed record.
 fn split_record(bytes: &mut &[u8]) -> Option<Vec<u8>> {
     let length = usize::try_from(decode_varint(bytes).ok()?).ok()?;
     let (record, rest) = bytes.split_at_checked(length)?;
@@ -147,6 +157,7 @@ fn split_record(bytes: &mut &[u8]) -> Option<Vec<u8>> {
     Some(record.to_vec())
 }
 
+/// The deepest nesting at which bytes are still treated as a record.
 const DEPTH_MAX: usize = 4;
 /// The highest field number worth trying.
 const TAGS: u32 = 14;

@@ -11,6 +11,7 @@ use crate::{
     request::Request,
 };
 
+/// The decoder of the frames that a member gets from its clients.
 pub(super) const REMOTE: Reader = Reader {
     name: "remote",
     target: "remote",
@@ -28,6 +29,7 @@ fn read(frame: Bytes) -> Reading {
 
 /// Returns every message of protocol version 1, and the additions of version 3.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
+    // Each line has a name, and a message in hexadecimal.
     let lines = include_str!("../remote/protocol/version_1.txt").lines();
     let lines = lines.chain(include_str!("../remote/protocol/version_3.txt").lines());
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
@@ -71,6 +73,7 @@ pub(super) fn remote(data: &[u8]) {
     }
     let mut link = busy();
     let _ = link.receive(frame);
+    // Twice the request timeout, so that all pending requests also time out.
     for at in 1..=20 {
         while link.next_event().is_some() {}
         link.begin_turn(std::time::Duration::from_secs(at));

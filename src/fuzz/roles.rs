@@ -1,4 +1,8 @@
 //! A member in each role of a running cluster, recorded once and replayed for each input.
+//!
+//! The roles are numbered: 0 is a follower, 1 a pre-candidate, 2 a candidate, 3 the leader, 4 a
+//! learner, and 5 a member that has not been added yet. The first four are one of the founders 1 to
+//! 3, and the last two are member 4.
 
 use std::{array, collections::BTreeMap, sync::OnceLock, time::Duration};
 
@@ -13,6 +17,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct RoleFixture {
     pub(super) member: NodeId,
+    /// The member's disk and inputs, whose replay puts a new node in the role.
     pub(super) life: Recording,
     /// The time at which the member has its role.
     pub(super) now: Duration,
@@ -99,6 +104,7 @@ fn in_role(role: usize) -> (Members, NodeId) {
     (members, follower)
 }
 
+/// The number of roles.
 pub(super) const ROLES: usize = 6;
 /// `eraftpb::MessageType::MsgRequestVoteResponse`.
 const VOTE: u32 = 6;

@@ -34,6 +34,8 @@ pub(super) fn incarnation() -> Incarnation {
 
 /// Returns a frame with this kind and body, and a valid header and checksum, so that it reaches the
 /// body's decoder.
+///
+/// The header has the kind at offset 6, the body's length at 72, and the checksum at 76.
 pub(super) fn sealed(head: &[u8], kind: u16, body: &[u8]) -> Bytes {
     let mut bytes = head[..HEADER_BYTES].to_vec();
     bytes[6..8].copy_from_slice(&kind.to_le_bytes());
@@ -51,6 +53,7 @@ pub(super) fn head() -> Bytes {
         .slice(..HEADER_BYTES)
 }
 
+/// Returns a frame from `NODE` to itself.
 pub(super) fn frame_of(body: Body) -> Frame {
     Frame { cluster: cluster(), from: NODE, to: NODE, incarnation: incarnation(), body }
 }
@@ -196,6 +199,8 @@ fn populate() -> Namespace {
     namespace
 }
 
+/// Returns a command that creates the znode `name`. `counter` must differ between commands, or they
+/// count as repeats.
 pub(super) fn create(name: &str, counter: u64) -> Command {
     let (origin, txn) = (origin(counter), create_txn(name));
     Command::PlainTxn { origin, identities: Identities::none(), txn }
@@ -211,6 +216,7 @@ fn origin(counter: u64) -> Origin {
     Origin { node: NODE, boot_nonce: 5, counter }
 }
 
+/// Returns a path that the `populated` state has.
 fn some_path() -> Option<Path> {
     Path::new("/a/x").ok()
 }
@@ -228,7 +234,7 @@ pub(super) fn snapshot_of(namespace: &Namespace) -> Vec<u8> {
     chunks.concat()
 }
 
-/// Applies `edits` to a copy of `real`. Each has three bytes: a position and a new value.
+/// Applies `edits` to a copy of `real`. Each has three bytes: two for a position, and a new value.
 pub(super) fn edited(real: &[u8], edits: &[u8]) -> Vec<u8> {
     let mut bytes = real.to_vec();
     for edit in edits.chunks_exact(3) {
@@ -271,7 +277,7 @@ pub(super) fn open(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     Wal::open_with(fs, Directory::new(DIRECTORY), cluster(), NODE, options)
 }
 
-/// Applies `edits` to the files. Each has four bytes: a file, a position and a new value.
+/// Applies `edits` to the files. Each has four bytes: a file, two for a position, and a new value.
 pub(super) fn damage(fs: &MemoryFs, edits: &[u8]) {
     let names = fs.list(Directory::new(DIRECTORY)).unwrap_or_default();
     for edit in edits.chunks_exact(4) {

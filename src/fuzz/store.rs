@@ -1,4 +1,8 @@
 //! Fuzzes the recovery of a corrupted store.
+//!
+//! `log` overwrites any bytes, which mostly tests the checksums. `manifest` repairs the checksums
+//! after its edits, and so tests the validation behind them. docs/design/storage.md has the layouts
+//! that the offsets in this file refer to.
 
 use std::{
     path::{Path as Directory, PathBuf},
@@ -31,6 +35,7 @@ pub(super) fn log(data: &[u8]) {
     }
 }
 
+/// Returns no damage, and a few edits in the format of `damage`.
 pub(super) fn log_seeds() -> Vec<Vec<u8>> {
     vec![Vec::new(), vec![0, 0, 0, 1], vec![1, 0, 2, 9, 1, 4, 2, 9], vec![2, 100, 2, 255]]
 }
@@ -41,6 +46,7 @@ pub(super) fn manifest(data: &[u8]) {
     static STORE: OnceLock<VoteOnlyStore> = OnceLock::new();
     let VoteOnlyStore { fs, written, last, segment, at } = STORE.get_or_init(VoteOnlyStore::new);
     let (fs, mut input) = (fs.fork(), Input::new(data));
+    // Whether the last batch, and whether the manifest, has been edited.
     let mut touched = [false; 2];
     while !input.is_spent() {
         let of_manifest = input.below(2) == 0;
@@ -92,9 +98,11 @@ pub(super) fn manifest_seeds() -> Vec<Vec<u8>> {
 struct VoteOnlyStore {
     fs: MemoryFs,
     written: &'static [LogEntry],
+    /// The hard state in the last batch.
     last: HardState,
     /// The segment that has the last batch.
     segment: PathBuf,
+    /// The offset of the last batch in that segment.
     at: usize,
 }
 
@@ -119,18 +127,21 @@ fn edit_manifest(fs: &MemoryFs, input: &mut Input) {
     let mut bytes = fs.contents(&file).unwrap_or_default();
     let at = usize::from(input.byte());
     if (4..16).contains(&at) {
+        // The manifest's twelve 64-bit numbers start at offset 48.
         set_number(&mut bytes, 16 + 8 * at, input);
     } else {
         let length = bytes.len();
         bytes[at % length] = input.byte();
     }
+    // The checksum covers the whole file, with its own field as zeros.
     bytes[12..16].fill(0);
     let crc = crc32c::crc32c(&bytes);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     fs.put(&file, &bytes);
 }
 
-/// Mutates a number other than the stamp in the sector of the last batch.
+/// Mutates a number or a byte in the sector of the last batch, except for the stamp in its first
+/// eight bytes, and repairs both checksums.
 fn edit_batch(fs: &MemoryFs, segment: &Directory, at: usize, input: &mut Input) {
     let mut bytes = fs.contents(segment).unwrap_or_default();
     if let Some(sector) = bytes.get_mut(at..at + 512) {
@@ -139,6 +150,8 @@ fn edit_batch(fs: &MemoryFs, segment: &Directory, at: usize, input: &mut Input) 
             0..12 => set_number(sector, 8 + 8 * place, input),
             _ => sector[8 + usize::from(input.short()) % 504] = input.byte(),
         }
+        // The header's checksum is at offset 12. That of the batch is at 60, and continues the
+        // previous batch's, which is at 56.
         let crc = crc32c::crc32c(&sector[16..60]);
         sector[12..16].copy_from_slice(&crc.to_le_bytes());
         let before = u32::from_le_bytes([sector[56], sector[57], sector[58], sector[59]]);
@@ -149,6 +162,7 @@ fn edit_batch(fs: &MemoryFs, segment: &Directory, at: usize, input: &mut Input) 
     }
 }
 
+/// Replaces the 64-bit number at the offset `at` by one that the input chooses.
 fn set_number(bytes: &mut [u8], at: usize, input: &mut Input) {
     if let Some(place) = bytes.get_mut(at..at + 8) {
         let mut now = [0; 8];
@@ -165,6 +179,7 @@ fn last_batch(fs: &MemoryFs) -> (PathBuf, usize) {
     for name in segments.rev() {
         let file = Directory::new(DIRECTORY).join(name);
         let bytes = fs.contents(&file).unwrap_or_default();
+        // A batch starts at a sector, with its magic number after the stamp.
         let begins = |at: &usize| bytes.get(at + 8..at + 12) == Some(b"QRB1");
         if let Some(at) = (0..bytes.len()).step_by(512).rfind(begins) {
             return (file, at);
@@ -183,6 +198,7 @@ mod tests {
     fn a_sealed_hard_state_is_read() {
         let VoteOnlyStore { fs, segment, at, .. } = VoteOnlyStore::new();
         // The term follows the commit index, in the 24 bytes of the record that start at offset 64.
+        // It is thus number 9 of the sector. The 3 selects a 16-bit value, here 77.
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");
         assert_eq!(restored.hard_state, Some(HardState::new(77, 1, 11)));

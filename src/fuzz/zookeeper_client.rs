@@ -1,5 +1,9 @@
 //! A ZooKeeper client that sends arbitrary, fragmented input and may never read, next to a
 //! well-behaved client.
+//!
+//! Each step of a script begins with a byte that selects it: raw bytes (0), an opcode with a random
+//! body (1), a mutated request (2 and 3), a handshake (4), a delay (5), a read of the responses
+//! (6), or a new connection (7). An *xid* is the number that matches a response with its request.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
@@ -93,6 +97,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         [CONVERSATION, 4, 0, 0, 9, 5, 200, 0, 6, 255].into_iter().chain(asks).collect()
     };
     let scripts = (0..requests().len()).step_by(6).map(|from| script(from as u8));
+    // A ping as raw bytes, without a handshake: its length, the xid -1 and the opcode 11.
     let raw = vec![CONVERSATION, 0, 12, 0, 0, 0, 8, 255, 255, 255, 255, 0, 0, 0, 11, 1];
     super::packets::seeds().into_iter().chain(scripts).chain([raw]).collect()
 }
@@ -104,6 +109,7 @@ struct Server {
     watches: Watches,
     options: Arc<ConnectionOptions>,
     now: Duration,
+    /// The id of the last connection, which is also its secret.
     next: u64,
 }
 
@@ -113,14 +119,18 @@ struct FuzzedClient {
     connection: Connection,
     /// The xid and the opcode of each sent packet. The first is the handshake.
     sent: VecDeque<(i32, i32)>,
+    /// The xid of the last request.
     numbers: i32,
+    /// Whether the response to the handshake has arrived.
     greeted: bool,
+    /// The bytes of a response that is not complete yet.
     received: Vec<u8>,
     /// Whether the client has sent malformed or incomplete packets, so responses are unpredictable.
     is_malformed: bool,
 }
 
 impl Server {
+    /// Starts a single member, and runs it until it leads.
     fn new() -> Self {
         let (cluster, id) = (ClusterId::named("fuzz"), super::samples::NODE);
         let config = Config::founding(cluster, id, [id])
@@ -150,6 +160,7 @@ impl Server {
         server
     }
 
+    /// Returns a new connection, and its id.
     fn connection(&mut self) -> (u64, Connection) {
         self.next += 1;
         let (peer, secret) = (IpAddr::from([127, 0, 0, 1]), u128::from(self.next).to_le_bytes());
@@ -209,6 +220,7 @@ impl Server {
         }
     }
 
+    /// Passes the node's responses and watch events to the connection.
     fn tell(&mut self, client_side: &mut FuzzedClient) {
         let mut all = Vec::new();
         self.gateway.take(&mut all);
@@ -232,7 +244,7 @@ impl Server {
         }
     }
 
-    /// Reads some of the available bytes, and checks each complete packet.
+    /// Reads `count` of the available bytes, or all for `u8::MAX`, and checks each complete packet.
     fn take(&mut self, client_side: &mut FuzzedClient, count: u8) {
         let mut left = if count == u8::MAX { usize::MAX } else { count.into() };
         while left > 0 && !client_side.connection.output().is_empty() {
@@ -296,6 +308,7 @@ impl FuzzedClient {
         }
     }
 
+    /// Checks one packet from the server against the oldest request without a response.
     fn check(&mut self, packet: &[u8]) {
         if !self.greeted {
             self.greeted = true;
@@ -303,6 +316,7 @@ impl FuzzedClient {
             assert!(ConnectResponse::decode(packet).is_ok(), "{packet:?}");
             return;
         }
+        // The response to a ping has no body, so this decodes only the header.
         let header = match Response::decode(Some(OpCode::Ping), &packet[..HEADER_BYTES]) {
             Ok((header, _)) => header,
             Err(error) => panic!("no header: {error}"),
@@ -327,8 +341,11 @@ impl FuzzedClient {
 const CONVERSATION: u8 = 128;
 /// The size of a response header.
 const HEADER_BYTES: usize = 16;
+/// The xid of a watch event.
 const EVENT: i32 = -1;
+/// The most steps of one script.
 const STEPS_MAX: usize = 60;
+/// The bound of each loop that waits for the node.
 const TURNS_MAX: usize = 60;
 /// The tick interval of the node.
 const TICK: Duration = Duration::from_millis(50);

@@ -25,12 +25,15 @@ pub struct Builder {
     pub(super) disk_thread: bool,
     pub(super) kind: MachineKind,
     pub(super) clients: ClientKind,
+    /// Whether the work of a turn takes virtual time, according to the counts of `cost`.
     pub(super) has_costs: bool,
     pub(super) links: Links,
     pub(super) commit_latency: Duration,
+    /// The wall-clock time at the start, in milliseconds since the Unix epoch.
     pub(super) start_ms: i64,
     pub(super) has_hashed_ids: bool,
     pub(super) learner_interval: Option<Duration>,
+    /// The test's changes to the configuration of each member.
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
     pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
     pub(super) invariants: Vec<Invariant>,
@@ -155,6 +158,7 @@ impl Builder {
         self
     }
 
+    /// Sets the kind of client that the applications use.
     pub(super) fn clients(mut self, kind: ClientKind) -> Self {
         self.clients = kind;
         self
@@ -269,6 +273,7 @@ impl Builder {
     /// Fails if the configuration is invalid.
     pub fn build(mut self) -> Result<Cluster, ConfigError> {
         let is_plain = self.kind == MachineKind::Host;
+        // Healing hosts have the numbers 1, 2, 3 and so on, and a `Member` draws its own id.
         self.has_hashed_ids &= is_plain;
         let id = |position| member_id(self.plan.seed(), position, self.has_hashed_ids);
         let ids: Vec<NodeId> = (0..self.nodes).map(id).collect();
@@ -276,6 +281,7 @@ impl Builder {
         let mut configs = Vec::new();
         for id in &ids {
             let config = Config::founding(cluster, *id, ids.iter().copied());
+            // Plain hosts skip the period in which founders listen for an existing cluster.
             let config = config.found_at_once(is_plain).seed(self.plan.seed());
             configs.push((self.configure)(config).build()?);
         }
@@ -316,12 +322,15 @@ impl fmt::Debug for Builder {
 
 /// Returns the id of the machine at `position`.
 pub(super) fn member_id(seed: u64, position: u64, is_hashed: bool) -> NodeId {
+    // An id has 62 bits. Setting the lowest one rules out 0, and the even ids of workers.
     let hash = Rng::stream(seed, IDS + position).next() >> 2 | 1;
     NodeId::new(if is_hashed { hash } else { position + 1 }).expect("it has 62 bits and is not 0")
 }
 
+/// The name of every simulated cluster.
 pub(super) const CLUSTER: &str = "simulated";
 const HOUR: Duration = Duration::from_secs(3_600);
 /// The start of the year 9999.
 const START_MAX_MS: i64 = 253_370_764_800_000;
+/// The random stream of the first machine's hashed id. Later machines add their positions.
 const IDS: u64 = 0x54 << 32;

@@ -29,12 +29,15 @@ struct Job {
     steps: Vec<Step>,
     /// Chooses the member to send a request to.
     rng: Rng,
+    /// The time at which the job is given up.
     until: Duration,
+    /// The time at which the operator next looks at the membership.
     next: Duration,
     /// The time and the completion of the pending request.
     asked: Option<(Duration, Completion<()>)>,
 }
 
+/// One change of the membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Add(NodeId),
@@ -64,6 +67,9 @@ impl Cluster {
                 let machines =
                     self.machines.iter().filter(|machine| !self.is_temporary(machine.id));
                 let is_full = machines.count() >= MACHINES_MAX;
+                // Separate bits of `draw` make three choices, each in one of four cases: no machine
+                // joins (bits 8 and 9), no member leaves (10 and 11), and the leaving member is
+                // only demoted (12 and 13).
                 let new = match ((draw >> 8) & 3, &leaver) {
                     (0, Some(_)) => None,
                     _ if is_full => None,
@@ -85,7 +91,8 @@ impl Cluster {
         true
     }
 
-    /// Chooses a member to remove, such that the non-victims remain a majority.
+    /// Chooses a voter to remove, preferably a dead one. Returns `None` unless the voters that no
+    /// destructive fault may affect (the non-victims) remain a majority without it.
     fn leaver(&self, status: &Status, draw: u64) -> Option<NodeId> {
         let voters: Vec<NodeId> =
             status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id).collect();
@@ -126,6 +133,8 @@ impl Cluster {
                 if let Step::Remove(id) = step {
                     self.operator.removed.insert(*id);
                 }
+                // `Step::ask` then requests a transfer of the leadership, which explains an
+                // election.
                 if [Step::Remove(status.id), Step::Demote(status.id)].contains(step) {
                     self.operator.transferred_at = Some(now);
                 }
@@ -160,6 +169,8 @@ impl Operator {
 }
 
 impl Step {
+    /// Returns whether the leader's `status` shows the change. A member that has been removed
+    /// meanwhile needs no promotion or demotion.
     fn is_done(self, status: &Status) -> bool {
         match self {
             Self::Add(id) => status.members.contains_key(&id),
@@ -169,6 +180,8 @@ impl Step {
         }
     }
 
+    /// Requests the change through `client`. If it removes or demotes the leader, whose `status`
+    /// this is, a transfer of the leadership is requested first.
     fn ask(self, client: &Client, status: &Status) -> Completion<()> {
         match self {
             Self::Add(id) => client.add_learner(id),
@@ -191,6 +204,7 @@ impl Step {
 const JOB_MAX: Duration = Duration::from_secs(15);
 /// The timeout for one member's response.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The interval at which the operator compares the membership with its job.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of machines in a run, including those that have left, but without the
 /// temporary learners.

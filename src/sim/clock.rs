@@ -1,4 +1,7 @@
 //! A member's clocks, which can drift and jump.
+//!
+//! *Virtual time* is the true time of the simulation. A clock *shows* a reading that is derived
+//! from it, and that is all that the simulated processes see.
 
 use std::{
     sync::{
@@ -13,15 +16,19 @@ use crate::{task::Clock, time::Now};
 /// The clocks of one machine, as functions of virtual time.
 #[derive(Clone, Debug)]
 pub(super) struct LocalClock {
-    /// The time that handles read, in nanoseconds.
+    /// The monotonic reading that handles see, in nanoseconds.
     shown: Arc<AtomicU64>,
+    /// The wall-clock reading that handles see, in milliseconds since the Unix epoch.
     shown_wall_ms: Arc<AtomicU64>,
     /// The virtual time at which the clock was last set.
     set_at: Duration,
+    /// The monotonic reading at `set_at`.
     set_to: Duration,
+    /// The rate at which the monotonic clock gains time, in parts per million.
     drift_ppm: i64,
     /// The true wall-clock time at the virtual time zero.
     start_ms: i64,
+    /// The offset of the wall clock from the true time.
     wall_skew_ms: i64,
 }
 
@@ -47,6 +54,7 @@ impl LocalClock {
         self.set_to = Duration::ZERO;
     }
 
+    /// Returns the clock for the production code. It moves only with `advance` or `show`.
     pub(super) fn handle(&self) -> Clock {
         let shown = Arc::clone(&self.shown);
         let wall_ms = Arc::clone(&self.shown_wall_ms);
@@ -99,6 +107,7 @@ impl LocalClock {
         self.drift_ppm = ppm;
     }
 
+    /// Moves the monotonic clock ahead at the virtual time `now`.
     pub(super) fn jump(&mut self, now: Duration, by: Duration) {
         // `at` reads `set_at`, so that changes last.
         self.set_to = self.at(now) + by;

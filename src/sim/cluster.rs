@@ -2,6 +2,15 @@
 //!
 //! It advances from one event to the next, on one thread, in an order that depends only on the
 //! seed.
+//!
+//! The files of the simulator share these words:
+//!
+//! - A *machine* has a disk and clocks, and runs one process at a time. It is named by a `NodeId`,
+//!   or by its position in `Cluster::machines`, which is usually called `at`.
+//! - The *member* on a machine has the machine's id at first if it is a host. It gets another id
+//!   when it heals after the loss of its disk, and a `Member` always draws its own.
+//! - A *life* is one start of a machine's process. Lives count from 1.
+//! - The *victims* are the minority of the founders whose data faults may destroy.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -62,6 +71,7 @@ pub struct Cluster {
     pub(super) network: Network,
     #[cfg(feature = "tcp")]
     pub(super) names: Names,
+    /// The connections of ZooKeeper clients, if the run has any.
     pub(super) zookeeper: Option<Streams>,
     /// The probability that a remote client's connection breaks, for each frame that it sends.
     pub(super) break_ppm: u32,
@@ -69,13 +79,16 @@ pub struct Cluster {
     pub(super) has_costs: bool,
     /// The interval at which an idle application is polled.
     pub(super) poll_interval: Duration,
+    /// The source of further faults. `None` once the cluster is healed.
     pub(super) schedule: Option<Schedule>,
     pub(super) strengths: Strengths,
     /// The time at which the fault schedule starts.
     pub(super) grace: Duration,
     /// The actions that end the active faults, ordered by time.
     pub(super) undo: BTreeMap<(Duration, FaultId), Undo>,
+    /// The scheduled faults that have had an effect, and that a replay therefore needs.
     pub(super) injected: Vec<FaultEvent>,
+    /// The manual faults, and the interventions of the simulated operator.
     pub(super) by_hand: Vec<Deed>,
     pub(super) counts: BTreeMap<FaultKind, u64>,
     /// The minority that destructive faults may affect.
@@ -94,8 +107,10 @@ pub struct Cluster {
     disk_thread: bool,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
     pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
+    /// The data of the built-in checks, for each history (lineage) of the cluster.
     pub(super) histories: Histories,
     invariants: Vec<Invariant>,
+    /// The hash of all events so far.
     pub(super) trace: u64,
     pub(super) turns: u64,
 }
@@ -155,6 +170,7 @@ impl Cluster {
             turns: 0,
         };
         configs.into_iter().for_each(|config| cluster.add_machine(config));
+        // Spare founders at random, until the remaining victims are a minority.
         while cluster.victims.len() > (cluster.founders - 1) / 2 {
             let spared = cluster.rng.below(cluster.victims.len() as u64) as usize;
             cluster.victims.swap_remove(spared);
@@ -263,6 +279,7 @@ impl Cluster {
     fn connect(&mut self) {
         for at in 0..self.machines.len() {
             let machine = &mut self.machines[at];
+            // 0 stands for a process that is down.
             let life = if machine.process().is_some() { machine.lives } else { 0 };
             if std::mem::replace(&mut machine.connected, life) == life {
                 continue;
@@ -270,6 +287,7 @@ impl Cluster {
             let id = machine.id;
             let lost_power = std::mem::take(&mut machine.lost_power);
             self.network.restarted(self.now, id, life > 0);
+            // A machine without power closes no connection, so its peers get no notice.
             if life == 0 && lost_power {
                 self.network.silence(id);
             } else if let Some(sender) = machine.address().filter(|_| life == 0) {
@@ -316,11 +334,13 @@ impl Cluster {
             (Payload::ToWorker(bytes), Some(Outside::Worker(own))) => own.deliver(now, from, bytes),
             _ => {}
         }
+        // A loop that gets input is not spinning.
         process.futile_turns = 0;
         process.notice_input(now);
     }
 
-    /// Runs for `time`, after a scenario has made calls from outside the applications.
+    /// Runs for `time`, after a scenario has made calls from outside the applications. Nothing has
+    /// woken the hosts for those calls yet, so this does that first.
     pub(super) fn run_script_for(&mut self, time: Duration) -> Result<(), String> {
         let processes = self.machines.iter_mut().filter_map(Machine::process_mut);
         processes.for_each(|process| process.wake(self.now));
@@ -350,6 +370,7 @@ impl Cluster {
         Violation::new(&self.plan, self.now, check, why, self.injected.clone())
     }
 
+    /// Adds an event to the hash of the trace: the current time, and the numbers that describe it.
     pub(super) fn record(&mut self, what: &[u64]) {
         self.trace = mix(self.trace ^ self.now.as_nanos() as u64);
         for number in what {
@@ -380,10 +401,13 @@ impl std::fmt::Debug for Cluster {
     }
 }
 
+// The purposes of the random streams (`Rng::stream`). The numbers only have to differ.
 const WORLD: u64 = 3 << 32;
 const NETWORK: u64 = 4 << 32;
 const LEARNERS: u64 = 0x55 << 32;
 #[cfg(feature = "tcp")]
 const NAMES: u64 = 0x57 << 32;
+/// The default of `Cluster::poll_interval`.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The default of `Cluster::break_ppm`: about one frame in 330 breaks its connection.
 const BREAK_PPM: u32 = 3_000;

@@ -8,6 +8,7 @@ use std::{
 
 use crate::id::NodeId;
 
+/// The state of all connections. A link is a pair of machines: (from, to).
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     /// The members whose processes are running.
@@ -54,6 +55,7 @@ impl Connections {
             self.open.insert(link);
             return Some(GREETING_FRAMES);
         }
+        // The pause doubles with each failure. The limit of 10 only keeps the shift in range.
         let pause = (BACKOFF_MIN * (1 << attempts.min(10))).min(BACKOFF_MAX);
         self.redialed.insert(link, (now + pause, attempts + 1));
         None
@@ -65,7 +67,7 @@ impl Connections {
     }
 }
 
-/// As in [`TcpOptions`](crate::tcp::TcpOptions).
+/// The first and the longest pause between two attempts to connect, as in `TcpOptions`.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The one-way trips needed to connect, accept and exchange hellos.

@@ -1,6 +1,9 @@
 //! All small deployments, on a perfect network (docs/design/testing.md, "Deployments").
 //!
-//! Each case fails on a second history, unless docs/split-brain.md lists its cause.
+//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
+//! set of cases that share those steps. A *second history* is another cluster that serves beside
+//! the first one, or in its place. Each case fails on a second history, unless docs/split-brain.md
+//! lists its cause.
 
 use std::fmt::Debug;
 
@@ -18,7 +21,8 @@ pub(super) enum Listed {
     OriginalIsDown,
 }
 
-/// The cause of the second history of a case, if it has one.
+/// The result of a case: `Ok(None)` without a second history, `Ok(Some(cause))` with one that the
+/// manual excuses, and otherwise the violated guarantee.
 pub(super) type Outcome = Result<Option<Listed>, String>;
 
 /// The cases that share a procedure.
@@ -35,9 +39,11 @@ struct Case {
 /// The state of a process after the disaster that a case describes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
+    /// It keeps running, with its disk.
     Kept,
     /// It keeps its disk, and returns in the end.
     Down,
+    /// It restarts on an empty disk.
     Empty,
 }
 
@@ -87,8 +93,11 @@ impl Fate {
         all
     }
 
-    /// Returns the cause for which a second cluster may start, given that the founders may found
-    /// one, and that they and the processes with data know of each other.
+    /// Returns the cause that excuses a second cluster: all founders are empty, and no process with
+    /// data runs that they could hear. The first `founders` of `fates` are the founders.
+    ///
+    /// This assumes that `never_found` is not set, and that the founders and the processes with
+    /// data know of each other.
     pub(super) fn excuse(fates: &[Self], founders: usize) -> Option<Listed> {
         let are_empty = fates[..founders].iter().all(|fate| *fate == Self::Empty);
         (are_empty && !fates.contains(&Self::Kept)).then_some(Listed::DataIsDown)
@@ -131,9 +140,15 @@ mod tests {
     use super::{Listed::*, *};
 
     /// Runs all cases of a family at full length, and otherwise an even sample of them.
+    ///
+    /// At full length, the family must have exactly `cases` cases, and `second_histories` gives the
+    /// number of excused cases for each cause. The counts reveal a change that excuses more of
+    /// them.
     fn check(name: &str, cases: usize, second_histories: &[(Listed, usize)]) {
         let samples = if name.starts_with("hosts") { 4 } else { 2 };
         let family = families().into_iter().find(|family| family.name == name).unwrap();
+        // The stride is odd, so that the sample does not always get the same value of an option
+        // that alternates from case to case.
         let stride = length::pick(family.cases.len().div_ceil(samples) | 1, 1);
         let mut counts = BTreeMap::new();
         let mut failures = Vec::new();

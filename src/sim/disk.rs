@@ -1,4 +1,9 @@
 //! The simulated disk: a [`MemoryFs`] or a [`Store`], with latency and additional faults.
+//!
+//! A fault of a single operation is *armed* first, and *strikes* when the process performs an
+//! operation that it applies to. A disk is *dark* from a power failure until the simulator has
+//! ended the process. Operations return at once, and only add their duration to `busy`, by which
+//! the simulator then delays the caller.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
@@ -40,11 +45,13 @@ struct Control {
     /// The fault that cut the power.
     dark: Option<FaultEvent>,
     full: bool,
+    /// Whether syncs report success without making anything durable.
     lying: bool,
     /// The duration of each read and write on a slow disk.
     io_time: Duration,
     /// The duration of a sync on a slow disk.
     sync_time: Duration,
+    /// The time for each byte that is written. Zero means an unlimited throughput.
     time_per_byte: Duration,
     /// The time spent on operations in this turn.
     busy: Duration,
@@ -53,6 +60,7 @@ struct Control {
 }
 
 impl Control {
+    /// Returns whether a fault of `kind` is armed.
     fn waits(&self, kind: FaultKind) -> bool {
         self.armed.iter().any(|event| event.id.kind == kind)
     }
@@ -100,6 +108,7 @@ impl Disk {
         self.control.lock().sync_time.max(self.commit_latency)
     }
 
+    /// Returns whether the power has failed.
     pub(super) fn is_dark(&self) -> bool {
         self.control.lock().dark.is_some()
     }
@@ -114,6 +123,7 @@ impl Disk {
         self.control.lock().busy
     }
 
+    /// Resets the count of `busy`.
     pub(super) fn begin_turn(&self) {
         self.control.lock().busy = Duration::ZERO;
     }
@@ -122,7 +132,7 @@ impl Disk {
     /// reports when it has triggered.
     pub(super) fn arm(&self, event: &FaultEvent) {
         let mut control = self.control.lock();
-        // Only one single-operation fault can be armed at a time.
+        // A single-operation fault is ignored while another one of its kind is armed.
         let kind = event.id.kind;
         if goes_on(kind) || !control.waits(kind) {
             control.armed.push(event.clone());
@@ -251,6 +261,7 @@ impl Disk {
         }
     }
 
+    /// Counts an operation that takes `time` beyond the minimum, and cuts the power if that is due.
     fn work(&self, time: Duration) {
         let mut control = self.control.lock();
         control.busy += OPERATION + time;
@@ -284,6 +295,8 @@ impl Disk {
         control.strike(FaultKind::FailedSync).is_some()
     }
 
+    /// Checks for space, before an operation that needs some.
+    ///
     /// # Errors
     ///
     /// Fails if the disk is full.
@@ -372,6 +385,7 @@ impl Store for Disk {
     }
 }
 
+/// A file of a `MemoryFs`, whose operations take time and meet the faults of `disk`.
 #[derive(Debug)]
 struct File {
     disk: Disk,
@@ -389,6 +403,7 @@ impl File {
         let event = self.disk.control.lock().strike(FaultKind::MisdirectedWrite);
         Ok(event.map_or(offset, |event| {
             let drawn = Rng::stream(event.draw, PLACE).below(others);
+            // Skip the sector that the write was meant for.
             (drawn + u64::from(drawn >= offset / SECTOR)) * SECTOR
         }))
     }
@@ -440,6 +455,7 @@ impl FsFile for File {
 }
 
 const SECTOR: u64 = 512;
+/// The random stream that chooses the sector of a misdirected write.
 const PLACE: u64 = 7 << 32;
 /// The minimum duration of any operation.
 const OPERATION: Duration = Duration::from_micros(1);

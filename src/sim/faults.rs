@@ -198,9 +198,11 @@ impl fmt::Display for FaultKind {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "faults have no effect until a cluster is built with them"]
 pub struct Faults {
+    /// The mean interval between two faults, for each kind that is enabled.
     means: BTreeMap<FaultKind, Duration>,
     outage_max: Duration,
     pub(super) strengths: Strengths,
+    /// Whether each seed enables further kinds.
     swarm: bool,
     /// Scripted events, latest first.
     script: Vec<FaultEvent>,
@@ -263,6 +265,7 @@ impl Faults {
             return drawn;
         }
         let mut rng = Rng::stream(seed, SWARM);
+        // The probability with which this seed enables each kind: 10 to 80 %.
         let share = 100_000 + rng.below(700_000) as u32;
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
             let taken = rng.chance(share);
@@ -353,6 +356,7 @@ pub(super) struct Schedule {
     script: Vec<FaultEvent>,
 }
 
+/// The faults of one kind.
 #[derive(Debug)]
 struct Stream {
     kind: FaultKind,
@@ -396,6 +400,7 @@ impl Schedule {
     }
 }
 
+/// Draws the fault `number` of a kind, which follows the one at the time `after`.
 fn draw(
     kind: FaultKind,
     number: u32,
@@ -410,5 +415,7 @@ fn draw(
     FaultEvent { id: FaultId { kind, number }, at, lasts, draw: rng.next() }
 }
 
+// The purposes of the random streams (`Rng::stream`). Each kind of fault adds its number to
+// `SCHEDULE`.
 const SWARM: u64 = 1 << 32;
 const SCHEDULE: u64 = 2 << 32;

@@ -1,4 +1,9 @@
 //! The start and the end of each kind of fault.
+//!
+//! All choices of a fault, such as its machine and its strength, come from its own `draw`, so that
+//! omitting one fault of a plan does not change the random numbers of another. The *victims* are
+//! the minority whose data may be destroyed. If faults are *confined*, all other kinds affect only
+//! the victims too. Machines are given by their ids, or by their positions (`at`).
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
@@ -18,6 +23,7 @@ use crate::{
 /// The action that ends a lasting fault.
 #[derive(Clone, Debug)]
 pub(super) enum Undo {
+    /// Restores the links (from, to) that a partition has cut.
     Links(Vec<(NodeId, NodeId)>),
     /// Restores the network conditions.
     Conditions,
@@ -55,12 +61,13 @@ impl Cluster {
         }
     }
 
+    /// Records a fault that has had its effect, and counts it for its kind.
     fn happened(&mut self, event: FaultEvent) {
         *self.counts.entry(event.id.kind).or_default() += 1;
         self.list(event);
     }
 
-    /// Records a fault that had an effect, because a replay needs it.
+    /// Records a fault that a replay needs, without counting it.
     fn list(&mut self, event: FaultEvent) {
         self.record(&[event.id.kind as u64, event.id.number.into(), event.draw]);
         self.injected.push(FaultEvent { at: self.now, ..event });
@@ -115,12 +122,15 @@ impl Cluster {
             FaultKind::Forgery => self.forge(&mut rng),
             FaultKind::MemoryRot => self.rot_memory(&mut rng),
             FaultKind::Churn if self.kind == MachineKind::Host => self.begin_change(event.draw),
-            // The others change their membership themselves, when a disk is replaced.
+            // Healing hosts and `Member`s change their membership themselves, when a disk is
+            // replaced.
             FaultKind::Churn => self.destroy(event, &mut rng),
             _ => self.disturb_process(event, &mut rng),
         }
     }
 
+    /// Starts a fault of a random running process, or of its disk. Returns whether it had an
+    /// immediate effect. A fault of a disk counts only once it strikes (`note_strikes`).
     fn disturb_process(&mut self, event: &FaultEvent, rng: &mut Rng) -> bool {
         let Some(at) = self.running(rng) else {
             return false;
@@ -142,6 +152,7 @@ impl Cluster {
         let id = self.machines[at].id;
         let disk = &self.machines[at].disk;
         match event.id.kind {
+            // The power fails during one of the next 60 operations.
             FaultKind::PowerLoss => return disk.burn(event, 1 + rng.below(60)),
             FaultKind::SlowDisk => {
                 let sync = rng.within(&self.strengths.sync_time);
@@ -155,6 +166,7 @@ impl Cluster {
         self.undo_at(self.now + event.lasts, event.id, Undo::Machine(id));
     }
 
+    /// Starts a drift or a jump on a random machine. Returns whether it had an effect.
     fn disturb_clock(&mut self, event: &FaultEvent, rng: &mut Rng) -> bool {
         let now = self.now;
         let at = rng.below(self.machines.len() as u64) as usize;
@@ -197,7 +209,7 @@ impl Cluster {
         true
     }
 
-    /// Applies a destructive fault, to a victim only.
+    /// Applies a destructive fault to a random victim. Returns whether it had an immediate effect.
     fn destroy(&mut self, event: &FaultEvent, rng: &mut Rng) -> bool {
         let Some(id) = rng.pick(&self.victims) else {
             return false;
@@ -238,7 +250,9 @@ impl Cluster {
                 machine.state = State::Down(until);
                 machine.empty_disk();
             }
-            // The copy is from an earlier boot, which any peer that saw the later one detects.
+            // The remaining kind is `Rollback`. Its copy is from an earlier boot, which only a peer
+            // that saw the later boot detects, so the fault is skipped unless all peers have seen
+            // it.
             _ if machine.image.is_some() && !is_known => return false,
             _ => {
                 machine.state = State::Down(until);
@@ -277,6 +291,7 @@ impl Cluster {
         let Some((from, to)) = self.link(rng) else {
             return false;
         };
+        // The frame claims the receiver's last entry as committed, or the one after it.
         let beyond = rng.below(2);
         let Some(address) = self.machine(from).and_then(Machine::address) else { return false };
         let Some(sender) = self.node(from) else { return false };
@@ -289,7 +304,7 @@ impl Cluster {
         true
     }
 
-    /// Corrupts a member's memory, once per run, and only if two other members can outvote it.
+    /// Corrupts a victim's memory, once per run, and only if two other members can outvote it.
     fn rot_memory(&mut self, rng: &mut Rng) -> bool {
         let few = self.machines.len() < 3;
         let victim = rng.pick(&self.victims);
@@ -329,8 +344,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether another fault of this kind is active on the same machine, in which case the
-    /// effect lasts until that one ends.
+    /// Returns whether another fault of this kind is active on the machine `on`, or on the network
+    /// if that is `None`. The effect then lasts until that fault ends.
     fn goes_on(&self, kind: FaultKind, on: Option<NodeId>) -> bool {
         self.undo.iter().any(|((_, fault), undo)| match undo {
             Undo::Conditions => fault.kind == kind && on.is_none(),
@@ -339,6 +354,7 @@ impl Cluster {
         })
     }
 
+    /// Ends a lasting fault of a machine's disk or clock.
     fn repair(&mut self, fault: FaultId, node: NodeId) {
         let now = self.now;
         let goes_on = self.goes_on(fault.kind, Some(node));
@@ -385,6 +401,7 @@ impl Cluster {
         machine.disk.crash(Some(keep));
     }
 
+    /// Starts a fault that affects all links: loss, duplication, reordering or delay.
     fn worsen(&mut self, kind: FaultKind, rng: &mut Rng) {
         let conditions = &mut self.network.conditions;
         let strengths = &self.strengths;
@@ -419,7 +436,10 @@ impl Cluster {
         if count < 2 || targets == 0 {
             return Vec::new();
         }
-        // Groups follow from the positions in the shuffled list. The first member is special.
+        // Groups follow from the positions in the shuffled list. The first machine is the isolated
+        // one, the bridge, or the sender of the one-way link. `half` is the size of the first
+        // group, and `near` the number of neighbors on each side in the ring, which makes a
+        // majority.
         let half = 1 + rng.below(targets.min(count - 1) as u64) as usize;
         let near = (count / 2).div_ceil(2);
         let apart = |one: usize, other: usize| match kind {
@@ -442,6 +462,8 @@ impl Cluster {
         links
     }
 
+    /// Draws a link (from, to). Returns `None` if both ends are the same machine, or neither may be
+    /// affected.
     fn link(&self, rng: &mut Rng) -> Option<(NodeId, NodeId)> {
         let ids = self.present();
         let from = rng.pick(&ids)?;
@@ -449,7 +471,7 @@ impl Cluster {
         (from != to && (self.is_target(from) || self.is_target(to))).then_some((from, to))
     }
 
-    /// Returns a random running member.
+    /// Returns the position of a random machine that runs and may be affected.
     fn running(&self, rng: &mut Rng) -> Option<usize> {
         let running = |at: &usize| {
             let machine = &self.machines[*at];
@@ -480,4 +502,5 @@ const TEARS_WRITES: [FaultKind; 3] =
     [FaultKind::PowerLoss, FaultKind::FailedWrite, FaultKind::FailedSync];
 /// The restart delay of a machine whose disk was replaced.
 const PUT_BACK: Duration = Duration::from_millis(100);
+/// The random stream that chooses the data which survives a power failure.
 const POWER: u64 = 6 << 32;

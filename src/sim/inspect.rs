@@ -132,7 +132,8 @@ impl Cluster {
         voters.map(|(member, _)| self.machine_of(member).unwrap_or(NO_MACHINE)).collect()
     }
 
-    /// Returns the status whose membership counts.
+    /// Returns the status whose membership counts: that of the leader or, without a leader, that of
+    /// the member with the highest applied index.
     pub(super) fn reference(&self) -> Option<Status> {
         self.status(self.leader().or_else(|| self.most_applied())?)
     }

@@ -73,11 +73,13 @@ impl Cluster {
         })
     }
 
+    /// Returns the machine of each voter, with its ability to vote.
     fn abilities(&self) -> Vec<(NodeId, Ability)> {
         self.voters().into_iter().map(|node| (node, self.ability(node))).collect()
     }
 
-    /// A state counts only if a fault explains it, so that no bug is mistaken for damage.
+    /// Returns the ability of the voter on machine `node`. A reason for not voting counts only if
+    /// an injected fault explains it, so that no bug is mistaken for damage.
     fn ability(&self, node: NodeId) -> Ability {
         let is_killed =
             self.by_hand.iter().any(|deed| deed.node == node && deed.kind == DeedKind::Kill);
@@ -104,6 +106,7 @@ impl Cluster {
     }
 }
 
+/// The interval at which the operator checks a healed cluster for a lost quorum.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that the restart of a member takes.
 const RESTART: Duration = Duration::from_millis(10);

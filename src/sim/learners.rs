@@ -15,6 +15,7 @@ pub(super) struct Learners {
     /// The mean time between two arrivals, or `None` once the cluster is healed.
     interval: Option<Duration>,
     rng: Rng,
+    /// The time at which the next machine is due.
     arrives_at: Duration,
     /// The time at which the operator next compares the membership with `stages`.
     pub(super) next_at: Duration,
@@ -119,8 +120,10 @@ impl Cluster {
         }
     }
 
+    /// Does what the beginning of `stage` requires of the learner's machine.
     fn enter_stage(&mut self, id: NodeId, stage: Stage) {
         if matches!(stage, Stage::Leaving | Stage::Departed) {
+            // The learner may now end as removed, without that counting as a violation.
             self.operator.removed.insert(id);
         }
         let machine = self.machine_mut(id).expect("a learner has a machine");
@@ -188,6 +191,7 @@ impl Cluster {
 
 /// The maximum number of temporary learners whose machines exist at one time.
 const PRESENT_MAX: usize = 3;
+/// The interval at which the operator compares the membership with the stages.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time after which a change without a response is requested again.
 const RESPONSE_MAX: Duration = Duration::from_secs(3);

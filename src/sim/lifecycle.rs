@@ -1,4 +1,8 @@
 //! The life of the process on a machine: its start, its turns with their checks, and its end.
+//!
+//! Machines are given by their positions (`at`). A disk is *dark* once its power has failed in the
+//! middle of a turn. A machine is *destroyed* once a fault has destroyed durable data of its
+//! member, which then need not survive.
 
 use std::{mem, time::Duration};
 
@@ -47,7 +51,7 @@ impl Cluster {
         let machine = &mut self.machines[at];
         let id = machine.id;
         if mem::take(&mut machine.has_lost_data) || machine.destroyed {
-            // The earlier states of its members no longer bind them.
+            // Members that have lost data may go back to an earlier term, vote or index.
             let members = self.homes.iter().filter(|(_, home)| **home == id);
             let members = members.map(|(member, _)| *member).chain(machine.member);
             members.for_each(|member| self.histories.forget(member));
@@ -74,12 +78,15 @@ impl Cluster {
         let machine = &self.machines[at];
         let node = machine.node().expect("it has just been turned");
         let member = node.id();
+        // A copy that runs beside its original would contradict the original's votes and log.
         let history = if machine.is_duplicate { None } else { self.histories.of(node) };
         let is_dark = machine.disk.is_dark();
-        // A node that is blocked on its disk or has ended is not bound by non-durable state.
+        // A node that is blocked on its disk, has ended or has lost power may have state that never
+        // becomes durable. The checks must not hold a later process to that state.
         let is_bound = ended.is_none() && !node.is_blocked() && !is_dark;
         for (departure, message) in sent {
-            // Otherwise the member's status is observed directly, below.
+            // What such a node has sent binds it all the same. For any other node, `check_member`
+            // observes the status directly.
             if let Some(history) = history.filter(|_| !is_bound) {
                 self.histories.agreement(history).sent(member, &message.bytes);
             }
@@ -117,6 +124,7 @@ impl Cluster {
         self.ended(at, &ended)
     }
 
+    /// Checks the size and the address of a message from machine `at`, and puts it on the network.
     fn send(&mut self, at: usize, departure: Duration, message: Message) -> Result<(), Violation> {
         let machine = &self.machines[at];
         let from = machine.id;
@@ -131,6 +139,7 @@ impl Cluster {
             self.network.send(departure, link, Route::Datagram, Payload::ToWorker(message.bytes));
             return Ok(());
         }
+        // A healing host must address a machine by its number, whatever id its member has.
         let is_known = self.machine(message.to).is_some() || machine.dials_members();
         if message.to == sender || (machine.heals() && !is_known) {
             return Err(self.violation("addresses", format!("{from} has sent {message:?}")));
@@ -174,6 +183,7 @@ impl Cluster {
         };
         let own = host.check_invariants().map_err(|why| ("invariants", format!("on {id}: {why}")));
         observed.and(own).map_err(|(check, why)| self.violation(check, why))?;
+        // Only an exchange with the cluster takes a member beyond the term of the bootstrap.
         if machine.wiped && seen.term > FOUNDING_TERM {
             let why = format!("member {id} participates although it has lost its disk");
             return Err(self.violation("identity", why));
@@ -212,7 +222,8 @@ impl Cluster {
         match probes {
             _ if self.machines[at].disk.is_dark() => {}
             Ok(probes) => probes.iter().for_each(|(name, probe)| self.send_probe(at, name, probe)),
-            // Its process goes on, and reports the reason.
+            // The instance has found that its store is a copy. Its process goes on without a node,
+            // and reports the reason.
             Err(MemberError::Copy { .. }) if self.histories.may_be_several => {
                 if let Some(process) = self.machines[at].process_mut() {
                     process.close_host();
@@ -235,7 +246,8 @@ impl Cluster {
                 self.machines[at].state = State::Dead(why);
                 Ok(())
             }
-            // Only a member that has taken part can have such an error.
+            // Only a member that has taken part can have such an error, and one without its disk
+            // must not take part.
             Ended::Consensus { .. } if machine.wiped => {
                 Err(self.violation("ending", format!("member {id}: {why}")))
             }
@@ -289,5 +301,7 @@ impl Machine {
 
 /// The delay before a process that has exited is restarted.
 const RESTART: Duration = Duration::from_millis(700);
+/// The number of consecutive turns without any work after which a loop counts as spinning.
 const FUTILE_TURNS_MAX: u32 = 1_000;
+/// The same for turns that do some work, but never let the loop sleep.
 const RESTLESS_TURNS_MAX: u32 = 20_000;

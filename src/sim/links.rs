@@ -69,6 +69,7 @@ impl Links {
         Some(start..*idle_at)
     }
 
+    /// Returns the bandwidth of a link. `None` is unlimited.
     pub(super) fn bandwidth_of(&self, (from, to): (NodeId, NodeId)) -> Option<NonZeroU64> {
         let narrow = self.narrow.filter(|(machine, _)| [from, to].contains(machine));
         narrow.map(|(_, bandwidth)| bandwidth).or(self.bandwidth)
@@ -106,4 +107,5 @@ pub(super) fn transmission_time(bytes: usize, bandwidth: Option<NonZeroU64>) -> 
     Duration::from_nanos(bandwidth.map_or(0, |bandwidth| bit_nanos / bandwidth))
 }
 
+/// The limit that `Builder::round_trips` documents.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(3_600);

@@ -22,12 +22,14 @@ use crate::{
 pub(super) struct Machine {
     /// The name of the machine. For a host, it is also the name that the transport uses.
     pub(super) id: NodeId,
+    /// The seed from which each of its processes derives its randomness.
     seed: u64,
     pub(super) setup: Setup,
     /// The configuration of its next start. An instance takes only the limits from it.
     pub(super) config: Config,
     /// The id of the member that has run on it last.
     pub(super) member: Option<NodeId>,
+    /// Whether a simulated thread writes the log, instead of the host within its turns.
     pub(super) disk_thread: bool,
     /// The size of the log's segments from the next start on.
     pub(super) segment_bytes: u64,
@@ -51,9 +53,9 @@ pub(super) struct Machine {
     pub(super) disconnects: u64,
     /// Whether the process has just ended without closing its connections.
     pub(super) lost_power: bool,
-    /// A copy of the disk from the end of an earlier boot.
+    /// A copy of the disk from the end of an earlier boot, which the next `Rollback` restores.
     pub(super) image: Option<Image>,
-    /// Whether a destructive fault has affected its member, so that this need not survive.
+    /// Whether a destructive fault has affected its member, which then may stop or fail to start.
     pub(super) destroyed: bool,
     /// Whether the last such fault has left an empty disk.
     pub(super) wiped: bool,
@@ -61,7 +63,8 @@ pub(super) struct Machine {
     pub(super) has_lost_data: bool,
     /// Whether a fault may have left an incomplete write on its disk.
     pub(super) is_torn: bool,
-    /// Whether its member runs beside another one of the same store, and so outside its history.
+    /// Whether its member is a copy that runs beside another one of the same store. The checks of
+    /// votes and logs leave it out.
     pub(super) is_duplicate: bool,
     /// Whether its next start has `accept_cut_tail` set.
     pub(super) accepts_cut_tail: bool,
@@ -84,6 +87,7 @@ pub(super) enum Setup {
     Client,
 }
 
+/// The state of a machine's process.
 #[derive(Debug)]
 pub(super) enum State {
     Up(Box<Process>),
@@ -200,7 +204,8 @@ impl Machine {
         self.is_instance()
     }
 
-    /// Returns the name that the transports have for its member.
+    /// Returns the id under which the transports address its member: the member's id, or that of
+    /// the machine.
     pub(super) fn address(&self) -> Option<NodeId> {
         if self.dials_members() { self.member } else { Some(self.id) }
     }

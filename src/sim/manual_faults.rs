@@ -60,6 +60,7 @@ impl Cluster {
         self.stop(node, power, down);
     }
 
+    /// Does the same as `crash`, without listing a manual fault.
     pub(super) fn stop(&mut self, node: NodeId, power: Option<Keep>, down: Duration) {
         let until = self.now + down;
         if let Some(machine) = self.machine_mut(node).filter(|machine| machine.process().is_some())
@@ -110,6 +111,7 @@ impl Cluster {
         self.suspend(node, time);
     }
 
+    /// Does the same as `pause`, without listing a manual fault.
     pub(super) fn suspend(&mut self, node: NodeId, time: Duration) {
         let until = self.now + time;
         if let Some(machine) = self.machine_mut(node).filter(|machine| machine.process().is_some())
@@ -197,6 +199,7 @@ impl Cluster {
         &self.by_hand
     }
 
+    /// Adds a manual fault or an intervention to the list of `by_hand`.
     pub(super) fn did(&mut self, node: NodeId, kind: DeedKind) {
         self.by_hand.push(Deed { at: self.now, kind, node });
     }

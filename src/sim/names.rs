@@ -1,5 +1,9 @@
 //! The way in which instances find each other on the network: DNS with caches and delays, dials by
 //! name, and probes.
+//!
+//! An *instance* is a simulated `Member`. A *probe* is a request in which one instance describes
+//! itself to another, on a connection of its own. Each seed draws the properties of the network in
+//! `Names::new`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +35,7 @@ pub(super) struct Names {
     pub(super) cannot_dial: Option<usize>,
     /// The time for which each machine caches a DNS answer.
     pub(super) dns_ttl: Duration,
+    /// The duration of a lookup.
     dns_delay: Duration,
     /// A machine whose name resolves to this address instead of its own.
     pub(super) stale: Option<(usize, Ipv4Addr)>,
@@ -38,11 +43,12 @@ pub(super) struct Names {
     dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
     /// The names that are not those of one machine.
     pub(super) shared: BTreeMap<String, Record>,
-    /// By the resolving machine and a name, the machine that it leads to there instead. `None` is a
-    /// lookup that fails.
+    /// Overrides of names for single machines. The key is the resolving machine and the name. The
+    /// value is the machine that the name leads to, or `None` if the lookup fails.
     pub(super) views: BTreeMap<(usize, String), Option<usize>>,
     /// Whether incoming connections appear to come from a sidecar proxy.
     has_sidecars: bool,
+    /// The address that `unused_ip` has returned last.
     next_ip: u32,
     /// The number of probes so far, by their sender and their receiver.
     #[cfg(test)]
@@ -70,7 +76,9 @@ pub(super) enum ProbeStep {
 #[derive(Clone, Debug)]
 pub(super) struct Probe {
     name: String,
+    /// All socket addresses that the name has resolved to.
     sockets: Vec<SocketAddr>,
+    /// The one that this probe goes to.
     socket: SocketAddr,
     /// The start count of the process that has sent it.
     life: u64,
@@ -107,7 +115,7 @@ impl Names {
         self.stale = None;
     }
 
-    /// Returns whether such a fault affects the machine `at`.
+    /// Returns whether a fault of names or dials affects the machine `at`.
     pub(super) fn impair(&self, at: usize) -> bool {
         self.cannot_dial == Some(at) || self.stale.is_some_and(|(named, _)| named == at)
     }
@@ -134,6 +142,7 @@ impl Cluster {
             let connection = self.dial(from, message.to)?;
             return Some((connection.machine, Route::Dialed(connection.established_at)));
         }
+        // The controller has decided to keep no connection to a parked member.
         if self.machines[from].instance()?.parked.contains_key(&message.to) {
             return None;
         }
@@ -224,6 +233,8 @@ impl Cluster {
         }
     }
 
+    /// Makes a request or a response arrive one trip after `sent`. A timeout is posted from a
+    /// machine to itself.
     fn post_probe(&mut self, sent: Duration, from: usize, to: usize, step: ProbeStep) {
         let link = self.link_between(from, to);
         let jitter = self.names.rng.between(Duration::from_micros(100), Duration::from_millis(2));
@@ -294,6 +305,8 @@ impl Cluster {
             let is_member = self.machines[to].accepted_id() == Some(id);
             let source = self.machines[from].settings().ip;
             if !is_member {
+                // The handshake fails, and tells the instance at that address that it was mistaken
+                // for another member.
                 if let Some(instance) = self.machines[to].instance_mut() {
                     instance.links.misdirected_from = Some(source.into());
                 }
@@ -309,6 +322,7 @@ impl Cluster {
         Some(connection)
     }
 
+    /// Returns whether `from` can open a connection to `to`, which needs both directions.
     fn can_connect(&self, from: usize, to: usize) -> bool {
         let is_open = self.network.passes(self.link_between(from, to))
             && self.network.passes(self.link_between(to, from));
@@ -326,5 +340,7 @@ impl Cluster {
 
 /// The default timeout for a connection, and for its handshake.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The address of every `Record::Balancer`.
 const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
+/// The source address of connections that a sidecar proxy forwards, as with Istio.
 const SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);

@@ -9,7 +9,9 @@ use crate::{id::NodeId, node::Message};
 /// A payload in flight. Packets are ordered by arrival.
 #[derive(Debug)]
 pub(super) struct Packet {
+    /// The time of its arrival.
     pub(super) at: Duration,
+    /// Its position among all packets of the run, which orders those that arrive together.
     pub(super) number: u64,
     /// The time before which the packet cannot arrive even without faults.
     pub(super) earliest: Duration,
@@ -20,7 +22,9 @@ pub(super) struct Packet {
     pub(super) payload: Payload,
 }
 
-/// A `sender` is the name that the transport has for a member.
+/// The contents of a packet.
+///
+/// A `sender` is the name that the transport has for a member. A *worker* is a `ClientHost`.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
     Frame {
@@ -52,10 +56,12 @@ pub(super) enum Route {
     /// Back on a connection that the receiver has dialed, at this time. It holds up no other frame.
     #[cfg(feature = "tcp")]
     Returned(Duration),
+    /// Without a connection, so that it outlives the processes at both ends.
     Datagram,
 }
 
 impl Payload {
+    /// Returns the bytes that it takes on its link. Notices and probes take none.
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Frame { message, .. } => message.bytes.len(),

@@ -20,6 +20,8 @@ impl Rng {
     }
 
     /// Creates an independent stream for `purpose`, which draws from other streams do not affect.
+    ///
+    /// A purpose is an arbitrary number. Changing one changes the run of every seed.
     pub(super) fn stream(seed: u64, purpose: u64) -> Self {
         Self(mix(seed ^ mix(purpose)))
     }
@@ -33,6 +35,7 @@ impl Rng {
 
     /// Returns a number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
+        // The upper half of the product scales the number to the range.
         let wide = u128::from(self.next()) * u128::from(end);
         (wide >> 64) as u64
     }
@@ -67,6 +70,7 @@ impl Rng {
     /// Returns an exponentially distributed duration with the given `mean`, capped at ten times
     /// that.
     pub fn exponential(&mut self, mean: Duration) -> Duration {
+        // A uniform number above 0 and up to 1, with the 53 bits of precision that an `f64` has.
         let unit = ((self.next() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         let times = (-unit.ln()).min(10.0);
         Duration::from_micros((mean.as_micros() as f64 * times) as u64)
@@ -88,6 +92,7 @@ pub(super) fn mix(value: u64) -> u64 {
     finish(value.wrapping_add(GOLDEN))
 }
 
+/// The output function of SplitMix64, with its published constants.
 fn finish(value: u64) -> u64 {
     let mixed = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -27,6 +27,7 @@ use crate::sim::{FaultEvent, FaultId, FaultIdError};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     seed: u64,
+    /// The faults to inject. `None` means all faults of the seed.
     only: Option<BTreeSet<FaultId>>,
 }
 
@@ -59,6 +60,7 @@ impl Plan {
         self.seed
     }
 
+    /// Returns whether the plan injects `fault`.
     pub(super) fn takes(&self, fault: FaultId) -> bool {
         self.only.as_ref().is_none_or(|only| only.contains(&fault))
     }
@@ -194,6 +196,7 @@ pub fn shrink(
     mut run: impl FnMut(&Plan) -> Result<(), Violation>,
 ) -> Violation {
     let mut smallest = violation;
+    // Each round splits the faults into this many parts, and tries the run without each in turn.
     let mut parts = 2;
     let mut runs = 0;
     loop {
@@ -256,5 +259,7 @@ impl Drop for PrintPlanOnPanic<'_> {
 
 /// The environment variable that selects a plan to replay.
 const PLAN_VARIABLE: &str = "QUORATE_SIM";
+/// The text form of an empty set of faults.
 const NO_FAULTS: &str = "none";
+/// The number of runs after which `shrink` gives up.
 const RUNS_MAX: u32 = 200;

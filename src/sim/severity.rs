@@ -140,7 +140,9 @@ impl Distribution {
 const CERTAIN_PPM: u32 = 1_000_000;
 const DRIFT_PPM_MAX: u32 = 100_000;
 const TIME_MAX: Duration = Duration::from_secs(3_600);
+/// The number of steps of a uniform number between 0 and 1: the precision of an `f64`.
 const UNIT: u64 = 1 << 53;
+/// The cap of a heavy-tailed duration, as a multiple of the mean.
 const TAIL_MAX: f64 = 50.0;
 
 #[cfg(test)]
@@ -150,7 +152,8 @@ mod tests {
     #[test]
     fn each_distribution_has_its_mean_and_its_tail() {
         let (mean, count) = (Duration::from_millis(10), 100_000);
-        // The maximum of the samples, and the number that exceed five times the mean.
+        // For each distribution: the range of its largest sample, as a multiple of the mean, and
+        // the range of the number of samples above five times the mean.
         let expected = [
             (Distribution::Constant, 1.0..1.01, 0..1),
             (Distribution::Uniform, 1.9..2.01, 0..1),

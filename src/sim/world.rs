@@ -112,6 +112,7 @@ impl World {
             _ if one == other => Duration::ZERO,
             Topology::Uniform(round_trip) => round_trip,
             Topology::Regions(_) if one % 3 == other % 3 => Duration::ZERO,
+            // The regions are 0, 1 and 2, so this is the one that neither machine is in.
             Topology::Regions(round_trips) => round_trips[3 - one % 3 - other % 3],
             Topology::Scattered { seed, most } => {
                 let link = mix(one as u64) ^ mix(other as u64);
@@ -160,6 +161,9 @@ fn latency(rng: &mut Rng) -> Duration {
 
 /// The longest round trip and the longest commit that the default configuration supports.
 const LATENCY_MAX: Duration = Duration::from_millis(300);
+/// The lowest bandwidth, in bits per second. A seed doubles it up to seven times.
 const BANDWIDTH_MIN: u64 = 10_000_000;
+/// The lowest load, in writes per second. A seed doubles it up to three times.
 const LOAD_MIN: u32 = 25;
+/// The purpose of the random stream that draws the world.
 const STREAM: u64 = 0x53 << 32;

@@ -30,7 +30,9 @@ use crate::{
 /// What the applications of one environment have observed, across all its clusters.
 #[derive(Default)]
 pub(super) struct Observed {
+    /// The grants of the lock so far, whose tokens must grow.
     pub(super) holders: Holders,
+    /// The ids that have been drawn, none of which may repeat.
     ids: BTreeSet<u64>,
     /// The writes that must survive.
     pub(super) acknowledged: Vec<Path>,
@@ -39,12 +41,14 @@ pub(super) struct Observed {
     /// The time since which the record has allowed a recovery, if it does.
     pub(super) replaceable_since: Option<Duration>,
     pub(super) pauses: Pauses,
+    /// A violation that an application has found, which the next step reports.
     pub(super) failure: Option<String>,
 }
 
 /// The times in which no write of [`keep_writing`] has succeeded.
 #[derive(Default)]
 pub(super) struct Pauses {
+    /// The time since the last success.
     present: Duration,
     pub(super) longest: Duration,
 }
@@ -79,6 +83,7 @@ pub(super) struct Application {
     pub(super) has_stopped: bool,
 }
 
+/// Starts further work in each process of a pod.
 pub(super) type SideWork = Rc<dyn Fn(Client) -> LocalBoxFuture<'static, ()>>;
 
 impl Application {
@@ -89,6 +94,7 @@ impl Application {
     }
 }
 
+/// Runs the application until it is told to stop, and then closes its service.
 pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
     let service = Service::with_ttl(client.clone(), application.borrow().ttl);
     let stop =
@@ -128,6 +134,7 @@ pub(super) async fn run(client: Client, application: Rc<RefCell<Application>>) {
     application.borrow_mut().has_stopped = true;
 }
 
+/// Takes the lock once. Under it, draws an id and makes a fenced write, which must then survive.
 async fn work_under_lock(
     service: &Service,
     application: &RefCell<Application>,
@@ -160,6 +167,8 @@ async fn work_under_lock(
 
 /// Keeps reading and writing, and checks that a cluster answers no request that was sent after it
 /// was replaced, or could have been.
+///
+/// The znode `FOUNDED` is written at each founding, so its zxid tells which cluster has answered.
 pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>>) {
     let founded = Path::new(reserved::FOUNDED).expect("a valid path");
     let scratch = Path::new("/scratch").expect("a valid path");
@@ -173,6 +182,7 @@ pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>
         let founding = read.try_take().and_then(Result::ok).map(|(_, stat)| stat.mzxid);
         let written = write.try_take().and_then(Result::ok).map(|written| written.zxid);
         let mut observed = observed.borrow_mut();
+        // The record allowed a recovery when the requests were sent, and still does.
         let is_unrenewed =
             replaceable_since.is_some() && observed.replaceable_since == replaceable_since;
         for (kind, zxid) in [("read", founding), ("write", written)] {
@@ -195,4 +205,5 @@ pub(super) async fn keep_writing(client: Client, observed: Rc<RefCell<Observed>>
     }
 }
 
+/// The time for which the lock is held, and between two attempts to take it.
 const PAUSE: Duration = Duration::from_secs(1);

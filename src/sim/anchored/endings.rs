@@ -1,4 +1,8 @@
 //! Every way in which a process can end, in every phase of its instance (docs/failures.md).
+//!
+//! Each case starts one to three instances, brings one into a `Phase`, ends it, and starts a
+//! replacement. The lock must then be granted again, unless the manual says that the case needs a
+//! rescue. In that case, the cluster must stay down and ask for one.
 
 use std::time::Duration;
 
@@ -27,7 +31,8 @@ enum Phase {
     Closing,
 }
 
-/// The cases that the manual lists for a cluster without `recover_after`.
+/// Returns whether the manual says that a cluster without `recover_after` needs a rescue in this
+/// case. The quotes are its words.
 fn needs_rescue(ending: Ending, phase: Phase, instances: usize) -> bool {
     let has_begun_shutdown = matches!(phase, Phase::Leaving | Phase::Closing);
     let is_killed = ending == Ending::Kill || (ending == Ending::Drop && !has_begun_shutdown);
@@ -79,6 +84,7 @@ fn the_last_instance_closes_its_cluster_on_a_full_disk() {
     run(Ending::FullDisk, Phase::Voting, 1, false).unwrap();
 }
 
+/// Plays one case. `recovers` is whether the pods have `recover_after`.
 fn run(ending: Ending, phase: Phase, instances: usize, recovers: bool) -> Result<(), String> {
     let mut world = Deployment::ideal(recovers, 10 * phase as u64 + ending as u64);
     world.end_in_phase(ending, phase, instances).map_err(|why| {
@@ -101,6 +107,7 @@ impl Deployment {
         self.end(pod, ending)?;
         // A write may still be on its way.
         self.run_for(Duration::from_millis(100))?;
+        // The record of an idle last instance lets the next one found without an operator.
         let is_idle = self.anchor().idle_lineage().is_some();
         let replacement = self.start(PRODUCTION);
 
@@ -138,6 +145,8 @@ impl Deployment {
             }
             Phase::Founding => {
                 self.enter(Phase::Waiting, instances)?;
+                // The reply to the founder's write is late, so the record shows its win before it
+                // starts.
                 self.anchor().write_delay = seconds(2);
                 self.wait_for_state(State::Founding)?;
                 self.anchor().write_delay = Duration::ZERO;

@@ -14,6 +14,7 @@ use crate::{
 };
 
 impl Deployment {
+    /// A rolling update that stops each old pod only once its replacement is ready.
     pub(super) fn update_with_surge(&mut self) -> Result<(), String> {
         for old in self.pods_of(PRODUCTION) {
             let new = self.start(PRODUCTION);
@@ -23,6 +24,7 @@ impl Deployment {
         Ok(())
     }
 
+    /// A rolling update that stops each old pod before its replacement starts.
     pub(super) fn update_without_surge(&mut self) -> Result<(), String> {
         // The successor of the only pod has a limited time.
         if self.pods_of(PRODUCTION).len() == 1 {
@@ -37,11 +39,13 @@ impl Deployment {
         Ok(())
     }
 
+    /// Scales to between one and five pods.
     pub(super) fn scale(&mut self) -> Result<(), String> {
         let replicas = 1 + self.rng.below(5) as usize;
         self.scale_to(replicas)
     }
 
+    /// The last pod closes the cluster, so the next one starts an empty tree without a rescue.
     pub(super) fn scale_to_zero_and_back(&mut self) -> Result<(), String> {
         // The last pod has a limited time to close the record.
         let fault_ppm = mem::take(&mut self.anchor().fault_ppm);
@@ -51,6 +55,7 @@ impl Deployment {
         self.check_origin("empty")
     }
 
+    /// The cluster must replace a lost voter, so that it survives the next loss too.
     pub(super) fn kill_a_minority_twice(&mut self) -> Result<(), String> {
         self.scale_to_at_least(VOTERS)?;
         for _ in 0..2 {
@@ -62,6 +67,8 @@ impl Deployment {
         Ok(())
     }
 
+    /// Two of three voters die. All pods must ask for a rescue, which must keep the survivor's
+    /// tree, even if it allows an empty one.
     pub(super) fn kill_a_majority(&mut self) -> Result<(), String> {
         self.scale_to_at_least(VOTERS)?;
         let mut voters = self.voters(PRODUCTION);
@@ -84,6 +91,7 @@ impl Deployment {
         self.check_origin("survivor")
     }
 
+    /// No pod has data, so only a rescue that allows an empty tree may succeed.
     pub(super) fn kill_all(&mut self) -> Result<(), String> {
         for at in self.pods_of(PRODUCTION) {
             self.kill(at);
@@ -196,6 +204,8 @@ impl Deployment {
         Ok(())
     }
 
+    /// Starts or stops a pod, begins a random fault of one pod or of the anchor, or ends all
+    /// partitions and outages.
     pub(super) fn inject_fault(&mut self) {
         let pods = self.pods_of(PRODUCTION);
         let Some(at) = self.rng.pick(&pods) else {
@@ -237,6 +247,7 @@ impl Deployment {
         self.scale_to(self.pods_of(PRODUCTION).len().max(replicas))
     }
 
+    /// Stops all pods in order, and permits the loss of the tree.
     pub(super) fn stop_all(&mut self, environment: usize) -> Result<(), String> {
         for at in self.pods_of(environment) {
             self.stop(at);
@@ -246,7 +257,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// Requests a rescue on one pod, and returns the channel of its outcome.
+    /// Requests a rescue on one pod, and returns the channel of its outcome. `allows_empty` permits
+    /// an empty tree if no instance has data.
     pub(super) fn request_rescue(
         &mut self,
         at: usize,
@@ -262,6 +274,7 @@ impl Deployment {
         Ok(outcome)
     }
 
+    /// Requests a rescue, and waits for its outcome. The outer error is a failure of the run.
     pub(super) fn rescue(
         &mut self,
         at: usize,
@@ -289,7 +302,8 @@ impl Deployment {
         }
     }
 
-    /// Checks what the new cluster tells the application about its data.
+    /// Checks what the new cluster tells the application about its data: `origin` is "survivor" if
+    /// it has kept the tree, and "empty" otherwise.
     pub(super) fn check_origin(&mut self, origin: &str) -> Result<(), String> {
         let lineage = self.settle(PRODUCTION)?;
         let leader = self.leader(PRODUCTION).expect("the cluster is healthy");

@@ -1,5 +1,22 @@
 //! Instances with an anchor, under an orchestrator that gives each pod a new address and an empty
 //! disk (docs/design/anchor.md, "Tests").
+//!
+//! The scenarios in this directory share these words:
+//!
+//! - A *pod* runs one instance and its application, and is given by the position of its simulated
+//!   machine. `start` takes the lowest free position, so the first pods are 0, 1, 2. `stop` is an
+//!   orderly shutdown, `kill` deletes a pod with its disk, and `crash` restarts its process on the
+//!   same disk.
+//! - An *environment* (production or staging) has its own anchor, which holds the *record*.
+//! - A *script* is a named sequence of steps. `play` runs one, ends its faults, and checks that the
+//!   cluster is then healthy and has every acknowledged write. A script that may lose writes calls
+//!   `forget_writes`.
+//! - A *trap* is a script that breaks a guarantee if one rule of the protocol is missing. A *storm*
+//!   is a random mix of faults.
+//!
+//! Many scripts assert nothing themselves, because these checks run after every step: one pod at a
+//! time holds the lock, no lease outlasts the record's wait, the environments share no cluster, and
+//! an idle cluster applies no write.
 
 mod application;
 #[cfg(test)]
@@ -57,11 +74,11 @@ struct Deployment {
     applications: Rc<RefCell<BTreeMap<NodeId, Rc<RefCell<Application>>>>>,
     /// The number of physical machines, which several pods may share.
     machines: u64,
-    /// The option of the pods that start from now on.
+    /// The option `recover_after` of the pods that start from now on.
     recover_after: Option<RecoveryWait>,
-    /// Their option for outages of the anchor.
+    /// Their option `outlast_anchor_outage`.
     anchor_outage: Option<Duration>,
-    /// Their option for the last instance.
+    /// Whether the last of them waits for a successor before it stops.
     waits_for_successor: bool,
     /// The time that their disks take for each byte.
     time_per_byte: Duration,
@@ -94,6 +111,7 @@ struct Pod {
 }
 
 impl Deployment {
+    /// Creates a deployment without pods.
     fn new(conditions: Conditions, faults: Faults, seed: u64) -> Self {
         let applications: Rc<RefCell<BTreeMap<_, Rc<RefCell<Application>>>>> = Rc::default();
         let shared = Rc::clone(&applications);
@@ -112,6 +130,7 @@ impl Deployment {
                 Program::new(|client| application::run(client, application))
             });
         let mut cluster = builder.build().expect("the defaults are valid");
+        // A cluster has at least one machine. This one stays off until the first pod takes it.
         cluster.machines[0].state = State::Dead(NO_POD.to_owned());
         cluster.histories.may_be_several = true;
         cluster.poll_interval = 5 * STEP;
@@ -171,6 +190,7 @@ impl Deployment {
         let application = Rc::new(RefCell::new(Application {
             pod: at,
             observed: Rc::clone(&self.environments[environment].observed),
+            // Below, at and above 10 s, the longest TTL that the shortest `recover_after` allows.
             ttl: Duration::from_secs([6, 10, 30][self.rng.below(3) as usize]),
             ledger: self.ledger.clone(),
             ..Application::default()
@@ -266,6 +286,8 @@ impl Deployment {
         self.environments[environment].observed.borrow_mut().acknowledged.clear();
     }
 
+    /// Passes the calls of the instances to their anchors, and the replies that have arrived to the
+    /// processes that made the calls.
     fn exchange_calls(&mut self) {
         let now = self.cluster.now;
         for (&at, pod) in &self.pods {
@@ -288,6 +310,8 @@ impl Deployment {
         }
     }
 
+    /// Continues the orderly stops: an instance leaves once its application has closed its service,
+    /// and its pod is deleted once it has left or has run out of patience.
     fn advance_stops(&mut self) {
         let now = self.cluster.now;
         let mut ended = Vec::new();
@@ -471,12 +495,15 @@ impl Runner for Deployment {
     }
 }
 
+/// Fails with the message `otherwise`, unless the condition `holds`.
 fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
+// The positions in `Deployment::environments`.
 const PRODUCTION: usize = 0;
 const STAGING: usize = 1;
+/// The reason why a simulated machine without a pod is dead.
 const NO_POD: &str = "it runs no pod";
 /// The interval at which the anchors work and the checks run.
 const STEP: Duration = Duration::from_millis(50);

@@ -1,4 +1,8 @@
 //! A simulated anchor, with late, lost and stale replies, outages and deletions.
+//!
+//! The anchor holds one text, the *record*, which instances read and replace by compare-and-set.
+//! The simulated one also works out from when the record allows a recovery, so that the checks can
+//! require every lease to have ended by then.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,6 +19,7 @@ use crate::{
 /// The position of a pod, and the start count of its process.
 pub(super) type Caller = (usize, u64);
 
+/// The anchor of one environment. Scenarios inject its faults by setting its fields.
 pub(super) struct Register {
     rng: Rng,
     /// Each value that the record has had, with the time at which it was written.
@@ -26,6 +31,7 @@ pub(super) struct Register {
     replies: Vec<(Duration, Caller, u64, Reply)>,
     /// The probability of each fault of a single call.
     pub(super) fault_ppm: u32,
+    /// Whether no call takes effect. Half of them fail, and the others get no reply.
     pub(super) is_down: bool,
     /// Whether calls neither take effect nor get a reply.
     pub(super) hangs: bool,
@@ -44,6 +50,7 @@ pub(super) struct Register {
     idle_lineage: Option<Lineage>,
     /// The pods that cannot reach the anchor.
     pub(super) unreachable_from: BTreeSet<usize>,
+    /// The number of calls so far.
     pub(super) calls: u64,
 }
 
@@ -81,6 +88,7 @@ impl Register {
         }
     }
 
+    /// Sends a call on its way to the anchor.
     pub(super) fn submit(&mut self, caller: Caller, call: Call, now: Duration) {
         self.calls += 1;
         let Latency { read, write, has_jitter, percent_before } = self.latency;
@@ -131,16 +139,18 @@ impl Register {
         let idle = record.as_ref().filter(|record| record.idle.is_some());
         self.idle_lineage = idle.and_then(Record::lineage);
         match record {
+            // A write that is no renewal does not restart the wait.
             Some(record) if Some(record.renewal) == renewal => {}
             Some(Record { state: State::Running, idle: Some(wait), .. }) => {
                 self.replaceable_at = Some(now + wait + Duration::from_secs(1));
             }
-            // The marker may have a fast clock, which the founder's spare second makes up for.
+            // A mark shortens the wait. The instance that wrote it may have a fast clock, which the
+            // founder's spare second makes up for.
             Some(Record { state: State::Rescuing { .. }, wait: Some(wait), .. }) => {
                 let end = now + wait + Duration::from_secs(1);
                 self.replaceable_at = self.replaceable_at.map(|at| at.min(end));
             }
-            // The leader may have a slow clock.
+            // The leader may have a slow clock, for which the protocol allows 2 %.
             Some(Record { state: State::Founding | State::Running, wait: Some(wait), .. }) => {
                 self.replaceable_at = Some(now + wait + wait / 50);
             }
@@ -165,7 +175,7 @@ impl Register {
         Record::parse(&self.text()?, CLUSTER).ok()
     }
 
-    /// Returns `None` if the caller gets no reply.
+    /// Carries out a call that has arrived. Returns `None` if the caller gets no reply.
     fn execute(&mut self, (pod, _): Caller, request: Request, now: Duration) -> Option<Reply> {
         let failure = Reply::Failed("the connection was reset".to_owned());
         if self.hangs {
@@ -195,10 +205,12 @@ impl Register {
         Some(if self.rng.chance(self.fault_ppm / 2) { failure } else { reply })
     }
 
+    /// Returns the value that the record had at `time`.
     fn text_at(&self, time: Duration) -> Option<String> {
         self.values.iter().rev().find(|(written_at, _)| *written_at <= time)?.1.clone()
     }
 
+    /// Draws the time of one trip to or from the anchor.
     fn delay(&mut self, (pod, _): Caller) -> Duration {
         let most = if self.rng.chance(self.fault_ppm / 2) { LATENESS_MAX } else { LATENCY_MAX };
         let slowness = self.slowness.get(&pod).copied().unwrap_or_default();
@@ -206,6 +218,7 @@ impl Register {
     }
 }
 
+/// The longest trip to or from the anchor without a fault.
 const LATENCY_MAX: Duration = Duration::from_millis(50);
 /// The most by which a call or a reply is late, or a read is stale.
 const LATENESS_MAX: Duration = Duration::from_secs(20);

@@ -1,4 +1,7 @@
 //! The random runs, and the directed scenarios that need an exact order of events.
+//!
+//! `EVENTS` (in `events.rs`) can follow each other in any order. Each of `DIRECTED` begins with the
+//! pods 0, 1 and 2, which all vote. The macro `scripts!` lists both, and makes a test of each.
 
 use std::{path::Path as FilePath, time::Duration};
 
@@ -129,6 +132,7 @@ impl Deployment {
     fn close_while_a_holder_is_cut_off(&mut self) -> Result<(), String> {
         let others = self.pods_of(PRODUCTION);
         let client = self.cluster.client(self.cluster.machines[0].id).ok_or("pod 0 is down")?;
+        // The default limits allow a longer TTL than a cluster with an anchor may grant.
         let raised = client.with_identities(Identities::superuser()).set_limits(Limits::default());
         self.wait_until("the limits are set", |_| raised.is_done())?;
         raised.wait().map_err(|error| error.to_string())?;
@@ -176,7 +180,7 @@ impl Deployment {
             self.start(PRODUCTION);
         }
         self.heal();
-        // It learns of the rescue last.
+        // The leader has the best data, and learns of the rescue last.
         self.anchor().unreachable_from.insert(leader);
         let outcome = self.request_rescue(behind, true)?;
         self.wait_for_state(State::Rescuing { allows_empty: true })?;
@@ -189,6 +193,7 @@ impl Deployment {
     /// A cluster that regains its quorum in time cancels the rescue.
     fn return_during_a_rescue(&mut self) -> Result<(), String> {
         let lineage = self.settle(PRODUCTION)?;
+        // They return after the rescue has marked the record, and before its wait is over.
         self.crash(1, Duration::from_secs(30));
         self.crash(2, Duration::from_secs(30));
         let outcome = self.request_rescue(0, false)?;
@@ -199,6 +204,7 @@ impl Deployment {
 
     /// A quorum of the old cluster restarts with its disks while the anchor is down.
     fn return_after_a_rescue(&mut self) -> Result<(), String> {
+        // They return only after the rescue has succeeded.
         self.crash(1, Duration::from_secs(70));
         self.crash(2, Duration::from_secs(70));
         self.rescue(0, false)?.map_err(|error| error.to_string())?;
@@ -253,6 +259,7 @@ impl Deployment {
         let voters = self.voters(PRODUCTION);
         self.anchor().unreachable_from.extend(voters);
         self.delete_the_record()?;
+        // Pod 4 is the new one that `delete_the_record` has started.
         self.isolate(4);
         self.run_for(Duration::from_secs(30))?;
         let outcome = self.rescue(4, true)?;
@@ -261,6 +268,7 @@ impl Deployment {
 
     /// Data from before an empty tree does not count in a rescue.
     fn return_from_a_closed_cluster(&mut self) -> Result<(), String> {
+        // Pod 0 keeps the data of the first cluster, which the other two close.
         self.crash(0, Duration::from_secs(3_600));
         self.stop(1);
         self.stop(2);
@@ -335,6 +343,7 @@ impl Deployment {
         self.wait_until("it is ready again", |world| world.is_ready(away))
     }
 
+    /// A member whose files are corrupt must rejoin without an operator.
     fn damage_a_store(&mut self) -> Result<(), String> {
         self.crash(0, Duration::from_secs(1));
         let machine = &mut self.cluster.machines[0];
@@ -345,6 +354,7 @@ impl Deployment {
         Ok(())
     }
 
+    /// With `never_found`, a new pod starts no empty tree until an operator asks for one.
     fn forbid_an_empty_tree(&mut self) -> Result<(), String> {
         self.stop_all(PRODUCTION)?;
         let pod = self.start(PRODUCTION);
@@ -360,6 +370,7 @@ impl Deployment {
         let before = self.anchor().calls;
         self.run_for(Duration::from_secs(20))?;
         let calls = self.anchor().calls - before;
+        // In four intervals of 5 s, each of 20 readers and 3 writers makes at most five calls.
         ensure(calls <= 5 * (20 + 3), &format!("the anchor got {calls} calls in four intervals"))?;
         self.scale_to(1)
     }
@@ -371,4 +382,5 @@ impl Deployment {
     }
 }
 
+/// The number of events in a random run.
 const EVENTS_PER_RUN: usize = 3;

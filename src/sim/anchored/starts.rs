@@ -1,5 +1,8 @@
 //! Starts of instances: with calls that do not wait for `ready`, in a crash loop, without disk
 //! space, and with a slow anchor.
+//!
+//! The first argument of `Deployment::ideal` is whether the pods have a `recover_after` of 20 s,
+//! and the second is the seed. `replace` kills a pod and starts another at the same position.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -66,6 +69,7 @@ fn first_calls_outlast_the_longer_wait_after_the_loss_of_all_voters() {
     world.anchor_outage = Some(seconds(100));
     world.start_until_ready(2).unwrap();
     world.run_for(seconds(3)).unwrap();
+    // The outage, 10 s for the longest TTL, and a margin of 20 s.
     assert_eq!(world.anchor().record().unwrap().wait, Some(seconds(130)));
     world.kill(1);
     world.replace(&[0]);
@@ -97,6 +101,8 @@ fn first_calls_outlast_the_leases_of_a_closed_cluster() {
 
 #[test]
 fn first_calls_time_out_with_the_reason_if_the_member_cannot_start() {
+    // A call gets 40 s for the start of its member in addition to its 10 s, and `recover_after`
+    // adds another 20 s.
     for (recovers, timeout) in [(false, 50), (true, 70)] {
         let mut world = Deployment::ideal(recovers, 0);
         world.anchor().refuses_reads = true;
@@ -170,6 +176,8 @@ fn a_write_after_the_start_has_the_usual_timeout_even_behind_an_earlier_one() {
     world.crash(1, Duration::ZERO);
     world.run_for(seconds(2)).unwrap();
     let service = Service::new(world.cluster.client(world.cluster.machines[1].id).unwrap());
+    // The first write waits for the start. The second is made after it, without a quorum, and must
+    // time out after the usual 10 s.
     let early = service.put("/early", "");
     world.run_for(seconds(1)).unwrap();
     world.anchor().refuses_reads = false;
@@ -182,6 +190,7 @@ fn a_write_after_the_start_has_the_usual_timeout_even_behind_an_earlier_one() {
 
 #[test]
 fn short_lived_pods_share_the_wait_of_a_closed_record_and_do_not_shorten_it() {
+    // Each pod is replaced after `life` seconds. Only the last lives for the whole wait of 30 s.
     for life in [11, 20, 29, 60] {
         let mut world = Deployment::ideal(false, life);
         world.close_with_open_session();

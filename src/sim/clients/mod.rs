@@ -1,4 +1,7 @@
 //! The clients that reach a member over the network.
+//!
+//! An application is *outside* if it uses such a client instead of the member in its own process.
+//! It still runs on a simulated machine, and dies with that machine's process.
 
 mod pipe;
 mod remote;
@@ -127,6 +130,7 @@ impl Cluster {
         let Some(mut outside) = process.and_then(|process| process.outside.take()) else {
             return Ok(());
         };
+        // The result is whether the application's handles may have been notified.
         let result = match &mut outside {
             Outside::Remote(remote) => remote.run(self, at),
             Outside::Worker(worker) => worker.run(self, at),

@@ -14,13 +14,16 @@ pub(super) struct Pipe {
     /// The bytes that the buffers and the link hold together.
     capacity: usize,
     segments: VecDeque<Segment>,
+    /// The bytes that have been written and not read.
     bytes: usize,
     /// The time at which the link has transmitted the segments so far.
     idle_at: Duration,
 }
 
+/// A part of a frame that arrives at one time.
 #[derive(Debug)]
 struct Segment {
+    /// The time of its arrival.
     at: Duration,
     bytes: usize,
     /// The frame that this segment completes.
@@ -38,6 +41,7 @@ pub(super) enum Read {
 impl Pipe {
     /// Creates a pipe over a link with this one-way `latency`.
     pub(super) fn new(bandwidth: Option<NonZeroU64>, latency: Duration) -> Self {
+        // The bytes of one round trip: twice the latency, at eight bits for each byte.
         let in_flight =
             |bandwidth: NonZeroU64| bandwidth.get() as f64 / 4.0 * latency.as_secs_f64();
         let capacity = bandwidth.map_or(usize::MAX, |bandwidth| in_flight(bandwidth) as usize);
@@ -94,6 +98,7 @@ impl Pipe {
         self.segments.drain(..).filter_map(|segment| segment.frame).collect()
     }
 
+    /// Queues a segment behind the earlier ones.
     fn push(&mut self, now: Duration, bytes: usize, frame: Option<Bytes>, delay: Duration) {
         self.idle_at = self.idle_at.max(now) + transmission_time(bytes, self.bandwidth);
         let at = self.idle_at + delay;
@@ -102,9 +107,11 @@ impl Pipe {
     }
 }
 
-/// The bytes that the sockets hold beyond those on the link, and the most that Linux allows.
+/// The bytes that the sockets hold beyond those on the link.
 const BUFFER_BYTES: usize = 128 << 10;
+/// The largest socket buffer that Linux allows by default.
 const CAPACITY_MAX: usize = 4 << 20;
+/// The size of the parts in which a frame arrives on a link with a limited bandwidth.
 const SEGMENT_BYTES: usize = 16 << 10;
 /// The interval at which a stalled connection is checked again.
 const STALL: Duration = Duration::from_millis(20);
@@ -117,6 +124,7 @@ mod tests {
 
     #[test]
     fn a_large_frame_arrives_in_parts_and_blocks_its_sender() {
+        // The link carries 1 MiB in a second, so 32 segments of 16 KiB arrive in the first half.
         let mut pipe = Pipe::new(NonZeroU64::new(8 << 20), Duration::ZERO);
         pipe.write(Duration::ZERO, vec![7; 1 << 20].into(), Duration::ZERO);
         let mut reads = |now| std::iter::from_fn(|| pipe.read(now, || true)).collect::<Vec<_>>();

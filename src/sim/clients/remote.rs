@@ -3,6 +3,9 @@
 //! Its sockets behave as those of TCP: messages arrive in order or not at all. A partition silently
 //! stalls a connection until it heals or is closed, and makes a dial hang until it times out. The
 //! member's end of a connection has the production backlog.
+//!
+//! The *link* is the production `Link`, the client's side of the protocol. A `life` is the start
+//! count of a process, and `shown` is the time on the client's own clock.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -27,6 +30,7 @@ use crate::{
     task::Clock,
 };
 
+/// The loop of a client of `Client::connect`, with both ends of its sockets.
 pub(in crate::sim) struct RemoteClient {
     host: LinkLoop,
     client: Client,
@@ -41,9 +45,11 @@ pub(in crate::sim) struct RemoteClient {
     current: Option<SocketId>,
     /// The number of the last connection.
     last_number: u64,
+    /// The time at which the dialer next has to be polled.
     dials_at: Duration,
+    /// The time of the link's next turn.
     turns_at: Duration,
-    /// Closed connections whose members have not noticed yet.
+    /// Closed connections whose members have not noticed yet, each with the time at which it will.
     ended: Vec<(Duration, Connection)>,
     /// The number of connections that have broken spontaneously.
     breaks: u64,
@@ -65,7 +71,9 @@ struct Connection {
     to: NodeId,
     /// The start count of the member's process.
     life: u64,
+    /// The queue through which the member's host responds, as to the real listener.
     remote_queue: Arc<RemoteQueue>,
+    /// The responses that the member has not written to the socket yet.
     backlog: Backlog,
     /// The arrival time of the member's welcome, until it has arrived.
     welcome_at: Option<Duration>,
@@ -115,6 +123,7 @@ impl RemoteClient {
             // The first machines may all have been replaced.
             (0..GIVEN_MACHINES).map(address).chain([OWN_MACHINE.to_owned()]).collect()
         };
+        // The dialer needs random shares between 0 and 1. 1,048,576 is 2^20.
         let mut shares = Rng::new(rng.next());
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         Self {
@@ -205,10 +214,12 @@ impl RemoteClient {
         self.is_balanced
     }
 
+    /// Returns whether the client was given the address of the machine at `position`.
     pub(super) fn was_given(&self, position: usize) -> bool {
         !self.is_balanced && position < GIVEN_MACHINES
     }
 
+    /// Returns the machine of the connection that is in use.
     pub(super) fn server(&self) -> Option<NodeId> {
         Some(self.connections.get(&self.current?)?.to)
     }
@@ -235,6 +246,7 @@ impl RemoteClient {
         has_acted
     }
 
+    /// Returns the machine that an address leads to. The balancer chooses any that runs.
     fn resolve(&mut self, name: &str, world: &Environment<'_>) -> Option<NodeId> {
         match name {
             OWN_MACHINE => Some(world.own),
@@ -279,6 +291,7 @@ impl RemoteClient {
         }
     }
 
+    /// Turns a dial whose hello has arrived into a connection, and tells the member.
     fn accept(&mut self, socket: SocketId, to: NodeId, life: u64, world: &mut Environment<'_>) {
         self.last_number += 1;
         let number = self.last_number;
@@ -298,6 +311,7 @@ impl RemoteClient {
             requests: pipe(),
             responses: pipe(),
         };
+        // A client behind a balancer must not learn any other address.
         if !self.is_balanced {
             connection.update_addresses(world);
         }
@@ -305,11 +319,13 @@ impl RemoteClient {
         self.connections.insert(socket, connection);
     }
 
+    /// Closes a socket, and reports the reason to the dialer.
     fn fail(&mut self, socket: SocketId, why: &str, world: &Environment<'_>) {
         self.close(socket, world);
         self.dialer.failed(socket, &why, &mut self.host.link, world.shown);
     }
 
+    /// Closes the client's end of a socket. The member notices that one trip later.
     fn close(&mut self, socket: SocketId, world: &Environment<'_>) {
         self.dials.remove(&socket);
         self.current.take_if(|current| *current == socket);
@@ -411,6 +427,8 @@ impl RemoteClient {
         }
     }
 
+    /// Writes the link's frames while the socket has room, and schedules spontaneous breaks. Frames
+    /// without a connection are dropped.
     fn send(&mut self, world: &Environment<'_>) {
         loop {
             let connection = self.current.and_then(|id| self.connections.get(&id));
@@ -491,6 +509,7 @@ impl Environment<'_> {
         self.cluster.network.latency((self.own, member))
     }
 
+    /// Returns the response that a dial of `member` gets now.
     fn response_of(&self, member: NodeId) -> Presence {
         let passes =
             self.passes(member, Direction::ToMember) && self.passes(member, Direction::ToClient);
@@ -518,6 +537,7 @@ impl std::fmt::Debug for RemoteClient {
     }
 }
 
+/// Returns the response of a machine to a dial that reaches it.
 fn presence(machine: &Machine) -> Presence {
     match machine.state {
         State::Up(_) if machine.runs_member() => Presence::Running(machine.lives),
@@ -536,18 +556,23 @@ fn address(position: usize) -> String {
 
 /// The number of machines, from the first on, whose addresses a client is given.
 const GIVEN_MACHINES: usize = 3;
+/// The prefix of a machine's address, which its position follows.
 const MACHINE: &str = "machine-";
 const OWN_MACHINE: &str = "localhost";
 const BALANCER: &str = "balancer";
+/// The share of clients that know only the address of a load balancer.
 const BALANCED_PPM: u32 = 250_000;
+/// The shortest time of a trip, and between two turns.
 const HOP: Duration = Duration::from_micros(100);
+/// The mean random delay that is added to each trip.
 const DELAY: Duration = Duration::from_micros(300);
 /// The time after which TCP repeats an unanswered packet of a dial.
 const RETRANSMISSION: Duration = Duration::from_secs(1);
 /// The idle timeout after which a member closes a connection.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The size at which the link starts a new frame. The connection can break after each frame.
 const FRAME_BYTES: usize = 1 << 10;
-/// As in the TCP transport.
+/// The size of a member's writes to a socket, as in the TCP transport.
 const WRITE_BYTES: usize = 64 << 10;
 /// The same limit as in the members' configuration.
 const MAX_DRIFT_PPM: u32 = 10_000;

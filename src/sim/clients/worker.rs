@@ -17,12 +17,14 @@ use crate::{
     },
 };
 
+/// The loop of a `ClientHost`, as an application would run it.
 pub(in crate::sim) struct Worker {
     host: ClientHost,
     client: Client,
     rng: Rng,
+    /// The time of its next turn.
     turns_at: Duration,
-    /// By server.
+    /// The messages to replay, by the machine of their server.
     copies: BTreeMap<NodeId, Copies>,
 }
 
@@ -31,8 +33,9 @@ pub(in crate::sim) struct Worker {
 struct Copies {
     /// The start count of the server's process.
     life: u64,
+    /// The first messages to that process.
     current: Vec<Bytes>,
-    /// Those to an earlier process.
+    /// The first messages to the previous process.
     old: Vec<Bytes>,
 }
 
@@ -137,7 +140,9 @@ pub(in crate::sim) fn worker_address(position: usize) -> NodeId {
     NodeId::new((1 << 61) + 2 * position as u64).expect("it has 62 bits and is not 0")
 }
 
+/// The shortest time between two turns.
 const HOP: Duration = Duration::from_micros(100);
+/// The number of messages to each process that are kept for a replay.
 const COPIES_MAX: usize = 24;
 /// The probability that the old messages precede one of the first messages to a new process.
 const REPLAY_PPM: u32 = 150_000;

@@ -2,6 +2,10 @@
 //! clients.
 //!
 //! A port does what `zookeeper::Listener` does for real sockets, in the same order.
+//!
+//! A client uses a `Socket`, and the simulator moves its bytes through a `Stream` to the `Port` of
+//! a server. A port reaches its member through a `Gateway`, to which it sends *asks*. A `life` is
+//! the start count of a process, and `shown` is the time on the server's own clock.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,7 +35,7 @@ use crate::{
     },
 };
 
-/// A handle with which applications dial.
+/// A handle with which applications dial. It holds the sockets that have no `Stream` yet.
 #[derive(Clone, Debug, Default)]
 pub(in crate::sim) struct Sockets(Rc<RefCell<Vec<Rc<Buffers>>>>);
 
@@ -39,8 +43,10 @@ pub(in crate::sim) struct Sockets(Rc<RefCell<Vec<Rc<Buffers>>>>);
 #[derive(Debug)]
 pub(in crate::sim) struct Socket(Rc<Buffers>);
 
+/// The state that a `Socket` shares with its `Stream`.
 #[derive(Debug)]
 struct Buffers {
+    /// The machine of the client.
     client: NodeId,
     /// Selects the server.
     choice: u64,
@@ -86,13 +92,15 @@ enum Phase {
 
 /// The ZooKeeper port of one process.
 pub(in crate::sim) struct Port {
-    /// `None` from the end of one until the next tick.
+    /// `None` until the first tick, and from the end of a gateway until the next tick.
     gateway: Option<Gateway>,
+    /// Set when the gateway or the backlog has events, so that the port needs a turn.
     has_events: Arc<AtomicBool>,
     connections: BTreeMap<u64, Connection>,
     watches: Watches,
     backlog: Backlog,
     listings: Listings,
+    /// The requests of this turn for the gateway, each with the number of its connection.
     asks: Vec<(u64, GatewayRequest)>,
     /// The time of the next tick, on the machine's clock.
     next_tick: Duration,
@@ -136,6 +144,7 @@ impl Socket {
     /// Returns the next packet that has arrived.
     pub(in crate::sim) fn receive(&self) -> Option<Vec<u8>> {
         let mut received = self.0.received.borrow_mut();
+        // A packet begins with its length, in four bytes.
         let end = 4 + u32::from_be_bytes(*received.first_chunk()?) as usize;
         (received.len() >= end).then(|| received.drain(..end).skip(4).collect())
     }
@@ -330,6 +339,7 @@ impl Port {
         }
     }
 
+    /// Accepts new connections, passes on the member's events, and serves each connection.
     fn turn(&mut self, client: &Client, turn: &mut PortTurn<'_>) {
         let own = turn.streams.open.iter().filter(|(_, stream)| stream.server == turn.server);
         let own = own.filter(|(_, stream)| stream.phase == Phase::Accepted(turn.life));
@@ -371,6 +381,7 @@ impl Port {
         self.connections.values_mut().for_each(|connection| connection.tick(shown));
     }
 
+    /// Passes the responses and the changes from the gateway to the connections.
     fn take_events(&mut self, turn: &PortTurn<'_>) {
         self.has_events.store(false, Ordering::Relaxed);
         let mut events = Vec::new();
@@ -418,6 +429,8 @@ impl Port {
         self.discard_if_abandoned(number, turn);
     }
 
+    /// Hangs up a connection that is resuming a session although its client has closed it. Its
+    /// writes could otherwise overtake those on the client's next connection.
     fn discard_if_abandoned(&mut self, number: u64, turn: &PortTurn<'_>) {
         let connection = self.connections.get_mut(&number).expect("it was accepted");
         if connection.is_resuming() && turn.streams.open[&number].has_ended(turn.now, turn.network)
@@ -426,6 +439,7 @@ impl Port {
         }
     }
 
+    /// Sends a connection's output, collects its asks, and closes it if it is over.
     fn write(&mut self, number: u64, turn: &mut PortTurn<'_>) {
         let connection = self.connections.get_mut(&number).expect("it was accepted");
         let stream = turn.streams.open.get_mut(&number).expect("it is open");
@@ -457,10 +471,13 @@ impl Connections for BTreeMap<u64, Connection> {
     }
 }
 
+/// The shortest time of a trip.
 const HOP: Duration = Duration::from_micros(100);
+/// The mean random delay that is added to each trip.
 const DELAY: Duration = Duration::from_micros(300);
 /// The time after which TCP repeats an unanswered packet of a dial.
 const RETRANSMISSION: Duration = Duration::from_secs(1);
-/// As in the listener.
+/// The interval at which connections check their timeouts, as in the listener.
 const TICK: Duration = Duration::from_millis(100);
+/// The most bytes that one write puts on a socket.
 const WRITE_BYTES: usize = 16 << 10;

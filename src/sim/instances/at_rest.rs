@@ -1,5 +1,8 @@
 //! Tests that count the syncs, connections and probes of instances at rest, and that learners lose
 //! nothing by having no connections to each other.
+//!
+//! The first machines are the founders, and the others are learners. A learner *parks* another
+//! learner: it knows its address, but does not dial it.
 
 use std::{ops::Range, time::Duration};
 
@@ -10,7 +13,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Longer than a probe interval, and than an instance remembers a contact.
 const SETTLING: Duration = Duration::from_secs(17);
 
-/// Starts `running` of `machines` instances together, and lets them come to rest.
+/// Starts the first `running` of `machines` instances together, and lets them come to rest. The
+/// first `founders` are the founders.
 fn at_rest(founders: usize, running: usize, machines: usize) -> Result<Run, String> {
     let mut run = Run::new(founders, machines, Conditions::IDEAL, 1);
     for at in running..machines {
@@ -21,11 +25,13 @@ fn at_rest(founders: usize, running: usize, machines: usize) -> Result<Run, Stri
     Ok(run)
 }
 
+/// Returns the number of connections that all instances dial. Each direction counts.
 fn connections(run: &Run) -> usize {
     let instances = run.world.cluster.machines.iter().filter_map(|machine| machine.instance());
     instances.map(|instance| instance.dials.len()).sum()
 }
 
+/// Returns the number of probes that these machines have sent to each other so far.
 fn probes_among(run: &Run, machines: Range<usize>) -> usize {
     let probes = run.world.cluster.names.probes.iter();
     let among = probes.filter(|((from, to), _)| machines.contains(from) && machines.contains(to));
@@ -46,6 +52,7 @@ fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
         cluster.run_script_for(time).unwrap();
         cluster.machines.iter().map(|machine| machine.disk.syncs()).sum::<u64>() - before
     };
+    // The leader records the time twice a second, and each of the three members syncs that.
     assert!(syncs_during(10 * SECOND) >= 3 * 19, "an open session needs the clock");
     assert_eq!(ready.try_take(), Some(Ok(())));
     // The members compare their states once more, up to 10 s after the session has been closed.
@@ -58,6 +65,7 @@ fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
 #[ignore = "slow"]
 fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Result<(), String> {
     let mut run = at_rest(3, 7, 8)?;
+    // Three voters dial each other, and each of four learners has both directions with each voter.
     assert_eq!(connections(&run), 6 + 6 * 4);
     let before = probes_among(&run, 3..7);
     run.start(7..8);
@@ -65,6 +73,7 @@ fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Resu
     run.world.run_for(11 * SECOND)?;
     assert_eq!(connections(&run), 6 + 6 * 5);
 
+    // The peers that a learner reports as connected, which include the parked ones.
     let reachable = |run: &Run| {
         run.world.status(3).unwrap().peers.values().filter(|peer| peer.connected).count()
     };
@@ -84,7 +93,9 @@ fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Resu
 #[ignore = "slow"]
 fn a_rescue_finds_the_learner_with_the_longer_log() -> Result<(), String> {
     let mut run = at_rest(1, 3, 3)?;
+    // Each of the two learners has both directions with the only voter.
     assert_eq!(connections(&run), 4);
+    // Machine 1 misses the write, and then asks for the rescue.
     run.world.starve(1);
     run.write(2, "/acknowledged")?;
     run.shut_down(0);

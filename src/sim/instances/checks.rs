@@ -1,4 +1,8 @@
 //! The checks that only scenarios with several histories need, and the writes that exercise them.
+//!
+//! Each machine creates a new znode every 2 s. A *history* is one lineage of the cluster: a rescue
+//! or a restore starts the next. Only the newest history may acknowledge writes, zxids must grow
+//! across histories, and no acknowledged write may be lost unless the scenario allows that.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +16,8 @@ use crate::{
 
 #[derive(Default)]
 pub(super) struct Checks {
-    /// The number of voters that the cluster has when no replacement is in progress.
+    /// The number of voters that the cluster has when no replacement is in progress. A scenario
+    /// sets it to 0 to turn the check of that number off.
     pub(super) voters: usize,
     /// The histories that have acknowledged a write, in order.
     histories: Vec<Lineage>,
@@ -26,6 +31,7 @@ pub(super) struct Checks {
     pub(super) is_quiet: bool,
 }
 
+/// The writes through one machine, of which one at a time is in flight.
 #[derive(Default)]
 struct Writer {
     next_at: Duration,
@@ -49,6 +55,8 @@ impl Checks {
         self.acknowledged.retain(|(_, at)| *at <= time);
     }
 
+    /// Records a write that the history `lineage` has acknowledged, and checks that it was allowed
+    /// to.
     fn acknowledge(
         &mut self,
         write: PendingWrite,
@@ -58,6 +66,7 @@ impl Checks {
     ) -> Result<(), String> {
         let position = self.histories.iter().position(|known| *known == lineage);
         match position {
+            // A later history had already acknowledged a write when this one was made.
             Some(position) if position + 1 < write.histories => {
                 return Err(format!("split brain: {lineage} accepts writes after its successor"));
             }
@@ -110,6 +119,7 @@ impl World {
         let machine = &self.cluster.machines[at];
         let checks = &mut self.checks;
         let writer = checks.writers.entry(at).or_default();
+        // A write whose process has ended has an unknown outcome.
         writer.pending.take_if(|write| write.start != machine.lives);
         if let Some(result) = writer.pending.as_mut().and_then(|write| write.result.try_take()) {
             let acknowledged = writer.pending.take().zip(result.ok());

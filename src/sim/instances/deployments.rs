@@ -1,4 +1,7 @@
 //! The small deployments of `Member` instances (docs/design/testing.md, "Deployments").
+//!
+//! Each struct describes the cases of one family, and `families` pairs it with the procedure that
+//! plays a case. `run` takes the number of founders and the number of all machines.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
@@ -12,6 +15,7 @@ use crate::{
     },
 };
 
+/// The seeds that each instance is configured with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Seeds {
     None,
@@ -30,25 +34,30 @@ enum Names {
     Separate(usize),
     /// One name with the addresses of all machines.
     Shared,
+    /// One name with the address of a load balancer in front of all machines.
     Balancer,
     /// Only the instance itself.
     Own,
 }
 
+/// A running cluster loses some of its disks and processes at once.
 #[derive(Debug)]
 struct Disaster {
     founders: usize,
+    /// The fate of each machine: those of the founders, and then those of the learners.
     fates: Vec<Fate>,
     seeds: Seeds,
     never_found: bool,
     order: Order,
 }
 
+/// Empty instances start for the first time.
 #[derive(Debug)]
 struct FirstStart {
     machines: usize,
     names: Names,
     seeds: Seeds,
+    /// The time between the starts of two machines.
     pause: Duration,
 }
 
@@ -66,6 +75,7 @@ struct Phased {
     phase: Duration,
 }
 
+/// Copies of the members' disks start on further machines.
 #[derive(Debug)]
 struct Copies {
     founders: usize,
@@ -76,6 +86,7 @@ struct Copies {
     are_originals_down: bool,
 }
 
+/// A backup is restored, and one instance of the old cluster returns with its disk.
 #[derive(Debug)]
 struct Restore {
     founders: usize,
@@ -133,6 +144,7 @@ pub(super) fn families() -> Vec<Family> {
     ]
 }
 
+/// Returns every combination of fates for up to four machines, of which one to three are founders.
 fn disasters() -> Vec<Disaster> {
     let mut all = Vec::new();
     for founders in 1..=3 {
@@ -184,6 +196,7 @@ pub(super) fn run<T: std::fmt::Debug>(
     case: &T,
     procedure: fn(&mut Run, &T) -> Outcome,
 ) -> Outcome {
+    // Each case has its own seed, which stays the same when other cases are added.
     let seed = crc32c::crc32c(format!("{case:?}").as_bytes());
     let mut run = Run::new(founders, machines, Conditions::IDEAL, seed.into());
     run.world.cluster.names.dns_ttl = Duration::ZERO;
@@ -193,6 +206,8 @@ pub(super) fn run<T: std::fmt::Debug>(
     procedure(&mut run, case).map_err(|why| format!("{why}\n{}", run.world.describe()))
 }
 
+/// Checks that a second cluster starts exactly where the manual says, and that the old one recovers
+/// if most founders have their data.
 fn lose_disks(run: &mut Run, case: &Disaster) -> Outcome {
     let Disaster { founders, ref fates, seeds, never_found, order } = *case;
     let machines = fates.len();
@@ -219,6 +234,8 @@ fn lose_disks(run: &mut Run, case: &Disaster) -> Outcome {
     run.expect_only(SECOND, old)
 }
 
+/// Checks that a correct configuration starts one cluster, and that the instances of any other wait
+/// and name the cause.
 fn start(run: &mut Run, case: &FirstStart) -> Outcome {
     let FirstStart { machines, names, seeds, pause } = *case;
     let world = &mut run.world;
@@ -256,6 +273,7 @@ fn start(run: &mut Run, case: &FirstStart) -> Outcome {
     }
 }
 
+/// Checks that new founders join the cluster on machine 0, unless no seed leads them to it.
 fn add_founders(run: &mut Run, case: &NewFounders) -> Outcome {
     let new = 1..=case.founders;
     let old = run.bootstrap(1)?;
@@ -290,6 +308,8 @@ fn move_names(run: &mut Run, case: &Phased) -> Outcome {
     run.wait_until_ready(0..2 * founders).map(|()| None)
 }
 
+/// Checks that copies wait without disturbing their originals. If the originals are down, nothing
+/// can reveal a copy.
 fn copy(run: &mut Run, case: &Copies) -> Outcome {
     let originals = case.founders + 1;
     let copies = originals..originals + case.copies;
@@ -346,6 +366,7 @@ fn restore(run: &mut Run, case: &Restore) -> Outcome {
     let others = (0..machines).filter(|at| *at != survivor);
     for at in others.clone() {
         run.empty(at);
+        // Otherwise the empty founders could bootstrap before the backup is restored.
         run.world.cluster.machines[at].settings_mut().never_found = true;
     }
     if case.is_first {
@@ -382,6 +403,7 @@ impl Run {
         self.world.cluster.machines[machines].iter_mut().for_each(|machine| machine.start_at(now));
     }
 
+    /// Stops a machine, and gives it an empty disk.
     fn empty(&mut self, at: usize) {
         self.shut_down(at);
         self.world.cluster.machines[at].empty_disk();
@@ -418,6 +440,7 @@ impl Run {
         Ok(self.world.run_until(time, is_split)?.is_some())
     }
 
+    /// Runs for `time`, and fails if an instance serves a cluster that is not `old`.
     fn expect_only(&mut self, time: Duration, old: Lineage) -> Outcome {
         if self.watch(time, old)? {
             Err("a second cluster has started".to_owned())
@@ -434,6 +457,7 @@ impl Run {
 }
 
 impl World {
+    /// Returns the DNS names of these machines.
     pub(super) fn names(&self, machines: Range<usize>) -> BTreeSet<String> {
         self.cluster.machines[machines]
             .iter()
@@ -483,5 +507,6 @@ impl World {
 const FOUNDER_NAME: &str = "founders:7001";
 const SEED_NAME: &str = "seeds:7001";
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// The longest listening period, and an election.
+/// The longest time for which empty founders listen for an existing cluster (5 s), and an election.
+/// A cluster that is going to start has done so by then.
 pub(super) const LISTENED: Duration = Duration::from_secs(8);

@@ -1,4 +1,10 @@
 //! Scenarios for whole instances, which discover, bootstrap and repair their cluster themselves.
+//!
+//! An *instance* is a simulated `Member`. Machines are given by their positions (`at`): first the
+//! founders, then the permanent learners, then the temporary learners that come and go. `run.rs`
+//! has the random runs and the basic faults. `scenarios.rs`, `operator.rs`, `returns.rs` and
+//! `stops.rs` have the scenarios, during which `checks.rs` and `progress.rs` check every step.
+//! `deployments.rs` and `neighbors.rs` enumerate small deployments instead.
 
 #[cfg(test)]
 mod at_rest;
@@ -32,6 +38,7 @@ use crate::{
     },
 };
 
+/// Returns the families of small deployments of instances.
 pub(super) fn families() -> Vec<super::deployments::Family> {
     deployments::families().into_iter().chain(neighbors::families()).collect()
 }
@@ -45,6 +52,7 @@ struct World {
     checks: Checks,
     progress: Progress,
     applications: Applications,
+    /// The state of the check of the recipes, while that runs.
     recipes: Option<Recipes>,
 }
 
@@ -67,6 +75,7 @@ impl World {
             cluster.join();
         }
         cluster.histories.may_be_several = true;
+        // The applications are idle for most of a run, and are also polled whenever they have news.
         cluster.poll_interval = 50 * POLL_INTERVAL;
         cluster.set_load(conditions.load);
         let mut checks = Checks::default();
@@ -94,6 +103,7 @@ impl World {
         }
     }
 
+    /// Cuts a machine off from all others, including later ones.
     fn isolate(&mut self, at: usize) {
         self.cluster.network.isolated.insert(self.cluster.machines[at].id);
     }
@@ -108,6 +118,7 @@ impl World {
         self.cluster.names.heal();
     }
 
+    /// Returns the number of founders that the first machine is configured with.
     fn founders(&self) -> usize {
         self.cluster.machines[0].settings().founders.len()
     }

@@ -2,6 +2,9 @@
 //!
 //! They check that production gives up no data, member or leader, and that no instance of staging
 //! gets into it (docs/design/identity.md, "Neighbors").
+//!
+//! *Production* is the cluster on the first machines. *Staging* is a second deployment with the
+//! same cluster name, on the machines that follow.
 
 use std::{ops::Range, time::Duration};
 
@@ -25,6 +28,7 @@ struct Reuse {
     has_same_names: bool,
 }
 
+/// The instance of production that had the address before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Owner {
     LearnerThatLeft,
@@ -37,6 +41,7 @@ enum Owner {
 #[derive(Debug)]
 struct Copies {
     founders: usize,
+    /// The number of founders that are copied.
     copies: usize,
     lookups: Lookups,
 }
@@ -87,6 +92,7 @@ pub(super) fn families() -> Vec<Family> {
     ]
 }
 
+/// Checks that production is undisturbed, and that staging waits and names the cause.
 fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
     let founders = case.founders;
     let learner = founders;
@@ -104,6 +110,7 @@ fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
     let ip = std::mem::replace(&mut cluster.machines[owner].settings_mut().ip, unused);
     cluster.machines[staging.start].settings_mut().ip = ip;
     if case.former_owner == Owner::FounderThatMoved {
+        // For the other members, the name of founder 0 now leads to staging's first machine.
         run.world.resolve(1..learner + 1, 0, Some(staging.start));
         run.start(0..1);
         run.wait_until_ready(0..learner + 1)?;
@@ -132,6 +139,8 @@ fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
     Ok(None)
 }
 
+/// Checks that production, which has one learner, is undisturbed while the copies run and after
+/// they have stopped.
 fn copy(run: &mut Run, case: &Copies) -> Outcome {
     let originals = case.founders + 1;
     let copies = originals..originals + case.copies;
@@ -161,6 +170,7 @@ fn copy(run: &mut Run, case: &Copies) -> Outcome {
     run.watch_production(0..originals, 2 * SECOND).map(|()| None)
 }
 
+/// Checks that the original on machine 0 waits as a copy, once machine 3 has taken its place.
 fn come_back(run: &mut Run, case: &Return) -> Outcome {
     run.bootstrap(3)?;
     run.shut_down(0);
@@ -228,4 +238,5 @@ impl World {
     }
 }
 
+/// The znode that production must keep.
 const ACKNOWLEDGED: &str = "/acknowledged";

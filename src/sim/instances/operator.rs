@@ -1,4 +1,9 @@
 //! Scenarios in which an operator runs commands, often repeatedly or at the wrong time.
+//!
+//! Each begins with a healthy cluster. The caller then ends all faults, starts the machines that
+//! are down, and checks that the cluster recovers with its data. A scenario raises
+//! `histories_allowed` for each new history that it may start, and sets `voters` to 0 where it lets
+//! the number of voters drop.
 
 use std::{collections::BTreeSet, path::Path as FilePath, time::Duration};
 
@@ -76,6 +81,7 @@ impl Run {
         names.extend(members.keys().filter(|id| !is_running(**id)).map(ToString::to_string));
 
         let mut outcomes = Vec::new();
+        // Twice on each survivor.
         for at in survivors.iter().chain(&survivors) {
             self.world.run_for(self.rng.exponential(Duration::from_secs(1)))?;
             self.world.checks.forget_writes_after(safe_until);
@@ -105,6 +111,7 @@ impl Run {
             })?;
             self.world.isolate(rescuer);
             (0..self.world.size).filter(|at| *at != rescuer).for_each(|at| self.crash(at));
+            // Longer than the founders listen, so that a wrong bootstrap would show.
             self.world.run_for(Duration::from_secs(12))?;
         }
         Ok(())
@@ -159,13 +166,16 @@ impl Run {
         self.world.run_for(Duration::from_secs(8) + self.world.recovery_time())
     }
 
-    /// Declares members lost that are only slow, and leaves a request behind in the directory.
+    /// Declares members lost that are only paused, which must be refused. Then leaves the request
+    /// in the data directory of machine 0, and restarts that machine alone. The stale request must
+    /// not start a second history.
     pub(super) fn rescue_a_working_cluster(&mut self) -> Result<(), String> {
         let machines = self.world.size;
         let names: BTreeSet<_> = (1..machines)
             .filter_map(|at| self.world.cluster.machines[at].accepted_id())
             .map(|id| id.to_string())
             .collect();
+        // The pause ends within the 5 s for which a rescue probes the members.
         for machine in &mut self.world.cluster.machines[1..machines] {
             machine.paused_until = self.world.cluster.now + Duration::from_secs(3);
         }
@@ -220,6 +230,7 @@ impl Run {
         self.damage_manifest(other)?;
         self.world.run_for(Duration::from_secs(10))?;
         if self.world.cluster.machines[other].node().is_none() && self.world.founders() == 3 {
+            // Two of three founders are now out of the cluster, so it needs this store back.
             self.shut_down(other);
             self.world.cluster.machines[other].replace_disk(copy);
         }
@@ -227,6 +238,7 @@ impl Run {
         Ok(())
     }
 
+    /// The second restore must issue higher zxids than the first, although it has the same backup.
     pub(super) fn restore_one_backup_twice(&mut self) -> Result<(), String> {
         let (backup, taken_at) = self.take_backup()?;
         for _ in 0..2 {
@@ -250,6 +262,7 @@ impl Run {
         Ok((backup, taken_at))
     }
 
+    /// Stops all machines and empties their disks. The writes after `backup_at` may then be lost.
     pub(super) fn lose_everything(&mut self, backup_at: Duration) {
         for at in 0..self.world.size {
             self.shut_down(at);
@@ -275,6 +288,8 @@ impl Run {
         self.wait("a lock is granted", |_| lock.try_take())?.map_err(|error| error.to_string())
     }
 
+    /// Asks the instance on machine `at` for a rescue. `lost` has the ids or addresses of the
+    /// members that the operator declares lost.
     pub(super) fn request_rescue(
         &self,
         at: usize,

@@ -28,12 +28,15 @@ pub(super) struct Progress {
     calls: BTreeMap<usize, (Call, Duration)>,
     /// The machines that have been ready since the check was last resumed.
     ready: BTreeSet<usize>,
+    /// The time of the next round, which starts a call on each machine that has none.
     next_calls: Duration,
+    /// The number of rounds so far. Each machine alternates between a read and a write.
     rounds: usize,
     /// The number of calls that have completed in time.
     pub(super) completed: u64,
 }
 
+/// The facts about a machine whose change counts as the beginning or the end of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct MachineState {
     starts: u64,
@@ -129,6 +132,7 @@ impl World {
             || leader.controller().is_some_and(|controller| controller.lock().is_leaving())
     }
 
+    /// Fails if a call in flight has failed or is late.
     fn check_calls(&mut self) -> Result<(), String> {
         let limit = self.call_time();
         for (at, (mut call, start)) in std::mem::take(&mut self.progress.calls) {
@@ -155,6 +159,8 @@ impl World {
         Ok(())
     }
 
+    /// Starts a call on machine `at`, if it and its quorum are healthy. Fails if it was ready and
+    /// no longer is.
     fn start_call(&mut self, at: usize) -> Result<(), String> {
         let is_due = self.progress.states[at].is_healthy && !self.progress.calls.contains_key(&at);
         if !(is_due && self.has_healthy_quorum(at)) {
@@ -190,4 +196,5 @@ impl World {
     }
 }
 
+/// The time between two rounds of calls.
 const CALL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,7 @@
 //! Scenarios in which an instance returns to a cluster that has changed in its absence.
+//!
+//! Each begins with a healthy cluster. The founders are on the first machines, so the first learner
+//! is at the position `founders()`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,6 +29,7 @@ impl Run {
     pub(super) fn return_after_all_founders_have_changed(&mut self) -> Result<(), String> {
         let learner = self.world.founders();
         let id = self.world.cluster.machines[learner].accepted_id().ok_or("the learner is down")?;
+        // The learner leaves (0), is removed (1), or just stops (2).
         let way = self.rng.below(3);
         if way == 0 {
             let controller =
@@ -43,7 +47,7 @@ impl Run {
             self.replace_disk(founder)?;
         }
         if self.rng.below(2) == 0 {
-            // By then, no member dials the learner any more.
+            // Members dial a former member for 60 s, so by then none dials the learner any more.
             self.world.run_for(Duration::from_secs(65))?;
         }
         self.bring_back(learner)
@@ -66,6 +70,7 @@ impl Run {
             .machines
             .iter_mut()
             .for_each(|machine| machine.settings_mut().founders.clone_from(&names));
+        // Machines 0 and 1 restart with the new list. Machine 2 stops before the others join.
         for at in 0..2 {
             self.crash(at);
             self.world.run_for(Duration::from_secs(1))?;
@@ -106,6 +111,7 @@ impl Run {
         self.world.settle()
     }
 
+    /// Transfers the leadership to machine `at`.
     fn let_lead(&mut self, at: usize) -> Result<(), String> {
         let id = self.world.cluster.machines[at].accepted_id().ok_or("the founder is down")?;
         for _ in 0..TRANSFERS_MAX {
@@ -132,6 +138,7 @@ impl Run {
         self.write(at, "/after-the-return")
     }
 
+    /// Returns a random permanent machine that is not `other`.
     fn any_but(&mut self, other: usize) -> usize {
         (other + 1 + self.rng.below(self.world.size as u64 - 1) as usize) % self.world.size
     }
@@ -147,4 +154,5 @@ impl World {
 
 /// The time that a return may take without any latency, including a rejoin under a new id.
 const RETURN_TIME: Duration = Duration::from_secs(10);
+/// The number of attempts to transfer the leadership.
 const TRANSFERS_MAX: usize = 5;

@@ -60,6 +60,7 @@ impl InstancesReport {
 ///
 /// Returns the invariant that was violated, and the state of each instance.
 pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
+    // The second argument only selects a random stream, as in `Run::new`.
     let mut rng = Rng::stream(seed, 6 << 32);
     let founders = [3, 1, 3, 5][seed as usize % 4];
     let machines = founders + rng.below(4) as usize;
@@ -82,6 +83,7 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
     })
 }
 
+/// A cluster of instances, and the script's own randomness. Machines are given by their positions.
 pub(super) struct Run {
     pub(super) world: World,
     pub(super) rng: Rng,
@@ -89,6 +91,7 @@ pub(super) struct Run {
 }
 
 impl Run {
+    /// Creates `machines` instances, of which the first `founders` are the founders.
     pub(super) fn new(founders: usize, machines: usize, conditions: Conditions, seed: u64) -> Self {
         let world = World::new(founders, machines, conditions, seed);
         Self { world, rng: Rng::stream(seed, 7 << 32), report: InstancesReport::default() }
@@ -104,6 +107,8 @@ impl Run {
         Ok(InstancesReport { timed_calls: self.world.progress.completed, ..self.report })
     }
 
+    /// Ends all faults, and checks that each permanent machine can write and has every write that
+    /// must survive.
     fn check_recovery(&mut self) -> Result<(), String> {
         self.heal("the cluster recovers in the end")?;
         self.world.checks.is_quiet = true;
@@ -115,7 +120,8 @@ impl Run {
         Ok(())
     }
 
-    /// Until the first instance is a member, any disk can be lost without consequence.
+    /// Starts the machines at random times, and injects faults until the first instance is a
+    /// member. Up to then, any disk can be lost without consequence.
     fn bootstrap_under_faults(&mut self) -> Result<(), String> {
         for machine in &mut self.world.cluster.machines {
             machine.start_at(self.rng.between(Duration::ZERO, Duration::from_secs(4)));
@@ -145,6 +151,8 @@ impl Run {
         self.heal("the cluster is bootstrapped").map(drop)
     }
 
+    /// Injects one fault that needs no operator, and runs for a few seconds. Half of the time, the
+    /// faults of the network then end.
     fn inject_common_fault(&mut self) -> Result<(), String> {
         let at = self.any();
         let other = self.any();
@@ -187,6 +195,7 @@ impl Run {
         self.world.founders() > 1 || !self.world.cluster.machines[at].settings().is_founder()
     }
 
+    /// Returns a random permanent machine.
     pub(super) fn any(&mut self) -> usize {
         self.rng.below(self.world.size as u64) as usize
     }
@@ -195,6 +204,7 @@ impl Run {
         self.rng.below(self.world.founders() as u64) as usize
     }
 
+    /// Kills the process, which restarts after 2 s on average.
     pub(super) fn crash(&mut self, at: usize) {
         let down = self.rng.exponential(Duration::from_secs(2));
         self.world.cluster.machines[at].kill(self.world.cluster.now + down);
@@ -205,6 +215,7 @@ impl Run {
         self.world.cluster.machines[at].kill(Duration::MAX);
     }
 
+    /// Crashes a machine, which restarts on an empty disk.
     pub(super) fn wipe(&mut self, at: usize) {
         self.crash(at);
         self.world.cluster.machines[at].empty_disk();
@@ -248,7 +259,8 @@ impl Run {
         self.world.wait(expectation, done)
     }
 
-    /// Writes a znode that is too large for a lagging machine to receive.
+    /// Creates a znode through machine `at`. It is too large for a starved machine to receive
+    /// (`World::starve`).
     pub(super) fn write(&mut self, at: usize, path: &str) -> Result<(), String> {
         let client = self.world.client(at)?;
         let path = Path::new(path).map_err(|error| error.to_string())?;

@@ -1,4 +1,9 @@
 //! Sequences of machine and network faults. Each begins with a healthy cluster.
+//!
+//! After a scenario, the caller ends all faults, starts the machines that are down, and checks that
+//! the cluster recovers with its data. Many scenarios therefore only do the damage. Machines are
+//! given by their positions, with the founders first. A *stand-in* is a learner that votes in place
+//! of a founder that has left.
 
 use std::{collections::BTreeSet, mem, path::Path, time::Duration};
 
@@ -36,6 +41,7 @@ macro_rules! scenarios {
     };
 }
 
+// Each scenario, with the minimum number of founders and of learners that it needs.
 scenarios! {
     remove_a_healthy_voter: 3, 0;
     rescue_repeatedly: 3, 1;
@@ -84,6 +90,7 @@ fn check(
 }
 
 impl Run {
+    /// Plays a random one of the scenarios that the cluster is large enough for.
     pub(super) fn any_scenario(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
         let learners = self.world.size - founders;
@@ -172,6 +179,7 @@ impl Run {
         self.world.cluster.machines[founder].settings_mut().ip =
             self.world.cluster.names.unused_ip();
         self.report.moved += 1;
+        // If the founder returns at once, it must keep its vote although its name leads elsewhere.
         let is_brief = self.rng.below(3) == 0;
         if is_brief {
             self.world.cluster.machines[founder].start_at(self.world.cluster.now);
@@ -214,12 +222,15 @@ impl Run {
     pub(super) fn damage_manifest(&mut self, at: usize) -> Result<(), String> {
         let machine = &mut self.world.cluster.machines[at];
         let file = machine.disk.open(&Path::new(DIR).join(MANIFEST));
+        // Offset 20 is within the cluster id, so the manifest's checksum no longer matches.
         file.and_then(|file| file.write_at(b"damage", 20)).map_err(|error| error.to_string())?;
         machine.start_at(self.world.cluster.now);
         self.report.damaged += 1;
         Ok(())
     }
 
+    /// A member restarts on a copy of its disk that lacks a write, and in half of the runs also a
+    /// boot.
     fn roll_back_a_store(&mut self) -> Result<(), String> {
         let at = self.any();
         let copy = self.world.cluster.machines[at].disk.image();
@@ -245,7 +256,8 @@ impl Run {
         self.world.waiting(at).map(drop).ok_or("a member that cannot dial is ready".into())
     }
 
-    /// A disk is replaced, and comes back after all members have forgotten its address.
+    /// A disk is replaced, and then comes back: after 1 s, or after the 60 s for which the members
+    /// still dial a former member.
     fn return_with_a_replaced_disk(&mut self) -> Result<(), String> {
         let at = self.any();
         self.crash(at);
@@ -274,6 +286,8 @@ impl Run {
         Ok(())
     }
 
+    /// A machine loses its disk if the cluster can spare it, and then crashes eight times while it
+    /// rejoins.
     fn crash_repeatedly(&mut self) -> Result<(), String> {
         let at = self.any();
         if self.has_replica(at) {

@@ -1,4 +1,7 @@
 //! Scenarios in which instances ask for permission to stop, as `Member::may_stop` does.
+//!
+//! The permission is the znode `reserved::STOPPING`, which one voter at a time holds. That voter
+//! releases it once it is ready after its restart. Otherwise it expires after 60 s.
 
 use std::{
     pin::pin,
@@ -53,12 +56,14 @@ impl Run {
         }
     }
 
-    /// Returns the decision on one request.
+    /// Returns the decision on one request to stop. The outer error is a failure of the run, and
+    /// the inner one a refusal.
     pub(super) fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
         let request = self.world.cluster.machines[at].may_stop().ok_or("the founder is down")?;
         self.complete("the request to stop is decided", request)
     }
 
+    /// Runs the cluster until `call` has completed.
     fn complete<T>(&mut self, goal: &str, call: impl Future<Output = T>) -> Result<T, String> {
         let mut call = pin!(call);
         self.wait(goal, |_| match call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -68,5 +73,6 @@ impl Run {
     }
 }
 
-/// A read and a write on the longest links and the slowest disks.
+/// The time in which a restarted voter must release its permission: a read and a write on the
+/// longest links and the slowest disks.
 const RELEASE_MAX: Duration = Duration::from_secs(10);

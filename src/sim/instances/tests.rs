@@ -9,7 +9,8 @@ use crate::{
     sim::runner::Runner as _,
 };
 
-/// The backlog lasts longer than the 5 s that a ready instance may be behind.
+/// For 7 s, the instances get more writes than their slow disks can take at once. The backlog thus
+/// lasts longer than the 5 s that a ready instance may be behind.
 #[test]
 #[ignore = "slow"]
 fn a_burst_of_writes_leaves_the_instances_ready() {
@@ -27,6 +28,7 @@ fn a_burst_of_writes_leaves_the_instances_ready() {
             }
             if world.cluster.now < end {
                 let write = |client: &Client| client.set(&Path::root(), "", None);
+                // Nine writes through each instance in each step of 20 ms: 1,350 in a second.
                 writes.extend(clients.iter().cycle().take(27).map(write));
             }
             let applied = |at| world.status(at).map(|status| status.applied);

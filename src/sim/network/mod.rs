@@ -1,4 +1,7 @@
 //! The simulated network: packets in flight, and the faults that affect them.
+//!
+//! A *link* is one direction between two machines: (from, to). Probabilities are in parts per
+//! million (`ppm`).
 
 use std::{
     cmp::Reverse,
@@ -71,6 +74,7 @@ impl Conditions {
     }
 }
 
+/// The packets between all machines, and the state of each link.
 #[derive(Debug)]
 pub(super) struct Network {
     rng: Rng,
@@ -81,6 +85,7 @@ pub(super) struct Network {
     connections: Connections,
     /// The machines that have no power, and so do not even refuse connections.
     silent: BTreeSet<NodeId>,
+    /// The packets in flight, with the next to arrive on top.
     flying: BinaryHeap<Reverse<Packet>>,
     /// The number of faults that cut each link (from, to).
     cut: BTreeMap<(NodeId, NodeId), u32>,
@@ -98,6 +103,7 @@ pub(super) struct Network {
     delayed: BTreeMap<(NodeId, NodeId), Duration>,
     /// The arrival time of each link's last frame, which keeps later frames in order.
     last: BTreeMap<(NodeId, NodeId), Duration>,
+    /// The number of packets so far.
     number: u64,
 }
 
@@ -212,6 +218,7 @@ impl Network {
             }
             Route::Datagram => (now, Some(0)),
         };
+        // `greeting` is the number of one-way trips that a handshake adds before this frame.
         let Some(greeting) = greeting else { return };
         let is_duplicated = self.rng.chance(self.conditions.duplication_ppm);
         let Some(transmitted) = self.links.transmit(start, link, payload.len()) else { return };
@@ -348,6 +355,7 @@ impl Network {
         self.links.latency(link)
     }
 
+    /// Cuts links for one fault. Each stays cut until all faults that cut it have called `mend`.
     pub(super) fn cut(&mut self, links: &[(NodeId, NodeId)]) {
         for link in links {
             *self.cut.entry(*link).or_default() += 1;
@@ -384,6 +392,7 @@ impl Network {
         }
     }
 
+    /// Holds back the frames of a link until the given time.
     pub(super) fn clog(&mut self, link: (NodeId, NodeId), until: Duration) {
         let clogged = self.clogged.entry(link).or_default();
         *clogged = until.max(*clogged);
@@ -413,8 +422,9 @@ const RESET_PPM: u32 = 100_000;
 const DELAY_MIN: Duration = Duration::from_micros(100);
 /// The mean additional latency.
 const DELAY: Duration = Duration::from_micros(300);
+/// The longest delay of the second copy of a datagram.
 const LATE_COPY_MAX: Duration = Duration::from_secs(5);
-/// As in the TCP transport.
+/// The interval at which the parts of a slow frame are reported, as in the TCP transport.
 const PARTIAL_FRAME_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

@@ -1,11 +1,15 @@
+//! Tests of the simulated network itself, on one link from machine 1 to machine 2.
+
 use std::num::NonZeroU64;
 
 use super::*;
 use crate::node::Message;
 
+/// A time by which every packet of these tests has arrived.
 const LONG: Duration = Duration::from_secs(60);
 const LINK: (NodeId, NodeId) = (NodeId::new(1).unwrap(), NodeId::new(2).unwrap());
 
+/// Returns a network on which both ends of `LINK` run.
 fn network() -> Network {
     let mut network = Network::new(Rng::new(1), Links::new());
     network.restarted(Duration::ZERO, LINK.0, true);
@@ -13,6 +17,7 @@ fn network() -> Network {
     network
 }
 
+/// Sends a frame of this size at the time zero.
 fn send(network: &mut Network, bytes: usize) {
     let message = Message::new(LINK.1, vec![7; bytes].into());
     let route = network.route();
@@ -57,6 +62,7 @@ fn only_a_connection_reports_the_parts_of_a_slow_frame() {
     for (datagrams, parts) in [(None, 9), (Some(Datagrams::default()), 0)] {
         let mut network = network();
         network.datagrams = datagrams;
+        // The frame takes 1 s, so a part is reported at 100, 200 and so on up to 900 ms.
         network.links.bandwidth = NonZeroU64::new(8_000);
         send(&mut network, 1_000);
         let arrived = arrivals(&mut network);
@@ -71,6 +77,7 @@ fn a_full_queue_drops_datagrams() {
     network.datagrams = Some(Datagrams::default());
     network.links.bandwidth = NonZeroU64::new(8_000);
     network.links.queue = Duration::from_millis(250);
+    // Each datagram takes 100 ms, so the fourth would wait for 300 ms.
     (0..10).for_each(|_| send(&mut network, 100));
     assert_eq!(arrivals(&mut network).len(), 3);
 }

@@ -1,4 +1,9 @@
 //! Self-healing hosts on long links that drop messages, in virtual time.
+//!
+//! Three servers, at the positions 0 to 2, send each other datagrams through links with a limited
+//! bandwidth and queue. A frame above the transport's size limit travels in *pieces*, and the
+//! receiver requests the lost ones again. Several tests count the bytes that are sent, to show that
+//! retransmissions stay bounded, or have ended. The later tests cover restores on such links.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -18,6 +23,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const NUMBERS: [NodeId; 3] = [number(0), number(1), number(2)];
 
+/// Returns the number of the server at a position.
 const fn number(at: usize) -> NodeId {
     NodeId::new(at as u64 + 1).unwrap()
 }
@@ -26,6 +32,8 @@ const fn number(at: usize) -> NodeId {
 struct Network(World);
 
 impl Network {
+    /// Creates stopped servers on links with this round trip and this bandwidth in Mbit/s. A
+    /// datagram may wait for its link for 100 ms.
     fn new(round_trip_ms: u64, megabits: u64) -> Self {
         let conditions = Conditions {
             servers: 3,
@@ -44,6 +52,7 @@ impl Network {
         Self(world).with_queue(SECOND / 10)
     }
 
+    /// Sets the longest time for which a datagram waits for its link.
     fn with_queue(mut self, queue: Duration) -> Self {
         self.0.cluster.network.links.queue = queue;
         self
@@ -63,13 +72,14 @@ impl Network {
         frames.collect()
     }
 
-    /// Returns the size of those frames, by their receivers.
+    /// Returns the bytes that were sent to each server since the last `take_sent`.
     fn take_bytes(&mut self) -> [usize; 3] {
         let sent = self.take_sent();
         let bytes_to = |to| sent.iter().filter(move |(link, _)| link.1 == to);
         NUMBERS.map(|to| bytes_to(to).map(|(_, bytes)| bytes.len()).sum())
     }
 
+    /// Asserts that each server was sent fewer than `limit` bytes since the last `take_sent`.
     #[track_caller]
     fn expect_bytes_below(&mut self, limit: usize) {
         let bytes_to = self.take_bytes();
@@ -105,6 +115,7 @@ impl Network {
         self.0.run_for(time).unwrap();
     }
 
+    /// Runs until `find` returns a value, for at most 30 s.
     #[track_caller]
     fn wait<T>(&mut self, mut find: impl FnMut(&Self) -> Option<T>) -> T {
         for _ in 0..600 {
@@ -139,6 +150,7 @@ impl Network {
     }
 }
 
+/// Returns the configuration of the server `at`, as one of three founders.
 fn founder(cluster: &str, at: usize) -> Config {
     Config::founding(ClusterId::named(cluster), number(at), NUMBERS).build().unwrap()
 }
@@ -148,6 +160,7 @@ fn started(mut network: Network) -> Network {
     network
 }
 
+/// Starts the servers with a size limit that fits into one UDP packet on the internet.
 fn started_with_small_datagrams(network: Network) -> Network {
     started_with_limit(network, 1_200)
 }
@@ -177,6 +190,7 @@ fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
         }
         network.run_for(SECOND + 12 * Duration::from_millis(round_trip_ms));
         assert!(writes.iter_mut().all(|write| matches!(write.try_take(), Some(Ok(_)))));
+        // The values have 4 MB in total, so each may be sent less than three times.
         network.expect_bytes_below(12_000_000);
     }
 }
@@ -189,6 +203,7 @@ fn an_overload_of_small_datagrams_ends_after_the_load() {
     let service = Service::new(network.host(follower).client());
     network.finish(service.put("/value", ""));
     network.datagrams().loss_ppm = 10_000;
+    // 3.2 Mbit/s of values, which the link of 5 Mbit/s cannot carry with its retransmissions.
     for _ in 0..200 {
         drop(service.put("/value", vec![7; 20_000]));
         network.run_for(SECOND / 20);
@@ -204,6 +219,7 @@ fn an_overload_of_small_datagrams_ends_after_the_load() {
 #[test]
 #[ignore = "slow"]
 fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
+    // The queue holds about 840 kB at 3 Mbit/s, and the write has 900 kB.
     let network = Network::new(50, 3).with_queue(2 * SECOND + SECOND / 4);
     let mut network = started_with_small_datagrams(network);
     let leader = network.settle();
@@ -224,6 +240,7 @@ fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
         network.finish(service.put("/value", ""));
         (0..5).for_each(|value| drop(service.put("/value", vec![value; 900_000])));
         network.run_for(45 * SECOND);
+        // By now the link must be quiet, apart from heartbeats and one small write.
         network.take_sent();
         network.finish(service.put("/value", ""));
         network.run_for(5 * SECOND);
@@ -251,6 +268,7 @@ fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
         let mut network = Network::new(round_trip_ms, megabits).with_queue(SECOND / 100);
         for at in 0..3 {
             let config = Config::founding(ClusterId::named("orders"), number(at), NUMBERS);
+            // A tick of 10 ms, with heartbeats every 100 ms and an election timeout of 500 ms.
             let config = config.tick_interval(SECOND / 100).heartbeat_ticks(10).election_ticks(50);
             network.start(at, config.frame_bytes_max(64 << 10).build().unwrap()).unwrap();
         }
@@ -276,6 +294,7 @@ fn reordered_messages_are_not_sent_again() {
     network.datagrams().jitter = SECOND / 1_000;
     let writes: Vec<_> = (0..100).map(|_| service.put("/value", vec![7; 20_000])).collect();
     writes.into_iter().for_each(|write| network.finish(write));
+    // The values have 2 MB in total, so a second copy of them would exceed this.
     network.expect_bytes_below(3_000_000);
 }
 
@@ -286,6 +305,7 @@ fn a_member_catches_up_under_load_through_a_short_queue() {
     let leader = network.settle();
     let away = (leader + 1) % 3;
     let service = Service::new(network.host(leader).client());
+    // 300 kB in a second.
     let load = |network: &mut Network, seconds: u32| {
         for _ in 0..10 * seconds {
             drop(service.put("/value", vec![7; 30_000]));
@@ -298,7 +318,7 @@ fn a_member_catches_up_under_load_through_a_short_queue() {
     network.take_sent();
     load(&mut network, 15);
     assert!(network.is_ready_voter(away));
-    // It needs 9 MB.
+    // It needs the 9 MB of both loads.
     let bytes_to = network.take_bytes();
     assert!(bytes_to[away] < 25_000_000, "{bytes_to:?}");
 }
@@ -314,6 +334,7 @@ fn the_held_appends_of_a_dead_leader_do_not_restart_the_election_timeout() {
     let leader = network.settle();
     let service = Service::new(network.host(leader).client());
     network.finish(service.put("/value", ""));
+    // With this loss, the followers hold appends that wait for an earlier one when the leader dies.
     network.datagrams().loss_ppm = 100_000;
     for _ in 0..4 {
         drop(service.put("/value", vec![7; 20_000]));
@@ -338,6 +359,8 @@ fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_s
     network.start(follower, founder("orders", follower)).unwrap();
     network.settle();
     network.wait(|network| network.host(follower).probes().health().ready.ok());
+    // The restarted server releases its old permission. That request is cut off until it has timed
+    // out, and is delivered only after the server has a new permission.
     network.isolate(Some(follower));
     network.take_sent();
     network.run_for(12 * SECOND);
@@ -424,6 +447,7 @@ fn an_empty_server_joins_only_one_of_two_restored_clusters() {
     network.run_for(15 * SECOND);
     let statuses = [0, 1, 2].map(|at| network.host(at).node().status());
     assert_eq!(statuses[2].id, number(2), "it has had no reason to take another id");
+    // The restored server that the empty one has not joined.
     let other = usize::from(statuses[0].lineage == statuses[2].lineage);
     assert_eq!(statuses[1 - other].lineage, statuses[2].lineage);
     assert_eq!(statuses[other].members.len(), 1);
@@ -433,6 +457,8 @@ fn an_empty_server_joins_only_one_of_two_restored_clusters() {
     network.settle();
 }
 
+/// The first wipe heals, because the other voters reach server 1. After the second, it is cut off
+/// and founds a second cluster, so it must stop as soon as it meets the first.
 #[test]
 #[ignore = "slow"]
 fn a_healed_sole_founder_that_has_founded_a_second_cluster_does_not_start_again() {

@@ -1,4 +1,8 @@
 //! The small deployments of self-healing hosts (docs/design/testing.md, "Deployments").
+//!
+//! Each struct describes the cases of one family, and `families` pairs it with the procedure that
+//! plays a case. Servers are given by their positions, with the founders first. A configuration
+//! *lists* the servers that it expects to vote (`configured_members`).
 
 use std::{ops::Range, time::Duration};
 
@@ -25,10 +29,12 @@ enum Growth {
     Successors,
 }
 
+/// A running cluster loses some of its disks and processes at once.
 #[derive(Clone, Debug)]
 struct Disaster {
     founders: usize,
     growth: Growth,
+    /// The fate of each server: those of the founders, and then those of the later ones.
     fates: Vec<Fate>,
     /// Whether the founders' configuration lists the later voters.
     is_current: bool,
@@ -38,20 +44,24 @@ struct Disaster {
     order: Order,
 }
 
+/// Empty servers start for the first time.
 #[derive(Debug)]
 struct FirstStart {
     founders: usize,
     servers: usize,
+    /// The time between the starts of two servers.
     pause: Duration,
     /// Whether the last server lists itself as a further founder, and starts first.
     lists_differ: bool,
 }
 
+/// The parameters of the families in which servers lose their disks one at a time.
 #[derive(Debug)]
 struct Replacement {
     servers: usize,
+    /// The server that is affected first.
     first: usize,
-    /// The time from a start to the first readiness probe.
+    /// The time that shifts the start of an emptied server against the periodic probes.
     phase: Duration,
     /// Whether the cluster has grown from one server, which is all that the configurations list.
     is_outdated: bool,
@@ -71,10 +81,12 @@ struct Unlisted {
     is_demoted: bool,
 }
 
+/// A backup is restored, and one server of the old cluster returns with its disk.
 #[derive(Debug)]
 struct Restore {
     /// The size of the new cluster. The old one had two more servers, of which one returns.
     servers: usize,
+    /// Whether the first founder has lost its disk before, and so has another id.
     was_healed: bool,
     /// Whether the old cluster has itself started from the same backup.
     was_restored: bool,
@@ -140,6 +152,7 @@ pub(in crate::sim) fn families() -> Vec<Family> {
     ]
 }
 
+/// Returns every combination of fates for up to five servers, of which one to three are founders.
 fn disasters() -> Vec<Disaster> {
     let mut all = Vec::new();
     for founders in 1..=3 {
@@ -177,6 +190,7 @@ fn variants(founders: usize, growth: Growth, fates: Vec<Fate>) -> Vec<Disaster> 
     }
     let mut all = Vec::new();
     for is_current in [false, true].into_iter().filter(|is_set| !is_set || has_later_voters) {
+        // Only a cluster of three or more voters can heal the loss of a disk.
         for was_healed in [false, true].into_iter().filter(|is_set| !is_set || voters >= 3) {
             let case = Disaster { is_current, was_healed, ..plain.clone() };
             all.extend(Order::ALL.map(|order| Disaster { order, ..case.clone() }));
@@ -186,6 +200,7 @@ fn variants(founders: usize, growth: Growth, fates: Vec<Fate>) -> Vec<Disaster> 
     all
 }
 
+/// Runs a procedure on servers that are all down, on a perfect network.
 fn run<T>(servers: usize, case: &T, procedure: fn(&mut World, &T) -> Outcome) -> Outcome {
     let conditions = Conditions {
         servers: servers as u64,
@@ -202,6 +217,8 @@ fn run<T>(servers: usize, case: &T, procedure: fn(&mut World, &T) -> Outcome) ->
     procedure(&mut world, case).map_err(|why| format!("{why}\n{}", world.describe()))
 }
 
+/// Checks that a second cluster starts exactly where the manual says, and that the old one recovers
+/// if most voters have their data.
 fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     let Disaster { founders, growth, ref fates, is_current, .. } = *case;
     let servers = fates.len();
@@ -245,6 +262,8 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     }
 }
 
+/// Checks that founders with the same list start a cluster, and that those with different lists
+/// wait and name the cause.
 fn start(world: &mut World, case: &FirstStart) -> Outcome {
     let FirstStart { founders, servers, pause, lists_differ } = *case;
     if lists_differ {
@@ -288,6 +307,7 @@ fn replace(world: &mut World, case: &Replacement) -> Outcome {
     world.wait_until_ready(0..case.servers).map(|()| None)
 }
 
+/// Checks that the fourth server waits until it is added, and then becomes ready.
 fn add_founder(world: &mut World, case: &LateFounder) -> Outcome {
     world.layout.founders = 3;
     world.layout.listed_by_founders = 1..=3;
@@ -346,6 +366,7 @@ fn replay(world: &mut World, case: &Replacement) -> Outcome {
     }));
     world.run_for(case.phase)?;
     world.replace_disk(at)?;
+    // Steps of half a millisecond, to cut the server off before it is promoted.
     while !world.cluster.machines[at].status().is_some_and(|status| status.belongs) {
         world.cluster.run_script_for(SECOND / 2_000)?;
     }
@@ -417,7 +438,8 @@ fn restore_again(world: &mut World, case: &Replacement) -> Outcome {
 }
 
 impl World {
-    /// Bootstraps a cluster, and adds the other servers. Returns its lineage.
+    /// Bootstraps a cluster of `founders`, and adds the other servers. With `heals`, the first
+    /// founder then loses its disk and rejoins. Returns the cluster's lineage.
     fn grow(&mut self, founders: usize, growth: Growth, heals: bool) -> Result<Lineage, String> {
         let servers = self.size;
         self.layout.founders = founders as u64;
@@ -538,5 +560,6 @@ impl World {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest listening period, and an election.
+/// The longest time for which empty founders listen for an existing cluster (5 s), and an election.
+/// A cluster that is going to start has done so by then.
 const LISTENED: Duration = Duration::from_secs(8);

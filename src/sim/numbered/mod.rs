@@ -3,6 +3,10 @@
 //!
 //! They use only the API that an application has. Their operator starts processes and restores a
 //! backup, but never changes the membership.
+//!
+//! A *server* is a self-healing host with a fixed *number*: the server at the position `at` has the
+//! number `at + 1`. After the loss of its disk, its member takes a new id under the same number.
+//! The *worker* is a `ClientHost`.
 
 #[cfg(test)]
 mod datagrams;
@@ -40,6 +44,7 @@ struct World {
     cluster: Cluster,
     /// The number of servers. The machine of the worker follows them.
     size: usize,
+    /// The id of the cluster with which servers start. A restore may change it.
     name: ClusterId,
     layout: Layout,
     conditions: Conditions,
@@ -59,10 +64,13 @@ struct Layout {
     never_found: bool,
 }
 
+/// The network and the disks of a run.
 #[derive(Clone, Copy, Debug)]
 struct Conditions {
     servers: u64,
+    /// The one-way time of each link.
     delay: Duration,
+    /// The longest random delay in addition, by which messages overtake each other.
     jitter: Duration,
     loss_ppm: u32,
     /// The share of messages of which a copy arrives seconds later.
@@ -92,6 +100,7 @@ impl World {
         for server in &mut cluster.machines {
             server.setup = Setup::HealingHost { uses_store: !conditions.uses_files };
             server.segment_bytes = 16 << 10;
+            // The scenario starts each server itself.
             server.state = State::Down(Duration::MAX);
         }
         let size = cluster.machines.len();
@@ -142,6 +151,7 @@ impl World {
             None => Config::joining(self.name, number),
         };
         let listed = if is_founder { &layout.listed_by_founders } else { &layout.listed_by_others };
+        // A short log makes servers take snapshots, and catch up from them.
         let limits = Limits {
             snapshot_log_bytes: 16 << 10,
             log_tail_bytes_max: 4 << 10,
@@ -206,8 +216,8 @@ impl Runner for World {
         self.cluster.run_script_for(POLL_INTERVAL.min(remaining))
     }
 
-    /// The policy gives a server that the leader does not list its new vote before it removes the
-    /// old one.
+    /// If a configuration does not list a server, only its old vote shows that it should vote. The
+    /// policy therefore promotes its new member before it removes the old one.
     fn may_share_machine(&self, voter: NodeId) -> bool {
         let Layout { listed_by_founders, listed_by_others, .. } = &self.layout;
         let number = self.cluster.homes[&voter].as_u64();
@@ -241,6 +251,7 @@ impl Machine {
     }
 }
 
+/// Returns the client of the worker, which runs on the last machine.
 fn worker_of(cluster: &Cluster) -> Client {
     let process = cluster.machines.last().and_then(Machine::process);
     process.and_then(|process| process.outside.as_ref()).expect("it never stops").client().clone()
@@ -252,4 +263,5 @@ fn voters(status: &Status) -> BTreeSet<NodeId> {
 
 /// The interval of the workload, of the checks, and of the conditions of waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The purpose of the random stream of the scenarios.
 const STREAM: u64 = 0x4e << 32;

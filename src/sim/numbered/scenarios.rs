@@ -47,6 +47,8 @@ impl Conditions {
 }
 
 impl World {
+    /// Starts all servers, and plays `FAULTS` random faults. In one run of four, a disk is also
+    /// lost at about the time of the bootstrap.
     fn run(&mut self) -> Result<(), String> {
         self.start_all()?;
         if self.rng.below(4) == 0 {
@@ -167,7 +169,8 @@ impl World {
         self.restart(at)
     }
 
-    /// Returns the decision on one request to stop.
+    /// Returns the decision on one request to stop. The outer error is a failure of the run, and
+    /// the inner one a refusal.
     pub(super) fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
         let probes = self.cluster.machines[at].probes().ok_or("the server is down")?;
         let mut request = pin!(probes.may_stop_async());
@@ -184,6 +187,7 @@ impl World {
         self.restart(at)
     }
 
+    /// Cuts the power of a server, and starts it again within a second.
     pub(super) fn restart(&mut self, at: usize) -> Result<(), String> {
         self.cluster.machines[at].crash();
         self.run_up_to(SECOND)?;
@@ -200,5 +204,6 @@ impl World {
     }
 }
 
+/// The number of faults in each run.
 const FAULTS: usize = 3;
 const SECOND: Duration = Duration::from_secs(1);

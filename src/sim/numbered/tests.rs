@@ -1,4 +1,8 @@
 //! Tests of self-healing, the probes and the worker, through the API of an application.
+//!
+//! Each test has three servers at the positions 0 to 2, whose numbers are 1 to 3. `settle` waits
+//! until all vote, and checks that no acknowledged write is lost. A *permission to stop* is granted
+//! to one voter at a time, and expires after 60 s. That voter releases it after its restart.
 
 use std::time::Duration;
 
@@ -19,6 +23,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
+/// Three servers on short links that lose nothing.
 const NEAR: Conditions = Conditions {
     servers: 3,
     delay: MILLISECOND,
@@ -54,13 +59,16 @@ fn servers_heal_after_random_faults_and_a_seed_repeats() {
     assert_eq!(run(0), messages[0]);
 }
 
-/// Its log has a comparison of states, to which it responds while it opens its store.
+/// The restarted server's log has a comparison of states, to which it responds while it opens its
+/// store. The simulator fails the run if that response goes to the new id of server 3, instead of
+/// its number.
 #[test]
 #[ignore = "slow"]
 fn a_restarted_server_addresses_its_first_messages_by_number() {
     let mut world = healthy(NEAR);
     world.replace_disk(2).unwrap();
     world.settle().unwrap();
+    // Long enough for the members to compare their states.
     world.run_for(25 * SECOND).unwrap();
     world.restart(1).unwrap();
     world.settle().unwrap();
@@ -201,6 +209,7 @@ fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
 
     // The leader still counts a voter that has only just crashed as synced.
     world.cluster.machines[at].crash();
+    // The positions add up to 3, so the second asker is the other follower.
     for asker in [leader, 3 - leader - at] {
         let refusal = world.may_stop(asker).unwrap().unwrap_err();
         assert!(refusal.contains(&format!("start member {} first", at + 1)), "{refusal}");
@@ -216,6 +225,7 @@ fn asking_again_renews_the_permission_to_stop() {
     assert_eq!(world.may_stop(0).unwrap(), Ok(()));
     world.run_for(55 * SECOND).unwrap();
     assert_eq!(world.may_stop(0).unwrap(), Ok(()));
+    // The first permission would have expired by now.
     world.run_for(10 * SECOND).unwrap();
     assert!(world.may_stop(1).unwrap().is_err());
 }
@@ -230,6 +240,7 @@ fn a_server_that_is_being_healed_needs_the_permission_to_stop() {
         server.status().filter(|status| status.id != server.id).map(drop)
     };
     world.wait("it takes a new id", has_new_id).unwrap();
+    // Whether or not the request is granted, exactly one of the two servers may stop.
     let is_granted = world.may_stop(at).unwrap().is_ok();
     world.settle().unwrap();
     assert_eq!(world.may_stop((at + 1) % 3).unwrap().is_ok(), !is_granted);

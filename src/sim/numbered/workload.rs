@@ -13,6 +13,8 @@ use crate::{
     sim::{Rng, machine::Machine},
 };
 
+/// A write every `WRITE_INTERVAL`. Each creates a sequential znode with unique data, so a repeated
+/// write shows as a second znode.
 pub(super) struct Workload {
     worker: Client,
     service: Service,
@@ -59,6 +61,7 @@ impl Workload {
         self.next_at = now + WRITE_INTERVAL;
         let bytes = rng.below(PUT_BYTES_MAX) as usize;
         self.put.get_or_insert_with(|| self.service.put("/worker", vec![7; bytes]));
+        // Half of the indexes are beyond the servers, so the worker makes half of the writes.
         let host =
             servers.get(rng.below(2 * servers.len() as u64) as usize).and_then(Machine::host);
         let client = host.map_or_else(|| self.worker.clone(), |host| host.client());
@@ -91,4 +94,5 @@ impl Workload {
 
 const PREFIX: &str = "/write-";
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
+/// The largest put of the worker. It exceeds the smaller limits on the size of a message.
 const PUT_BYTES_MAX: u64 = 3_000;

@@ -1,4 +1,7 @@
 //! A host, and the simulated threads that work for it.
+//!
+//! The work of those threads runs at once, but the host sees its result only after the time that it
+//! would have taken. A *chore* is a background task, such as writing a snapshot.
 
 use std::{
     collections::VecDeque,
@@ -19,6 +22,7 @@ use crate::{
     time::Now,
 };
 
+/// A host, with the work that its disk thread and its background thread have begun.
 pub(in crate::sim) struct HostLoop {
     pub(in crate::sim) host: Host,
     client: Client,
@@ -104,6 +108,7 @@ impl HostLoop {
         turn.messages.drain(..).for_each(|message| line.send(message));
         for chore in turn.housework.drain(..) {
             let at = now + rng.between(Duration::from_millis(1), CHORE_MAX);
+            // One thread runs the tasks, so they finish in order.
             let at = self.chores.back().map_or(at, |last| at.max(last.0));
             self.chores.push_back((at, chore));
         }

@@ -1,4 +1,7 @@
 //! The parts of a `Member` that run beside its hosts: the controller, and the transport's dials.
+//!
+//! An *instance* is a simulated `Member`. It outlives its nodes, and has none while it looks for
+//! its cluster. A *placeholder* then answers the calls of its handles.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,10 +47,13 @@ pub(in crate::sim) struct InstanceSettings {
     /// If the instance has an anchor, the physical machine that it shares with other instances.
     pub(in crate::sim) anchored_on: Option<u64>,
     pub(in crate::sim) recover_after: Option<RecoveryWait>,
+    /// The option `outlast_anchor_outage`.
     pub(in crate::sim) anchor_outage: Option<Duration>,
+    /// Whether the last instance of a cluster waits for a successor before it stops.
     pub(in crate::sim) waits_for_successor: bool,
 }
 
+/// The state of a running instance, apart from its host.
 pub(in crate::sim) struct InstanceLoop {
     instance: Instance,
     context: HostContext,
@@ -58,9 +64,11 @@ pub(in crate::sim) struct InstanceLoop {
     accepted_id: Arc<Mutex<Option<NodeId>>>,
     /// The address that the transport dials for each member.
     pub(in crate::sim) dials: BTreeMap<NodeId, String>,
-    /// The addresses of the members that the transport sends nothing.
+    /// The addresses of the members that the transport knows but does not dial, such as other
+    /// learners.
     pub(in crate::sim) parked: BTreeMap<NodeId, String>,
     pub(in crate::sim) connections: BTreeMap<NodeId, Connection>,
+    /// The state of the connections, as the controller sees it in its next turn.
     pub(in crate::sim) links: Links,
     /// The names and socket addresses of the probes in flight.
     pub(in crate::sim) probes: BTreeSet<(String, SocketAddr)>,
@@ -75,7 +83,9 @@ pub(in crate::sim) struct InstanceLoop {
 /// A connection to one process.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct Connection {
+    /// The position of the machine that has accepted it.
     pub(in crate::sim) machine: usize,
+    /// The start count of that machine's process.
     pub(in crate::sim) life: u64,
     /// The end of its handshake.
     pub(in crate::sim) established_at: Duration,
@@ -148,6 +158,8 @@ impl Machine {
         readiness(&node.status(), &instance.instance.controller.lock(), is_connected).is_ok()
     }
 
+    /// Starts the process of an instance, as `Member` does. It has a host at once only if its
+    /// controller decides so from the data directory alone.
     pub(super) fn open_instance(
         &mut self,
         now: Duration,
@@ -185,6 +197,7 @@ impl Machine {
             cluster: config.cluster(),
             random: Box::new(move || Ok(random.bytes())),
         };
+        // The configuration of the placeholder.
         let vacant = Config::joining(config.cluster(), self.id).build().map_err(HostError::from)?;
         let accepted_id = Arc::new(Mutex::new(None));
         let mut secrets = Rng::new(rng.next());
@@ -248,6 +261,7 @@ impl Machine {
         let State::Up(process) = &mut self.state else { return Ok(probes) };
         let Some(own) = &mut process.instance else { return Ok(probes) };
         own.due = None;
+        // An instance that has left gets no further turn.
         if own.instance.controller.lock().has_left().is_some() {
             return Ok(probes);
         }
@@ -306,6 +320,7 @@ impl Machine {
         let mut host =
             Host::new(config, log, restored, Line::new(self.disk.clone()), Inbox::new())?;
         let wall_ms = self.clock.show(now).wall_ms;
+        // Two seconds of ticks, in which the sole voter elects itself and writes its state.
         for tick in 0..40 {
             let turn = host.turn(Now { mono: Duration::from_millis(50) * tick, wall_ms });
             let done = turn.housework.into_iter().filter_map(|task| task.run());
@@ -357,6 +372,8 @@ impl InstanceLoop {
         self.due = self.due.map(|due| due.min(at));
     }
 
+    /// Serves the handles while there is no node. Returns the reading of the clock at which that is
+    /// due again.
     pub(super) fn turn_placeholder(&self, shown: Now) -> Duration {
         self.placeholder.turn(&self.context, shown)
     }
@@ -382,4 +399,5 @@ impl From<MemberError> for Failure {
 }
 
 pub(in crate::sim) const PORT: u16 = 7001;
+/// The longest time between two turns of the controller, as in a real `Member`.
 const CONTROLLER_INTERVAL: Duration = Duration::from_millis(100);

@@ -12,8 +12,8 @@ use crate::{
     sim::disk::Disk,
 };
 
-/// The transport of all hosts of one process. It records how far the turn had got with each
-/// message.
+/// The transport of all hosts of one process. With each message, it records the disk time and the
+/// work of the turn so far, from which the time of the message's departure follows.
 #[derive(Clone, Debug)]
 pub(super) struct Line {
     disk: Disk,
@@ -28,10 +28,12 @@ struct State {
     peers: BTreeMap<NodeId, Peer>,
 }
 
+/// A message that a turn has sent.
 #[derive(Debug)]
 pub(super) struct Sent {
     /// The time that the turn had waited for the disk.
     pub(super) waited: Duration,
+    /// The count of work at the time of sending.
     pub(super) spent: Spent,
     pub(super) message: Message,
 }

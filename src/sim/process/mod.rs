@@ -1,4 +1,7 @@
 //! The process on a machine: its member, its clients and its application.
+//!
+//! A process has no threads. It keeps the virtual time at which each of its parts has to run next,
+//! and `Machine::next_at` reports the earliest. `shown` is the time on the machine's own clock.
 
 mod host;
 #[cfg(feature = "tcp")]
@@ -34,6 +37,7 @@ use crate::{
     },
 };
 
+/// A running process. Dropping it is a crash.
 pub(super) struct Process {
     /// `None` if the machine has only a worker, or its instance has no node.
     host: Option<HostLoop>,
@@ -50,6 +54,7 @@ pub(super) struct Process {
     /// The port for ZooKeeper clients, once one has connected.
     pub(super) port: Option<Box<Port>>,
     pub(super) rng: Rng,
+    /// The transport, which collects the messages of a turn.
     line: Line,
     /// The time of the next turn.
     turn_at: Duration,
@@ -94,6 +99,7 @@ impl Machine {
         let before = Spent::now();
         let turn = host.turn(now, shown, &self.disk, &mut up.line, &mut up.rng);
         let after = Spent::now();
+        // A factor of 0 makes work take no time.
         let slowdown = if has_costs { self.slowdown } else { 0 };
         let cost = |spent: Spent| spent.since(before) * slowdown;
         up.working_until = now + cost(after);
@@ -104,6 +110,7 @@ impl Machine {
         let is_futile = next_turn.is_none() && after == before;
         up.restless_turns = if next_turn.is_none() { up.restless_turns + 1 } else { 0 };
         up.futile_turns = if is_futile { up.futile_turns + 1 } else { 0 };
+        // The turn has delivered something to a handle.
         if turn.told {
             up.poll_by(up.working_until);
         }
@@ -267,6 +274,8 @@ impl Process {
         self.turn_by(now);
     }
 
+    /// Returns the time at which the host takes its next turn, which cannot begin while its thread
+    /// is busy.
     fn turn_due(&self) -> Duration {
         let chore = self.host.as_ref().map_or(Duration::MAX, HostLoop::chore_at);
         self.turn_at.min(chore).max(self.busy_until)

@@ -44,6 +44,7 @@ pub(in crate::sim) struct ServerSettings {
     pub(in crate::sim) continuing: Option<Supervisor>,
 }
 
+/// The state of a running server, apart from its host.
 pub(in crate::sim) struct ServerLoop {
     supervisor: Supervisor,
     controller: Controller,
@@ -60,9 +61,11 @@ pub(in crate::sim) struct ServerLoop {
 /// The state of a transport's probes of names.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Probes {
+    /// The host's latest description of itself, which it sends and answers probes with.
     pub(in crate::sim) presence: Bytes,
     /// The members whose addresses the host has asked to probe.
     pub(in crate::sim) due: BTreeSet<NodeId>,
+    /// The results that the host has not taken yet.
     pub(in crate::sim) findings: Findings,
 }
 
@@ -196,7 +199,7 @@ impl Machine {
 }
 
 impl ServerLoop {
-    /// Returns whether the supervisor asks to reopen the store.
+    /// Carries out the supervisor's actions. Returns whether it asks to reopen the store.
     fn carry_out(&mut self, actions: Vec<Action>) -> bool {
         let mut change = None;
         for action in actions {
@@ -226,5 +229,7 @@ fn configured_addresses(ensemble: &Ensemble) -> BTreeMap<NodeId, ServerAddress> 
         .collect()
 }
 
+/// The interval of the ticks of the ZooKeeper listener.
 const LISTENER_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which the supervisor is given the member's status.
 const SUPERVISOR_INTERVAL: Duration = Duration::from_millis(400);

@@ -60,6 +60,7 @@ impl Machine {
         Ok(process)
     }
 
+    /// Opens a plain host, which runs as under a `Driver`.
     fn open_host(&self, config: Config, line: &Line, rng: &mut Rng) -> Result<HostLoop, HostError> {
         let (wal, restored) = self.open_log(&config, rng)?;
         let log = Log::Wal(Box::new(wal));
@@ -69,6 +70,7 @@ impl Machine {
         Ok(HostLoop::driven(host, self.disk_thread))
     }
 
+    /// Opens a self-healing host on the application's loop, with a `Store` or with the log.
     fn open_healing_host(
         &self,
         config: Config,
@@ -89,6 +91,7 @@ impl Machine {
         Ok(HostLoop::manual(builder.open(storage)?, jobs))
     }
 
+    /// Opens the log on the simulated disk, with random bytes that come from the seed.
     pub(super) fn open_log(
         &self,
         config: &Config,

@@ -1,4 +1,8 @@
 //! The deployments of one ensemble: lost disks, replacements, growth and restores.
+//!
+//! Each struct describes the cases of one family, and `families` pairs it with the procedure that
+//! plays a case. The server on machine `at` has the number `at + 1`. With `is_restored`, the
+//! cluster was restored from a backup before the case begins.
 
 use std::time::Duration;
 
@@ -8,10 +12,11 @@ use crate::sim::{
     runner::Runner as _,
 };
 
+/// A running ensemble loses some of its disks and processes at once.
 #[derive(Debug)]
 struct Disaster {
     founders: usize,
-    /// Those of the founders, and possibly that of an observer.
+    /// The fates of the founders, and possibly that of an observer.
     fates: Vec<Fate>,
     never_found: bool,
 }
@@ -19,6 +24,7 @@ struct Disaster {
 /// Each of three disks is replaced twice, and the first one a third time.
 #[derive(Debug)]
 struct Replacements {
+    /// The server whose disk is replaced first.
     first: usize,
     /// The time for which the server is down.
     pause: Duration,
@@ -37,6 +43,7 @@ struct Growth {
 /// All other servers lose their disks, and the survivor's backup is restored on the survivor.
 #[derive(Debug)]
 struct Restore {
+    /// Whether the survivor is an observer, beside three voters.
     is_observer: bool,
     /// Whether the others have restarted with empty disks before, and keep running.
     are_waiting: bool,
@@ -108,6 +115,8 @@ fn disasters() -> Vec<Disaster> {
     all
 }
 
+/// Checks that a second cluster starts exactly where the manual says, that empty servers without a
+/// quorum name the cause, and that the ensemble recovers if most founders have their data.
 fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     let Disaster { founders, ref fates, never_found } = *case;
     let all = 0..fates.len();
@@ -220,6 +229,7 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
 
 fn demote(world: &mut World, case: &Demotion) -> Outcome {
     begin(world, case.is_restored)?;
+    // Machine 0 gets the `reconfig`.
     world.transfer_leader(usize::from(!case.asks_leader))?;
     world.reconfig(0, "", "3")?;
     if case.is_emptied {
@@ -239,12 +249,14 @@ fn demote(world: &mut World, case: &Demotion) -> Outcome {
     world.run_for(3 * SECOND)?;
     world.wait_for_members(0..3, 2)?;
 
+    // Once it is a participant again, its vote survives a new disk.
     world.add(0, &address(PRODUCTION, 3), 3, true)?;
     world.wait_for_members(0..3, 3)?;
     world.replace_disk(2, Duration::ZERO)?;
     world.wait_for_members(0..3, 3).map(|()| None)
 }
 
+/// Checks that the first `servers` have the znode that `bootstrap` has written.
 fn check_data(world: &World, servers: usize) -> Outcome {
     match (0..servers).find(|at| !world.has(*at, "/data")) {
         Some(at) => Err(format!("machine {at} lacks the data")),

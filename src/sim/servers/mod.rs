@@ -2,6 +2,10 @@
 //!
 //! The servers run the supervisor, the data directory, `/zookeeper/config` and `reconfig` of the
 //! real command. Their configuration changes only if a scenario edits it, as a static `zoo.cfg`.
+//!
+//! Machines are given by their positions (`at`), and servers by their `number` in `zoo.cfg`, from 1
+//! on. An *environment*, such as production, is a set of addresses. As in ZooKeeper, a
+//! *participant* is a voter, and an *observer* a learner.
 
 mod life_cycle;
 mod neighbors;
@@ -44,6 +48,7 @@ pub(super) fn families() -> Vec<Family> {
 
 /// Runs a procedure on machines that are all down, and have no configuration yet.
 fn run<T: Debug>(machines: usize, case: &T, procedure: fn(&mut World, &T) -> Outcome) -> Outcome {
+    // Each case has its own seed, which stays the same when other cases are added.
     let seed = crc32c::crc32c(format!("{case:?}").as_bytes());
     let builder = Cluster::builder().seed(seed.into()).nodes(1);
     let mut cluster = builder.build().expect("the defaults are valid");
@@ -79,7 +84,8 @@ impl World {
         }
     }
 
-    /// Configures one server, which lists the first `listed` servers of its environment.
+    /// Makes machine `at` the server `number` of an environment. It lists the first `listed`
+    /// servers, of which the first `voters` are participants.
     fn configure_one(
         &mut self,
         at: usize,
@@ -117,6 +123,7 @@ impl World {
         }
     }
 
+    /// Kills the processes, until `start` is called for them.
     fn stop(&mut self, machines: Range<usize>) {
         for at in machines {
             self.cluster.machines[at].kill(Duration::MAX);
@@ -124,6 +131,7 @@ impl World {
         }
     }
 
+    /// Stops the machines, and gives them empty disks.
     fn empty(&mut self, machines: Range<usize>) {
         self.stop(machines.clone());
         for machine in &mut self.cluster.machines[machines] {
@@ -175,7 +183,8 @@ impl World {
         Ok(())
     }
 
-    /// Sends a `reconfig` to a server, and repeats it while it fails for a reason that can pass.
+    /// Sends a `reconfig` to the server on machine `at`, with ZooKeeper's lists of joining and
+    /// leaving servers. Makes up to three attempts while another change is in progress.
     fn reconfig(&mut self, at: usize, joining: &str, leaving: &str) -> Result<(), String> {
         let mut result = Ok(());
         for _ in 0..3 {
@@ -194,7 +203,7 @@ impl World {
         result.map_err(|why| format!("the reconfig fails: {why}"))
     }
 
-    /// Adds a server of an environment with `reconfig`.
+    /// Adds the server `number` at `address`, with a `reconfig` through machine `at`.
     fn add(&mut self, at: usize, address: &str, number: usize, votes: bool) -> Result<(), String> {
         if !votes {
             self.added_as_observers.insert(id(number));
@@ -305,6 +314,7 @@ fn votes(status: &Status) -> bool {
 
 const PRODUCTION: &str = "production";
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest listening period, and an election.
+/// The longest time for which empty founders listen for an existing cluster (5 s), and an election.
+/// A cluster that is going to start has done so by then.
 const LISTENED: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

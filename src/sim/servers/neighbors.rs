@@ -2,6 +2,9 @@
 //!
 //! They check that production gives up no data, member or leader, and that no server of staging
 //! gets into it (docs/design/identity.md, "Neighbors").
+//!
+//! *Production* has three servers, usually on the machines 0 to 2. *Staging* is a second ensemble
+//! with the same cluster name, on the machines 3 to 5. Its server 3 is on machine 5.
 
 use std::{ops::Range, time::Duration};
 
@@ -21,6 +24,7 @@ struct Reuse {
     has_new_ids: bool,
 }
 
+/// The state of staging when its server gets that address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Staging {
     /// Three empty founders start.
@@ -43,9 +47,11 @@ struct Drill {
 /// The first servers' disks are copied, and start at other addresses with the same configuration.
 #[derive(Debug)]
 struct Copies {
+    /// The number of servers that are copied.
     copies: usize,
     /// Whether the names of the copied servers resolve to the copies for the copies.
     has_own_names: bool,
+    /// The machine that leads production.
     leader: usize,
 }
 
@@ -89,6 +95,8 @@ pub(super) fn families() -> Vec<Family> {
     ]
 }
 
+/// Checks that production is undisturbed. A new staging must wait and name the cause, and any other
+/// must keep its own data.
 fn reuse(world: &mut World, case: &Reuse) -> Outcome {
     world.configure(PRODUCTION, 0..3, 3);
     let production = world.bootstrap(0..3)?;
@@ -139,6 +147,7 @@ fn reuse(world: &mut World, case: &Reuse) -> Outcome {
     Ok(None)
 }
 
+/// Checks that the restored servers dial no address of production, although the backup has them.
 fn drill(world: &mut World, case: &Drill) -> Outcome {
     world.configure(PRODUCTION, 0..3, 3);
     world.bootstrap(0..3)?;
@@ -163,6 +172,7 @@ fn drill(world: &mut World, case: &Drill) -> Outcome {
     world.watch(0..3, SECOND).map(|()| None)
 }
 
+/// Checks that production is undisturbed while the copies run, and after they have stopped.
 fn copy(world: &mut World, case: &Copies) -> Outcome {
     world.configure(PRODUCTION, 0..3, 3);
     world.bootstrap(0..3)?;
@@ -184,6 +194,7 @@ fn copy(world: &mut World, case: &Copies) -> Outcome {
     world.watch(0..3, SECOND).map(|()| None)
 }
 
+/// Checks that the original on machine 3 waits, once its copy on machine 0 has taken its place.
 fn come_back(world: &mut World, case: &Return) -> Outcome {
     world.configure(PRODUCTION, 1..4, 3);
     world.bootstrap(1..4)?;

@@ -1,5 +1,8 @@
 //! The TCP transport of simulated servers: dials by address, whose handshake checks the member id,
 //! and probes of names.
+//!
+//! Machines are given by their positions. In a probe of a name, two processes exchange their
+//! *presences*, in which each describes itself and its cluster.
 
 use std::{mem, net::Ipv4Addr, time::Duration};
 
@@ -21,6 +24,8 @@ impl Cluster {
         let mut connections = Vec::new();
         for (&peer, address) in &server.dials {
             let responder = self.listener_at(at, address).map(|to| &self.machines[to]);
+            // The handshake fails if another member listens at the address, and both sides learn
+            // that.
             let answered_by = responder.and_then(|other| other.member).filter(|id| *id != peer);
             if let Some(other) = responder.and_then(Machine::server) {
                 if answered_by.is_some() {
@@ -94,6 +99,7 @@ impl Cluster {
             };
             let responder = address.and_then(|address| self.listener_at(at, address));
             let Some(other) = responder.and_then(|to| self.machines[to].server()) else { continue };
+            // Any IP address will do that differs for each machine.
             let source = PresenceSource::Caller(Ipv4Addr::new(10, 1, 0, at as u8).into());
             other.probes.lock().findings.presences.push((source, request.clone()));
             let response = other.probes.lock().presence.clone();

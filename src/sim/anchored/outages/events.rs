@@ -1,4 +1,5 @@
-//! The ordinary events. Each begins with a healthy cluster of two or more pods with the option.
+//! The ordinary events. Each begins with a healthy cluster of two or more pods, which outlast an
+//! outage of their anchor for `OUTAGE`. `BOUND` is the time in which a recovery completes.
 
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ impl Deployment {
         ensure(is_kept, "the outage has interrupted the holder")
     }
 
+    /// The anchor stays down for longer than the option covers. The cluster pauses, and then
+    /// resumes.
     pub(super) fn have_too_long_an_outage(&mut self) -> Result<(), String> {
         self.begin_outage(Outage::Down);
         self.run_for(OUTAGE)?;
@@ -60,12 +63,13 @@ impl Deployment {
         })
     }
 
+    /// A sole voter gets no longer wait, so its successor recovers in the usual time.
     pub(super) fn kill_the_only_replica(&mut self) -> Result<(), String> {
         self.scale_to_listed(1)?;
         self.kill_every_pod()
     }
 
-    /// The other pods say when they recover, and do so at that time.
+    /// No listed voter is left. The other pods say when they recover, and do so at that time.
     pub(super) fn kill_all_voters_and_wait(&mut self) -> Result<(), String> {
         let new = self.replace_voters();
         self.run_for(BOUND)?;
@@ -73,12 +77,14 @@ impl Deployment {
         ensure(reason.contains("quorate rescue"), &format!("{reason:?} names no remedy"))?;
         let announced = parse_time_of_day(&reason).ok_or(format!("{reason:?} has no time"))?;
 
+        // The longer wait is 30 s more than `OUTAGE`, and `BOUND` of it has passed.
         self.expect_recovery(OUTAGE + seconds(10))?;
         let wall_seconds = self.cluster.machines[new].clock.show(self.cluster.now).wall_ms / 1_000;
         let error = (wall_seconds % DAY).abs_diff(announced);
         ensure(error.min(DAY - error) <= 10, &format!("{reason:?} was wrong by {error} s"))
     }
 
+    /// An operator need not wait for a longer wait of over an hour.
     pub(super) fn kill_all_voters_and_rescue(&mut self) -> Result<(), String> {
         self.anchor_outage = Some(seconds(3_600));
         self.without_recovery(Self::update_with_surge)?;
@@ -89,13 +95,18 @@ impl Deployment {
         self.rescue(new, true)?.map_err(|error| error.to_string())
     }
 
+    /// After an orderly stop, the next pod does not wait for the longer wait.
     pub(super) fn stop_and_start(&mut self) -> Result<(), String> {
         self.stop_all(PRODUCTION)?;
         self.start(PRODUCTION);
         self.expect_recovery(seconds(5))
     }
 
+    /// Rolling updates raise, remove and restore the option, without a pause. The record's wait
+    /// must follow, and the warning about different options must end.
     pub(super) fn change_the_outage_in_updates(&mut self) -> Result<(), String> {
+        // The wait is the option, 10 s for the longest TTL, and a margin of 20 s. Without the
+        // option, it is `recover_after`.
         for (option, wait) in [(Some(seconds(300)), 330), (None, 20), (Some(OUTAGE), 90)] {
             self.anchor_outage = option;
             let old = self.leader(PRODUCTION).ok_or("there is no leader")?;
@@ -146,4 +157,5 @@ fn parse_time_of_day(message: &str) -> Option<u64> {
     Some(seconds)
 }
 
+/// The seconds of a day.
 const DAY: u64 = Duration::from_secs(24 * 3_600).as_secs();

@@ -62,6 +62,7 @@ impl Deployment {
         joined.ok_or_else(|| format!("{count} pods have not joined within {bound:?}"))
     }
 
+    /// Grows to the size of the case and replaces every pod, without a pause or a recovery.
     fn join_and_update(&mut self, case: Case) -> Result<(), String> {
         self.scale_to(1)?;
         self.without_recovery(|world| {
@@ -80,6 +81,7 @@ impl Deployment {
         })
     }
 
+    /// Kills the leader. Work must resume within a bound that grows with the anchor's latency.
     fn lose_the_leader(&mut self, case: Case) -> Result<(), String> {
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
         let call_time = self.call_time();
@@ -101,6 +103,7 @@ impl Deployment {
         self.expect_recovery(BOUND + 15 * call_time)
     }
 
+    /// Returns the longest time of a call to the anchor.
     fn call_time(&mut self) -> Duration {
         self.anchor().latency.read.max(self.anchor().latency.write)
     }

@@ -2,6 +2,12 @@
 //!
 //! This file has the kinds of outage and the random runs. `events.rs` has the ordinary events with
 //! their bounds, `traps.rs` a sequence for each rule, and `latencies.rs` the slow anchors.
+//!
+//! With the option `outlast_anchor_outage`, the record has two waits. The voters that it *lists*
+//! may *mark* it, and so begin a recovery, after `recover_after`. All other instances must wait
+//! longer. While the anchor is away, the *promises* of all listed voters not to mark it extend the
+//! leader's *permit* to serve. Here `recover_after` is 20 s and the option 60 s, which makes the
+//! longer wait 90 s.
 
 mod events;
 mod latencies;
@@ -56,6 +62,7 @@ pub fn run_outages(seed: u64) -> Result<(), String> {
     world.play(("storm", Deployment::storm_of_outages))
 }
 
+/// Plays one event on a healthy cluster of `replicas` pods.
 fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
     let mut world = Deployment::outlasting(Conditions::IDEAL, Faults::none(), seed);
     world.scale_to_listed(replicas)?;
@@ -69,7 +76,9 @@ fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
 enum Outage {
     /// Half of the calls fail, and the others hang.
     Down,
+    /// No call takes effect or gets a reply.
     Hanging,
+    /// Reads succeed, and writes fail.
     ReadOnly,
     /// Writes take effect, but their replies never arrive in time.
     LostReplies,
@@ -94,6 +103,7 @@ impl Outage {
 }
 
 impl Deployment {
+    /// Returns a deployment whose pods outlast an outage of `OUTAGE`, and keep writing.
     fn outlasting(conditions: Conditions, faults: Faults, seed: u64) -> Self {
         Self {
             anchor_outage: Some(OUTAGE),
@@ -237,8 +247,9 @@ const EVENTS: &[Script] = scripts! {
     stop_and_start
     change_the_outage_in_updates
 };
+/// The sizes of the clusters on which each event is played.
 const REPLICAS: [usize; 3] = [2, 3, 5];
-/// The option of the pods.
+/// The option `outlast_anchor_outage` of the pods.
 const OUTAGE: Duration = seconds(60);
 /// The longest time without an acknowledged write that counts as no pause. It is the interval of
 /// the writes, and an orderly change of the leader.

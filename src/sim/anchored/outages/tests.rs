@@ -1,4 +1,5 @@
-//! The scripts as tests.
+//! The scripts of this directory as tests: a few short cases, and all traps and events in the slow
+//! test.
 
 use super::*;
 
@@ -31,6 +32,7 @@ fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
     cases.retain(|latencies::Case { latency, instances, .. }| {
         *instances == 2 && latency.read.min(latency.write) == seconds(3) && !latency.has_jitter
     });
+    // One with `recover_after`, and one without.
     assert_eq!(cases.len(), 2);
     for case in cases {
         latencies::run(case, 0).unwrap();

@@ -1,5 +1,9 @@
 //! One sequence for each rule, which breaks a guarantee if the rule is missing. Each begins without
 //! pods, and most only have to pass the checks that run after every step.
+//!
+//! To *leave the anchor to* a pod is to cut it off from the other pods, and those from the anchor.
+//! That pod then sees an unrenewed record, and recovers once its wait is over. The parent module
+//! defines *listed*, *mark*, *promise* and *permit*.
 
 use super::{OUTAGE, Outage};
 use crate::{
@@ -16,6 +20,8 @@ use crate::{
 };
 
 impl Deployment {
+    /// A learner is not listed, so it must not recover while the voters' promises keep them
+    /// serving.
     pub(super) fn leave_the_anchor_to_a_learner(&mut self) -> Result<(), String> {
         self.scale_to_listed(4)?;
         let voters = self.voters(PRODUCTION);
@@ -24,6 +30,8 @@ impl Deployment {
         self.without_recovery(|world| world.without_pause(|world| world.run_for(OUTAGE)))
     }
 
+    /// The cluster keeps serving without its leader's anchor, even for longer than the option
+    /// covers.
     pub(super) fn leave_the_anchor_to_the_followers(&mut self) -> Result<(), String> {
         self.scale_to_listed(3)?;
         self.outlast(Outage::LeaderCutOff)?;
@@ -32,6 +40,8 @@ impl Deployment {
         self.without_recovery(|world| world.without_pause(|world| world.run_for(2 * OUTAGE)))
     }
 
+    /// A listed voter makes no more promises and recovers, so the promises of the other follower
+    /// alone must not extend the permit.
     pub(super) fn leave_the_anchor_to_one_voter(&mut self) -> Result<(), String> {
         self.scale_to_listed(3)?;
         self.leave_the_anchor_to_a_follower()?;
@@ -40,7 +50,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// The permit lasts long enough for the leader to give the vote to a learner.
+    /// The permit lasts long enough for the leader to give the vote to a learner. The demoted voter
+    /// is still listed and recovers, so the leader must still need its promise.
     pub(super) fn demote_the_voter_that_has_the_anchor(&mut self) -> Result<(), String> {
         self.recover_after = long_wait();
         self.anchor_outage = Some(3 * OUTAGE);
@@ -48,6 +59,7 @@ impl Deployment {
         let follower = self.leave_the_anchor_to_a_follower()?;
         self.run_for(seconds(15))?;
         ensure(!self.voters(PRODUCTION).contains(&follower), "it has kept its vote")?;
+        // The wait is 70 s and a recovery may take 11 s more, of which 15 s have passed.
         self.expect_recovery(seconds(66))?;
         self.forget_writes(PRODUCTION);
         Ok(())
@@ -64,7 +76,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// A voter returns to its leader after it has marked the record.
+    /// A voter returns to its leader after it has marked the record. Its promise must not revive
+    /// the permit, because the mark still stands.
     pub(super) fn promise_after_a_mark(&mut self) -> Result<(), String> {
         self.scale_to_listed(3)?;
         self.leave_the_anchor_to_a_follower()?;
@@ -97,13 +110,14 @@ impl Deployment {
         Ok(())
     }
 
-    /// The old leader would list itself, and its successor would not ask for its promises.
+    /// A deposed leader must not renew the record. It would list itself, and its successor would
+    /// not ask for its promises.
     pub(super) fn wake_a_leader_with_an_old_list(&mut self) -> Result<(), String> {
         // In a cluster without writes, the zxid would not expose the old leader either.
         self.wake_an_old_leader(|record| record.zxid = 0)
     }
 
-    /// The same, after an instance of 0.7 has applied.
+    /// The same, after an instance of 0.7 has written the record, and so dropped its newer lines.
     pub(super) fn wake_a_leader_beside_an_earlier_release(&mut self) -> Result<(), String> {
         self.wake_an_old_leader(|record| {
             record.zxid = 0;
@@ -142,6 +156,8 @@ impl Deployment {
         self.expect_recovery(BOUND)
     }
 
+    /// Pauses the leader until it has been replaced and is no longer listed, and applies `edit` to
+    /// the record. The leader then wakes up alone with the anchor, and must not disturb the others.
     fn wake_an_old_leader(&mut self, edit: fn(&mut Record)) -> Result<(), String> {
         self.scale_to_listed(4)?;
         let old = self.leader(PRODUCTION).ok_or("there is no leader")?;
@@ -156,7 +172,8 @@ impl Deployment {
         self.without_recovery(|world| world.without_pause(|world| world.run_for(seconds(45))))
     }
 
-    /// The leader still has a long permit when it writes a shorter wait.
+    /// The leader still has a long permit when it writes a shorter wait. That wait must cover the
+    /// rest of the permit.
     pub(super) fn lose_an_anchor_that_has_become_fast(&mut self) -> Result<(), String> {
         self.anchor_outage = None;
         self.start_with_long_ttl();
@@ -186,6 +203,7 @@ impl Deployment {
         })?;
         self.heal();
 
+        // The size of the cluster, the pods that join, and the part of a call before its effect.
         for (replicas, count, percent_before) in [(1, 1, 0), (1, 1, 50), (1, 5, 100), (3, 5, 0)] {
             self.anchor().latency = Latency::default();
             self.scale_to(replicas)?;

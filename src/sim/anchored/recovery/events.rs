@@ -13,6 +13,8 @@ use crate::{
 };
 
 impl Deployment {
+    /// The cluster goes on without a recovery. The 15 s cover the TTL of a lock that the voter
+    /// held.
     pub(in crate::sim::anchored) fn kill_one_voter(&mut self) -> Result<(), String> {
         self.scale_to_at_least(2)?;
         let voters = self.voters(PRODUCTION);
@@ -21,6 +23,7 @@ impl Deployment {
         self.without_recovery(|world| world.expect_grant(seconds(15)))
     }
 
+    /// A recovery keeps the survivor's tree.
     pub(in crate::sim::anchored) fn kill_most_voters(&mut self) -> Result<(), String> {
         self.scale_to_at_least(VOTERS)?;
         let lost = self.majority();
@@ -30,6 +33,7 @@ impl Deployment {
         self.check_origin("survivor")
     }
 
+    /// A recovery starts an empty tree.
     pub(in crate::sim::anchored) fn kill_every_pod(&mut self) -> Result<(), String> {
         self.replace(&self.pods_of(PRODUCTION));
         self.forget_writes(PRODUCTION);
@@ -37,6 +41,7 @@ impl Deployment {
         self.check_origin("empty")
     }
 
+    /// The pods die again after one has won the founding, and before its cluster runs.
     pub(super) fn kill_the_founder_too(&mut self) -> Result<(), String> {
         self.replace(&self.pods_of(PRODUCTION));
         self.wait_for_state(State::Founding)?;
@@ -72,6 +77,7 @@ impl Deployment {
         self.run_for(seconds(20))
     }
 
+    /// The leader hands over before its permit ends, so the lock stays held.
     pub(super) fn take_the_anchor_from_the_leader(&mut self) -> Result<(), String> {
         self.scale_to_at_least(2)?;
         let is_kept = self.with_lock_kept(|world| {
@@ -82,6 +88,8 @@ impl Deployment {
         ensure(is_kept, "the handover has interrupted the holder")
     }
 
+    /// A new pod that hears the leader must not replace the cluster, although nothing renews the
+    /// record.
     pub(super) fn leave_the_anchor_to_a_newcomer(&mut self) -> Result<(), String> {
         self.without_recovery(|world| {
             let old = world.pods_of(PRODUCTION);
@@ -91,6 +99,7 @@ impl Deployment {
         })
     }
 
+    /// An outage that is shorter than the permit of 10 s interrupts nothing.
     pub(super) fn have_a_short_outage(&mut self) -> Result<(), String> {
         // A call that hangs can delay the next renewal by 5 s, which a shorter TTL would notice.
         for at in self.pods_of(PRODUCTION) {
@@ -107,11 +116,13 @@ impl Deployment {
         ensure(is_kept, "the outage has interrupted the holder")
     }
 
+    /// The cluster pauses for as long as its anchor is down, and is not replaced afterwards.
     pub(super) fn have_a_long_outage(&mut self) -> Result<(), String> {
         self.anchor().is_down = true;
         self.without_recovery(Self::pause_and_resume)
     }
 
+    /// The same for an anchor that can still be read.
     pub(super) fn refuse_writes(&mut self) -> Result<(), String> {
         self.anchor().refuses_writes = true;
         self.without_recovery(Self::pause_and_resume)
@@ -126,6 +137,7 @@ impl Deployment {
         self.kill_every_pod()
     }
 
+    /// Rolling updates raise, remove and restore the option.
     pub(super) fn change_the_option_in_updates(&mut self) -> Result<(), String> {
         for option in [long_wait(), None, short_wait()] {
             self.recover_after = option;
@@ -139,6 +151,7 @@ impl Deployment {
                     && recorded >= wait
             })?;
             if option != short_wait() {
+                // With the long wait, or without any, an outage of 25 s must not pause the cluster.
                 self.run_for(seconds(1))?;
                 self.anchor().is_down = true;
                 self.run_for(seconds(25))?;
@@ -158,6 +171,7 @@ impl Deployment {
         self.kill_every_pod()
     }
 
+    /// All pods crash again and again, until an update brings one that works.
     pub(super) fn fix_a_crash_loop(&mut self) -> Result<(), String> {
         for _ in 0..3 {
             for at in self.pods_of(PRODUCTION) {

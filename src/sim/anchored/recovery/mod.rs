@@ -2,6 +2,12 @@
 //!
 //! `events.rs` has the ordinary events, each with the time in which work must resume. `traps.rs`
 //! has the sequences that break a guarantee if one rule is missing.
+//!
+//! The leader serves only under a *permit*, which each renewal of the record gives it. Once the
+//! record has not been renewed for its *wait*, another instance *marks* it, and the instance with
+//! the best data founds the next cluster. The *option* is an instance's own `recover_after`, and
+//! the *setting* is the replicated one that its cluster obeys. Unless a script changes it, the
+//! option is 20 s, which limits TTLs to 10 s.
 
 mod events;
 #[cfg(test)]
@@ -52,6 +58,7 @@ pub fn run_recovery(seed: u64) -> Result<(), String> {
     world.play(("storm", Deployment::unattended_storm))
 }
 
+/// Plays one event on a healthy cluster of `replicas` pods.
 fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
     let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), seed);
     world.scale_to(replicas)?;
@@ -61,6 +68,7 @@ fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
 }
 
 impl Deployment {
+    /// Returns a deployment whose pods have the short `recover_after`, and must need no rescue.
     pub(super) fn unattended(conditions: Conditions, faults: Faults, seed: u64) -> Self {
         Self {
             recover_after: short_wait(),
@@ -141,6 +149,7 @@ impl Deployment {
     /// Checks that another cluster than the present one grants the lock within `bound`.
     pub(super) fn expect_recovery(&mut self, bound: Duration) -> Result<(), String> {
         let zxid = self.anchor().record().ok_or("there is no record")?.zxid;
+        // Only a founding makes zxids jump this far.
         self.expect_token_above(zxid + crate::namespace::RESTORE_JUMP, bound)
     }
 
@@ -151,12 +160,14 @@ impl Deployment {
         self.expect_token_above(self.newest_token(), bound - seconds(1))
     }
 
+    /// Checks that the lock is granted with a token above `token` within `bound`.
     fn expect_token_above(&mut self, token: u64, bound: Duration) -> Result<(), String> {
         let granted =
             self.run_until(bound, |world| (world.newest_token() > token).then_some(()))?;
         granted.ok_or_else(|| format!("the work has not resumed within {bound:?}"))
     }
 
+    /// Returns the highest token of the lock in production, or 0.
     pub(super) fn newest_token(&self) -> u64 {
         let observed = self.environments[PRODUCTION].observed.borrow();
         observed.holders.newest_token().map_or(0, |token| token.as_u64())
@@ -191,10 +202,12 @@ impl Deployment {
     }
 }
 
+/// Returns the shortest `recover_after`.
 pub(super) fn short_wait() -> Option<RecoveryWait> {
     RecoveryWait::new(seconds(20))
 }
 
+/// Returns a `recover_after` that allows the longest TTL, 30 s, and is far above the short one.
 pub(super) fn long_wait() -> Option<RecoveryWait> {
     RecoveryWait::new(seconds(70))
 }
@@ -241,6 +254,7 @@ const TRAPS: &[Script] = scripts! {
     hang_the_disk_of_the_leader
     slow_down_the_anchor
 };
+/// The sizes of the clusters on which each event is played.
 const REPLICAS: [usize; 4] = [1, 2, 3, 5];
 /// The time in which work resumes after any kill.
 pub(super) const BOUND: Duration = seconds(30);

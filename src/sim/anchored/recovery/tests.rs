@@ -1,4 +1,6 @@
 //! The scripts as tests, and the guarantees for each kind of client and of call.
+//!
+//! `run_event` takes a script with a name for its failures, the number of pods, and the seed.
 
 use std::{cell::RefCell, collections::BTreeMap, net::Ipv4Addr, rc::Rc, sync::Arc};
 
@@ -39,6 +41,7 @@ fn brief_failures_of_the_anchor_do_not_prevent_a_recovery() {
         world.replace(&world.pods_of(PRODUCTION));
         world.forget_writes(PRODUCTION);
         let token = world.newest_token();
+        // Reads fail more often than the wait of 20 s, so they must not restart the count.
         for _ in 0..4 {
             world.run_for(seconds(11))?;
             world.anchor().refuses_reads = true;
@@ -82,6 +85,7 @@ fn a_leader_whose_anchor_is_too_slow_hands_over_even_to_a_new_learner() {
         let before = world.anchor().text();
         world.wait_until("the record is renewed", |world| world.anchor().text() != before)?;
         world.run_for(seconds(1))?;
+        // Calls still succeed within their timeout of 5 s, but a renewal no longer fits a permit.
         world.anchor().slowness.insert(0, Duration::from_millis(4_500));
         world.run_for(seconds(25))?;
         ensure(world.leader(PRODUCTION) == Some(new), "the slow pod still leads")?;
@@ -95,6 +99,7 @@ fn a_leader_whose_anchor_is_too_slow_hands_over_even_to_a_new_learner() {
 #[test]
 fn data_that_returns_counts_until_an_empty_tree_may_have_served() {
     use crate::member::anchor::State::{Founding, Running};
+    // The state of the record when the empty founder dies, and the origin of the next tree.
     for (state, origin) in [(Founding, "survivor"), (Running, "empty")] {
         let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 0);
         world.scale_to(1).unwrap();
@@ -119,6 +124,7 @@ fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
     let mut world = Deployment::ideal(true, 0);
     world.start_until_ready(1).unwrap();
     world.anchor().is_down = true;
+    // The real permit of 10 s ends, so only the grants below can open the gate.
     world.run_for(seconds(12)).unwrap();
     let client = world.cluster.client(world.cluster.machines[0].id).unwrap();
     let mut asked = client.on_node(|node| node.request_permit(PermitNeeds::default()));
@@ -147,11 +153,13 @@ fn no_trap_breaks_a_guarantee() {
 /// The time until which each kind of holder trusts its lease, on the clock of its pod.
 type Trust = Rc<RefCell<BTreeMap<&'static str, Duration>>>;
 
+/// A fault of the pod that follows the loss of its anchor.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     None,
     /// The process pauses so many seconds after it has lost the anchor.
     Pause(u64),
+    /// Its disk hangs so many seconds after it has lost the anchor.
     HungDisk(u64),
 }
 
@@ -175,6 +183,8 @@ fn each_kind_of_client_keeps_its_lease_through_an_outage_but_not_beyond_the_long
     }
 }
 
+/// Takes the anchor down just after a renewal, and checks that no holder trusts its lease beyond
+/// the record's wait. With an `outage` to outlast, all must also keep their leases for `BOUND`.
 fn lose_the_anchor_with(
     clients: ClientKind,
     fault: Fault,
@@ -199,9 +209,11 @@ fn lose_the_anchor_with(
     drop(application);
     let now = |world: &Deployment| world.cluster.machines[pod].clock.at(world.cluster.now);
 
+    // A session and a lease, and on a member also a ZooKeeper client.
     let kinds = if clients == ClientKind::Local { 3 } else { 2 };
     world.wait_until("all have a lease", |_| trust.borrow().len() == kinds)?;
     if outage.is_some() {
+        // Only a cluster with two voters gets the longer wait.
         world.start(PRODUCTION);
     }
     world.run_for(seconds(11))?;
@@ -210,6 +222,7 @@ fn lose_the_anchor_with(
     let before = world.anchor().text();
     world.wait_until("the record is renewed", |world| world.anchor().text() != before)?;
     world.anchor().is_down = true;
+    // The longer wait is the outage, 10 s for the longest TTL, and a margin of 20 s.
     let end_of_wait = now(&world) + outage.map_or(seconds(20), |outage| outage + seconds(30));
     if outage.is_some() {
         world.run_for(BOUND)?;
@@ -276,6 +289,7 @@ async fn ping_zookeeper(client: Client, trust: Trust) {
             let length = (packet.len() as u32).to_be_bytes();
             connection.receive(&[&length[..], &packet].concat(), &mut watches, now);
             packet.clear();
+            // -2 is the xid that ZooKeeper reserves for pings.
             Request::Ping.encode(-2, &mut packet);
         }
         let mut events = Vec::new();
@@ -287,6 +301,7 @@ async fn ping_zookeeper(client: Client, trust: Trust) {
         }
         connection.tick(now);
         while !connection.output().is_empty() {
+            // The timeout is 10 s, the longest TTL under the short `recover_after`.
             trust.borrow_mut().insert("zookeeper", now + seconds(10) * 2 / 3);
             connection.sent(connection.output().len(), &mut watches, now);
         }
@@ -308,6 +323,7 @@ fn every_call_continues_in_the_next_cluster() {
     }
 }
 
+/// Forces a recovery, and checks that each call of one pod goes on in the next cluster.
 fn continue_calls(clients: ClientKind, keeps_tree: bool) -> Result<(), String> {
     let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 2);
     world.cluster.clients = clients;
@@ -316,6 +332,7 @@ fn continue_calls(clients: ClientKind, keeps_tree: bool) -> Result<(), String> {
     let shared = Arc::clone(&progress);
     world.pods[&pod].application.borrow_mut().side_work =
         Some(Rc::new(move |client| make_every_call(client, shared.clone()).boxed_local()));
+    // `make_every_call` reports five kinds of call.
     world.wait_until("all calls work", |_| progress.lock().len() == 5)?;
 
     if keeps_tree {
@@ -337,6 +354,7 @@ fn continue_calls(clients: ClientKind, keeps_tree: bool) -> Result<(), String> {
     resumed.ok_or_else(|| format!("not all of {progress:?} exceed {first_zxid}"))
 }
 
+/// Makes each kind of lasting call once, and records the token or the zxid that it shows.
 async fn make_every_call(client: Client, progress: Progress) {
     let service = Service::new(client.clone());
     service.ready().await.unwrap();
@@ -375,4 +393,5 @@ async fn make_every_call(client: Client, progress: Progress) {
     panic!("a call has ended with {ended:?}");
 }
 
+/// The interval at which the side work of these tests samples its state.
 const POLL: Duration = Duration::from_millis(200);

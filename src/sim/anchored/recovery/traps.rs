@@ -1,5 +1,8 @@
 //! Sequences of faults that chance rarely produces. Each begins without pods. Most only have to
 //! pass the checks that run after every step.
+//!
+//! The check that matters most is that no pod holds the lock once the record's wait has passed. The
+//! parent module defines *option*, *setting*, *permit* and *mark*.
 
 use std::time::Duration;
 
@@ -17,6 +20,8 @@ use crate::{
 };
 
 impl Deployment {
+    /// The reply to the last renewal arrives just within the timeout of 5 s. The permit must count
+    /// from the sending of that write, and not from its reply.
     pub(super) fn delay_the_last_reply(&mut self) -> Result<(), String> {
         self.start_with_long_ttl();
         self.settle(PRODUCTION)?;
@@ -26,6 +31,8 @@ impl Deployment {
         self.hold_through_outage(BOUND)
     }
 
+    /// A session of 30 s is from before the setting, which limits TTLs to 10 s. The record's wait
+    /// must cover it all the same.
     pub(super) fn turn_on_beside_a_long_session(&mut self) -> Result<(), String> {
         self.recover_after = None;
         self.scale_to(1)?;
@@ -37,10 +44,12 @@ impl Deployment {
         self.hold_through_outage(seconds(45))
     }
 
+    /// The leader must need a permit until the record no longer allows a recovery.
     pub(super) fn lose_the_anchor_while_turning_off(&mut self) -> Result<(), String> {
         self.lose_the_anchor_while_changing_to(None)
     }
 
+    /// The old permit must not cover a session with the longer TTL that the new setting allows.
     pub(super) fn lose_the_anchor_while_raising_the_wait(&mut self) -> Result<(), String> {
         self.lose_the_anchor_while_changing_to(long_wait())
     }
@@ -99,6 +108,7 @@ impl Deployment {
         Ok(())
     }
 
+    /// The founder has written a finite wait, so its cluster must obey that despite the restart.
     pub(super) fn restart_the_founder_without_the_option(&mut self) -> Result<(), String> {
         let founder = self.start(PRODUCTION);
         self.wait_for_state(State::Founding)?;
@@ -121,6 +131,8 @@ impl Deployment {
         self.edit_record(|record| record.lineages.truncate(1))
     }
 
+    /// The newcomer must obey the record's wait of 70 s, and not its own option. The bound allows
+    /// 11 s more for the recovery.
     pub(super) fn start_a_newcomer_with_a_shorter_option(&mut self) -> Result<(), String> {
         self.recover_after = long_wait();
         self.scale_to(1)?;
@@ -141,6 +153,7 @@ impl Deployment {
             world.run_for(seconds(3))?;
             world.anchor().is_down = true;
             world.run_for(BOUND)?;
+            // The outage must have set the newcomer's count back by 15 s, so it has not marked yet.
             world.anchor().is_down = false;
             world.run_for(seconds(14))
         })
@@ -157,6 +170,8 @@ impl Deployment {
         self.run_for(seconds(4))
     }
 
+    /// The other survivor waits for the better one only for a while, and then founds with its own
+    /// data.
     pub(super) fn take_the_anchor_from_the_best_survivor(&mut self) -> Result<(), String> {
         let best = self.leave_unequal_survivors()?;
         self.anchor().unreachable_from.insert(best);
@@ -166,6 +181,7 @@ impl Deployment {
         self.check_origin("survivor")
     }
 
+    /// The empty pods must not found while they hear a survivor, so no write is lost.
     pub(super) fn take_the_anchor_from_the_only_survivor(&mut self) -> Result<(), String> {
         let (survivor, others) = self.leader_of_three()?;
         self.anchor().unreachable_from.insert(survivor);
@@ -202,6 +218,8 @@ impl Deployment {
         self.kill_every_pod()
     }
 
+    /// The closed record must have the wait of the session that is left, whose TTL is limited to 10
+    /// s.
     pub(super) fn close_beside_an_open_session(&mut self) -> Result<(), String> {
         self.start_with_long_ttl();
         self.settle(PRODUCTION)?;
@@ -228,6 +246,7 @@ impl Deployment {
         Ok(())
     }
 
+    /// Replies that take 4 s are within the timeout of a call, and must interrupt nothing.
     pub(super) fn slow_down_the_anchor(&mut self) -> Result<(), String> {
         self.scale_to(3)?;
         self.anchor().write_delay = seconds(4);
@@ -288,6 +307,7 @@ impl Deployment {
         Ok(())
     }
 
+    /// Starts a pod that asks for a TTL of 30 s, the longest that a cluster with an anchor grants.
     pub(in crate::sim::anchored) fn start_with_long_ttl(&mut self) -> usize {
         let pod = self.start(PRODUCTION);
         self.pods[&pod].application.borrow_mut().ttl = seconds(30);
@@ -303,10 +323,12 @@ impl Deployment {
         self.with_lock_kept(|world| world.run_for(time)).map(drop)
     }
 
+    /// Waits until an instance has marked the record, and so begun a recovery.
     pub(in crate::sim::anchored) fn wait_for_mark(&mut self) -> Result<(), String> {
         self.wait_for_state(State::Rescuing { allows_empty: true })
     }
 
+    /// Waits until the record has a wait, and so allows a recovery.
     fn wait_for_finite_wait(&mut self) -> Result<(), String> {
         self.wait_until("the record has a finite wait", |world| {
             world.anchor().record().is_some_and(|record| record.wait.is_some())

@@ -1,4 +1,7 @@
 //! The times that pass between two clusters (docs/schedules.md, "A lost tree").
+//!
+//! The schedules are due at the seconds 30, 90, 150 and so on of the simulation. Results come in
+//! pairs: first that of the at-least-once schedule, and then that of the at-most-once one.
 
 use super::{
     ScheduleOutcome::{Missed, Unknown},
@@ -6,17 +9,20 @@ use super::{
 };
 use crate::{config::StoredPosition, path::Path, sim::clients::ClientKind};
 
+/// Returns the results of a schedule that has run `runs`, and has reported `unknown` as `Unknown`.
 fn results(runs: &[u64], unknown: &[u64]) -> Results {
     Results { runs: runs.into(), losses: unknown.iter().map(|due| (*due, Unknown)).collect() }
 }
 
 impl Scene {
+    /// Asserts that both schedules have these results.
     #[track_caller]
     fn assert_both(&self, runs: &[u64], unknown: &[u64]) {
         assert_eq!(self.results(), [results(runs, unknown), results(runs, unknown)]);
     }
 
-    /// Kills the pod, and leaves a record that has no place for its schedules.
+    /// Kills the pod, and removes the positions of its schedules from the record, as a write of
+    /// release 0.7 does.
     fn kill_without_positions(&mut self) {
         self.world.kill(self.pod);
         self.world.run_for(Duration::from_millis(200)).unwrap();
@@ -26,6 +32,7 @@ impl Scene {
 
 #[test]
 fn an_orderly_restart_runs_each_time_once_and_reports_none() {
+    // The pod stops just before or just after the first due time.
     for (recovers, stop) in [(false, 29), (true, 31)] {
         let mut scene = Scene::new(recovers);
         // A schedule with a position ignores this.
@@ -47,7 +54,9 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
 #[test]
 #[ignore = "slow"]
 fn a_change_of_the_times_that_comes_with_a_new_tree_is_noticed() {
-    // The first change would run the minute twice, and the second would drop it without a report.
+    // Each case has the new calendar, the second of the stop, and the expected runs and losses.
+    // Unnoticed, the first change would run the minute twice, and the second would drop it without
+    // a report.
     for (calendar, stop, runs, missed) in
         [(35, 32, &[30, 95][..], &[][..]), (10, 68, &[30, 130], &[(70, Missed)])]
     {
@@ -104,6 +113,7 @@ fn without_a_position_only_an_at_least_once_schedule_runs_the_times_that_it_look
 #[test]
 #[ignore = "slow"]
 fn without_a_position_a_schedule_that_starts_over_five_minutes_after_the_founding_is_new() {
+    // The recovery after the second 28 takes 20 to 30 s, so the five minutes end at about 350.
     for (start, unknown) in [(335, &[30, 90, 150, 210, 270, 330][..]), (370, &[])] {
         let mut scene = Scene::new(true);
         scene.shared.lock().calendar = None;

@@ -2,6 +2,10 @@
 //!
 //! This file runs the application. `pairs` compares it with the `model`, and `lost_trees` has the
 //! other ways in which one cluster follows another. Times are seconds of the simulation.
+//!
+//! A *calendar* is the second of each minute at which the schedules are due. At first that is 30,
+//! so the due times are 30, 90, 150 and so on. A schedule's *position*, which the anchor's record
+//! keeps, tells the next cluster how far it had got. A *loss* is a due time that `on_loss` reports.
 
 mod lost_trees;
 mod model;
@@ -42,7 +46,9 @@ struct State {
     /// The second of each minute at which the schedules are due. `None` stops their calls.
     calendar: Option<u64>,
     look_back: Duration,
+    /// Whether the jobs fail.
     is_broken: bool,
+    /// The operator's commands that the application has yet to give.
     commands: Vec<Command>,
     /// In the order of [`PATHS`].
     results: [Results; 2],
@@ -65,7 +71,8 @@ struct Results {
 }
 
 impl Scene {
-    /// Starts a pod whose schedules are due at the second 30.
+    /// Starts a pod whose schedules are due at the second 30. With `recovers`, it has the shortest
+    /// `recover_after`.
     fn new(recovers: bool) -> Self {
         let world = Deployment { waits_for_successor: false, ..Deployment::ideal(recovers, 1) };
         let shared = Arc::new(Mutex::new(State { calendar: Some(30), ..State::default() }));
@@ -81,6 +88,7 @@ impl Scene {
             Some(Rc::new(move |client| run(client, Arc::clone(&shared)).boxed_local()));
     }
 
+    /// Starts a pod that runs no schedule and takes no lock.
     fn start_idle_pod(&mut self) -> usize {
         let pod = self.world.start(PRODUCTION);
         self.world.pods[&pod].application.borrow_mut().is_idle = true;
@@ -96,6 +104,7 @@ impl Scene {
         self.start_pod();
     }
 
+    /// Runs until this second of the simulation.
     fn run_to(&mut self, second: u64) {
         let remaining = Duration::from_secs(second).saturating_sub(self.world.cluster.now);
         self.world.run_for(remaining).unwrap();
@@ -106,7 +115,9 @@ impl Scene {
     }
 }
 
+/// Runs the schedules, starts them anew after each change of the calendar, and gives the commands.
 async fn run(client: Client, shared: Shared) {
+    // A failing run is retried every 7 s, and no test lasts long enough to use up the attempts.
     let delay = Duration::from_secs(7);
     let policy = FailurePolicy::restart(|_| ()).delays(delay, delay).run_attempts(1_000);
     let service = Service::with_ttl(client, Duration::from_secs(10)).with_failure_policy(policy);
@@ -120,6 +131,7 @@ async fn run(client: Client, shared: Shared) {
     or(deploy, operate(&service, &shared)).await;
 }
 
+/// Runs both schedules with this calendar, and records their runs and their losses.
 async fn run_schedules(service: &Service, calendar: Option<u64>, shared: &Shared) {
     let Some(second) = calendar else { return pending().await };
     let calls = [false, true].map(|is_at_most_once| {
@@ -155,6 +167,7 @@ async fn run_schedules(service: &Service, calendar: Option<u64>, shared: &Shared
     panic!("a schedule has ended with {result:?}");
 }
 
+/// Gives each command of the test to both schedules.
 async fn operate(service: &Service, shared: &Shared) {
     loop {
         until(|| !shared.lock().commands.is_empty()).await;
@@ -180,6 +193,7 @@ async fn until(condition: impl Fn() -> bool) {
     poll_fn(|_| if condition() { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
+/// Returns a wall-clock time as a second of the simulation.
 fn seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() - START
 }

@@ -1,6 +1,9 @@
 //! The runs and the losses that docs/schedules.md promises for a job that is due once a minute.
 //!
 //! The model keeps a plain queue of due times, and shares no code with the schedule.
+//!
+//! Times are seconds of the simulation, and a *calendar* is the second of each minute that is due.
+//! The titles in quotes are the sections of that page which a method follows.
 
 use std::{collections::VecDeque, mem};
 
@@ -9,12 +12,14 @@ use super::{
     ScheduleOutcome::{self, GivenUp, Missed, Paused, Unknown},
 };
 
+/// The expected behavior of one schedule.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) results: Results,
     /// The calendar of the instance, or `None` while none runs the schedule.
     pub(super) deployed: Option<u64>,
     pub(super) is_broken: bool,
+    /// Whether no cluster serves, so that due times only queue up.
     pub(super) lacks_cluster: bool,
     is_at_most_once: bool,
     /// The calendar in force.
@@ -23,8 +28,11 @@ pub(super) struct Model {
     changed_at: Option<u64>,
     queue: VecDeque<Time>,
     is_paused: bool,
+    /// Whether a pause has just ended, which gives up a failing run.
     has_resumed: bool,
+    /// The due time of a run that the operator has requested.
     request: Option<u64>,
+    /// Whether a recovery has happened that the schedule has yet to notice.
     is_restored: bool,
 }
 
@@ -34,6 +42,7 @@ struct Time {
     due: u64,
     /// The reason why it must not be run.
     skipped: Option<ScheduleOutcome>,
+    /// Whether an attempt has failed, and is being repeated.
     is_failing: bool,
     /// Whether it was due before a recovery, which may have lost the record of its run.
     is_doubtful: bool,
@@ -84,6 +93,7 @@ impl Model {
         let second = now % MINUTE;
         let is_in_progress = |since: &u64| self.queue.iter().any(|time| time.due <= *since);
         if let Some(since) = self.changed_at.filter(is_in_progress) {
+            // A second change replaces the first, from the time of the first on.
             self.queue.retain(|time| time.due <= since);
             for due in (since + 1..=now).filter(|due| due % MINUTE == calendar) {
                 self.push(due, None);
@@ -92,6 +102,8 @@ impl Model {
         }
         self.changed_at = Some(now);
         if calendar <= second && second < old {
+            // The new second of this minute has passed and the old one has not come, so neither
+            // runs.
             self.push(now - second + calendar, Some(Missed));
         }
     }
@@ -140,11 +152,13 @@ impl Model {
         }
     }
 
+    /// Queues a due time. During a pause, it is skipped.
     fn push(&mut self, due: u64, skipped: Option<ScheduleOutcome>) {
         let skipped = if self.is_paused { Some(Paused) } else { skipped };
         self.queue.push_back(Time { due, skipped, ..Time::default() });
     }
 
+    /// Reports the oldest due time as lost.
     fn lose_first(&mut self, outcome: ScheduleOutcome) {
         let time = self.queue.pop_front().unwrap();
         self.results.losses.push((time.due, if time.is_doubtful { Unknown } else { outcome }));

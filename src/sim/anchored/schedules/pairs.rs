@@ -9,7 +9,9 @@ use super::{model::Model, *};
 enum Event {
     /// The process crashes, and then no instance runs the schedules.
     Outage,
+    /// The jobs fail.
     Failure,
+    /// An operator pauses the schedules.
     Pause,
     /// A run of the previous minute's time is requested.
     Request,
@@ -17,21 +19,27 @@ enum Event {
     Change,
     /// The job moves to a later second, and back before that has come.
     Rollback,
+    /// The pod gets two further voters, which are then killed.
     RecoveryWithTree,
+    /// The pod is killed and replaced.
     RecoveryWithoutTree,
     /// The pod stops in order, and the next one starts an empty tree after a due time.
     Recreate,
 }
 
+/// The real schedules and their models, which get the same events.
 struct Play {
     scene: Scene,
     models: [Model; 2],
+    /// The second of the simulation up to which both have run.
     now: u64,
     calendar: u64,
+    /// Whether an `Outage` lasts.
     is_down: bool,
 }
 
 impl Play {
+    /// Starts the schedules, and lets one minute pass without an event.
     fn new() -> Self {
         let models = [false, true].map(|is_at_most_once| Model::new(is_at_most_once, 30));
         let mut play =
@@ -42,6 +50,7 @@ impl Play {
 
     /// Plays the minute in which `event` begins.
     fn begin(&mut self, event: Event) {
+        // The seconds below are chosen around the due time, which is 30, or 22 after a `Change`.
         self.run_to(5);
         match event {
             Event::Outage => {
@@ -112,6 +121,7 @@ impl Play {
         true
     }
 
+    /// Sets the calendar of the application, which takes effect unless an outage lasts.
     fn deploy(&mut self, calendar: u64) {
         self.calendar = calendar;
         let deployed = if self.is_down { None } else { Some(calendar) };
@@ -159,6 +169,7 @@ fn play(first: Event, second: Event) -> Result<(), String> {
         play.end(first);
     }
     if !play.end(second) {
+        // One more due time passes, at the second 22 or 30.
         play.run_to(35);
     }
 

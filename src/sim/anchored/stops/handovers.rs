@@ -1,4 +1,7 @@
 //! Faults between the arrival of an idle voter's successor and the handover to it.
+//!
+//! The idle voter promotes its successor, and makes it its *partner*: the other of two voters,
+//! which can then break a tie and go on alone. Only after that does the record cease to be idle.
 
 use super::{Deployment, PRODUCTION, seconds};
 use crate::sim::{
@@ -10,6 +13,7 @@ impl Deployment {
     /// Each successor is the next victim. Whatever the moment, it must get the tree in time.
     fn kill_the_idle_instance_at_each_step_of_its_handover(&mut self) -> Result<(), String> {
         type Step = fn(&mut Deployment, usize, usize) -> bool;
+        // The successor has caught up, votes, could break a tie, and the record is no longer idle.
         let steps: [Step; 4] = [
             |world, old, new| world.status(old).is_some_and(|status| world.is_synced(&status, new)),
             |world, _, new| world.voters(PRODUCTION).contains(&new),
@@ -91,6 +95,7 @@ impl Deployment {
         Ok(successor)
     }
 
+    /// Returns whether the `leader` counts the member of `pod` as caught up.
     fn is_synced(&self, leader: &crate::node::Status, pod: usize) -> bool {
         self.status(pod).is_some_and(|status| leader.synced.contains(&status.id))
     }

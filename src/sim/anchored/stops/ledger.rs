@@ -2,6 +2,10 @@
 //!
 //! The ledger hears only from the jobs and from `on_loss`, so it outlives every tree. Times are
 //! milliseconds since the Unix epoch.
+//!
+//! An *event* is one stop or kill of a scenario. It may permit outcomes that are otherwise wrong,
+//! until `end_event`. The *positions* in the anchor's record tell a new cluster how far each
+//! schedule had got.
 
 use std::{
     cell::RefCell,
@@ -23,7 +27,7 @@ use crate::{
 /// The state that a scenario shares with the applications of all its pods.
 #[derive(Default)]
 pub(in super::super) struct Ledger {
-    /// Those of the at-least-once schedule, and then those of the at-most-once one.
+    /// The due times of the at-least-once schedule, and then those of the at-most-once one.
     times: [Arc<Mutex<Times>>; 2],
     /// Whether the schedules should be paused, until an application has stored that command.
     pub(super) order: Option<bool>,
@@ -36,8 +40,11 @@ pub(in super::super) struct Ledger {
 #[derive(Default)]
 struct Times {
     is_at_most_once: bool,
+    /// The due times whose job has started.
     started: BTreeSet<u64>,
+    /// The due times whose job has completed without an interruption.
     returned: BTreeSet<u64>,
+    /// The outcomes that `on_loss` has reported.
     losses: BTreeMap<u64, ScheduleOutcome>,
     /// The times up to this one were checked at the end of an earlier event.
     checked_until: u64,
@@ -58,6 +65,7 @@ impl Ledger {
         }
     }
 
+    /// Asks the applications to pause or to resume the schedules, at the virtual time `now`.
     pub(super) fn order_pause(&mut self, is_paused: bool, now: Duration) {
         self.order = Some(is_paused);
         for times in &self.times {
@@ -99,6 +107,8 @@ impl Ledger {
             let first = *times.started.first().ok_or(format!("{path} has never run"))?;
             let mut checked = first.max(times.checked_until)..=end;
             if self.may_lack_positions {
+                // Earlier times may be hidden, so only the first one after `end` must have an
+                // outcome.
                 checked = end / INTERVAL_MS * INTERVAL_MS + INTERVAL_MS..=end + INTERVAL_MS;
             }
             for due in checked.step_by(INTERVAL_MS as usize) {
@@ -112,6 +122,7 @@ impl Ledger {
 }
 
 impl Times {
+    /// Records the start of a job, and checks that it was allowed.
     fn note_start(&mut self, due: u64) {
         let is_repeat = !self.started.insert(due);
         let why = if self.paused_at.is_some_and(|at| due > at + INTERVAL_MS) {
@@ -126,6 +137,7 @@ impl Times {
         self.fail(due, why);
     }
 
+    /// Records an outcome that `on_loss` has reported, and checks that it is true.
     fn note_loss(&mut self, due: u64, outcome: ScheduleOutcome) {
         self.losses.insert(due, outcome);
         let has_started = self.started.contains(&due);
@@ -163,6 +175,7 @@ pub(in super::super) async fn run(service: &Service, ledger: Rc<RefCell<Ledger>>
     join3(first, second, operate(&service, &ledger)).await;
 }
 
+/// Runs one schedule until its service closes.
 async fn run_schedule(service: &Service, times: Arc<Mutex<Times>>) {
     let is_at_most_once = times.lock().is_at_most_once;
     let reported = Arc::clone(&times);
@@ -194,6 +207,7 @@ async fn run_schedule(service: &Service, times: Arc<Mutex<Times>>) {
     }
 }
 
+/// Gives the command that `Ledger::order` asks for, until both schedules have stored it.
 async fn operate(service: &Service, ledger: &RefCell<Ledger>) {
     loop {
         sleep(service.client(), RUN_TIME).await;
@@ -223,6 +237,7 @@ fn shown(due: u64) -> String {
 }
 
 const PATHS: [&str; 2] = ["/at-least-once", "/at-most-once"];
-/// Long enough that a backlog shrinks on the slowest network.
+/// The interval of both schedules. It is long enough that a backlog shrinks on the slowest network.
 const INTERVAL_MS: u64 = 8_000;
+/// The duration of each job.
 const RUN_TIME: Duration = Duration::from_secs(2);

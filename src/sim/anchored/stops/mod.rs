@@ -4,6 +4,10 @@
 //! `scripts.rs` and `handovers.rs` have a sequence for each rule, and `phases.rs` ends a survivor
 //! in each phase of a recovery and of a tie-break. This file has the random runs. `ledger.rs`
 //! checks the schedules in all of them.
+//!
+//! The last voter is *idle* while it waits for a *successor*, a new pod that takes over its tree.
+//! It serves nothing then, and says so in the record. If it is killed, the next pod therefore has
+//! to wait only for the leases that were left.
 
 macro_rules! scripts {
     ($($name:ident)*) => { &[$((stringify!($name), Deployment::$name)),*] };
@@ -57,6 +61,8 @@ impl Deployment {
         for _ in 0..4 {
             self.run_for_up_to(seconds(7))?;
             let replicas = 1 + self.rng.below(3) as usize;
+            // The events: an orderly stop, a kill of the idle instance, a kill of all pods, a kill
+            // of all but one, and a kill of all after which release 0.7 rewrites the record.
             let event = self.rng.below(5);
             let pauses = event < 2 && self.rng.chance(400_000);
             if pauses {
@@ -126,6 +132,7 @@ impl Deployment {
         self.anchor().set(Some(lines.join("\n")), now);
     }
 
+    /// Pauses or resumes both schedules, and waits until an application has stored that command.
     fn set_paused(&mut self, is_paused: bool) -> Result<(), String> {
         let ledger = self.ledger();
         ledger.borrow_mut().order_pause(is_paused, self.cluster.now);
@@ -148,6 +155,7 @@ impl Deployment {
         let is_settled = |_: &mut Self| ledger.borrow().check_settled(end).ok();
         self.run_until(SETTLE_MAX, is_settled)?;
         ledger.borrow().check_settled(end)?;
+        // More than the longest interval between two renewals, which is 5 s.
         self.run_for(seconds(6))?;
         ledger.borrow_mut().end_event();
         Ok(())

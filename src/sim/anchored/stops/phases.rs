@@ -14,22 +14,30 @@ use crate::{
     sim::{anchored::ensure, runner::Runner as _},
 };
 
+/// The way in which a process ends.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(in super::super) enum Ending {
+    /// `Member::shutdown`.
     Shutdown,
+    /// The member is dropped during its shutdown, which continues.
     ShutdownAndDrop,
+    /// The member is dropped without a shutdown.
     Drop,
     /// The runtime that makes the calls to the anchor ends, and then the member is stopped.
     RuntimeEndsFirst,
+    /// The process dies with its disk.
     Kill,
     /// The disk fills up, and then the member is stopped.
     FullDisk,
 }
 
+/// The moment at which the survivor's ending begins. The first five belong to a recovery, and the
+/// others to a tie-break.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Phase {
     /// Two of three voters have just been killed.
     QuorumLost,
+    /// An instance has marked the record, and so begun the recovery.
     Marked,
     /// The survivor has won the founding, and still has its old store.
     FoundingWon,
@@ -45,6 +53,7 @@ enum Phase {
     TieWon,
 }
 
+/// One ending in one phase.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Case {
     ending: Ending,
@@ -73,11 +82,14 @@ impl Case {
 }
 
 impl Deployment {
+    /// Plays a case. No empty tree may serve while the survivor lives, an orderly shutdown must
+    /// pass the tree on, and each due time must get its outcome.
     fn end_survivor(&mut self, Case { ending, phase, is_slow }: Case) -> Result<(), String> {
         let is_tie = matches!(phase, Phase::PartnerLost | Phase::Claimed | Phase::TieWon);
         self.scale_to(if is_tie { 2 } else { 3 })?;
         self.write_large_znodes()?;
         self.wait_for_runs()?;
+        // Any point between two due times, which are 8 s apart.
         self.run_for_up_to(seconds(8))?;
         if is_slow {
             self.slow_down_disks();
@@ -177,6 +189,7 @@ impl Deployment {
         ensure(!self.pods.keys().any(|at| self.serves_empty_tree(*at)), "the tree is lost")
     }
 
+    /// Returns whether a pod is ready although it lacks the large znodes.
     fn serves_empty_tree(&self, at: usize) -> bool {
         let Some(node) = self.cluster.machines[at].node() else { return false };
         let last = large_znode(LARGE_ZNODES - 1);
@@ -206,4 +219,5 @@ const PHASES: [Phase; 8] = [
     Phase::Claimed,
     Phase::TieWon,
 ];
+/// The number of znodes of 100 kB, by which a test recognizes its tree.
 const LARGE_ZNODES: usize = 10;

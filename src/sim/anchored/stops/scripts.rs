@@ -1,4 +1,7 @@
 //! A sequence for each rule of a stop, with its bound on time.
+//!
+//! Each begins without pods. The last voter is *idle* while it waits for a successor, and serves
+//! nothing then. `settle_schedules` checks that each due time so far has one true outcome.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(super) struct Case {
     script: Script,
+    /// Whether the pods have `recover_after`.
     recovers: bool,
     /// Whether round trips, commits and calls to the anchor take 300 ms.
     is_far: bool,
@@ -57,6 +61,7 @@ impl Case {
 }
 
 impl Deployment {
+    /// The next pod must be ready within 10 s, without an operator and without a whole recovery.
     fn kill_the_idle_instance(&mut self) -> Result<(), String> {
         self.start_with_schedules(1)?;
         self.kill_last_instance_once_idle()?;
@@ -148,6 +153,7 @@ impl Deployment {
     fn restart_the_loser_after_the_winner_has_stopped(&mut self) -> Result<(), String> {
         self.start_with_schedules(2)?;
         self.ledger().borrow_mut().expect_doubt();
+        // Pod 0 stays down until the script starts it again, and pod 1 wins the tie.
         self.crash(0, Self::TIMEOUT * 10);
         self.run_for(seconds(40))?;
         self.settle_schedules()?;
@@ -164,6 +170,8 @@ impl Deployment {
         self.settle_schedules()
     }
 
+    /// An update stops all pods before it starts new ones. Without the wait for a successor, the
+    /// stop and the start together take at most 5 s.
     fn recreate_without_the_wait(&mut self) -> Result<(), String> {
         self.waits_for_successor = false;
         self.start_with_schedules(3)?;
@@ -184,7 +192,7 @@ impl Deployment {
         self.settle_schedules()
     }
 
-    /// No instance of the second cluster has the schedules.
+    /// A pause must survive a cluster in between, of which no instance runs the schedules.
     fn pause_and_recreate_twice(&mut self) -> Result<(), String> {
         self.start_with_schedules(2)?;
         self.set_paused(true)?;
@@ -201,6 +209,8 @@ impl Deployment {
         self.settle_schedules()
     }
 
+    /// Each kill comes just after a run has started. That run must never start twice if it is
+    /// at-most-once.
     fn kill_all_again_and_again(&mut self) -> Result<(), String> {
         self.start_with_schedules(1)?;
         for _ in 0..4 {
@@ -224,6 +234,8 @@ impl Deployment {
         self.stop_the_survivor(long_wait())
     }
 
+    /// Two of three voters die, and the survivor is told to stop. It must stay for its recovery,
+    /// and pass its tree to the new pod.
     fn stop_the_survivor(&mut self, recover_after: Option<RecoveryWait>) -> Result<(), String> {
         self.recover_after = recover_after;
         self.start_with_schedules(3)?;
@@ -268,6 +280,7 @@ impl Deployment {
             let is_founder = |at: &usize| record.members[0].starts_with(&format!("{}:", ip(at)));
             world.pods_of(PRODUCTION).into_iter().find(is_founder)
         })?;
+        // 1 MB at 50 microseconds for each byte.
         self.cluster.machines[founder].disk.limit_throughput(Duration::from_micros(50));
         self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
         let after = self.anchor().record().map_or(0, |record| record.lineages.len());
@@ -279,6 +292,7 @@ impl Deployment {
     pub(super) fn start_with_schedules(&mut self, replicas: usize) -> Result<(), String> {
         self.scale_to(replicas)?;
         self.wait_for_runs()?;
+        // The schedules are due every 8 s.
         self.run_for_up_to(seconds(8))
     }
 
@@ -289,6 +303,7 @@ impl Deployment {
         self.expect_ready(pod, bound)
     }
 
+    /// Checks that `pod` is ready within `bound`, and the time for the syncs of a founding.
     pub(super) fn expect_ready(&mut self, pod: usize, bound: Duration) -> Result<(), String> {
         // With commits of 300 ms, the founder's own disk adds to the bound.
         let bound = bound + self.conditions.commit_latency * FOUNDING_SYNCS;
@@ -318,6 +333,7 @@ const RECOVERIES: &[Script] = scripts! {
     start_a_successor_after_the_recovery
     recover_on_a_slow_disk
 };
+/// The duration of each call to a distant anchor.
 const FAR_CALL: Duration = Duration::from_millis(300);
 /// The syncs between the decision to found a cluster and its first commit.
 const FOUNDING_SYNCS: u32 = 20;

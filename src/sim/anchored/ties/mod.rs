@@ -3,6 +3,10 @@
 //! This file has the kinds of loss, the check of a survivor, and the random runs. `scripts.rs` has
 //! the directed sequences, `steps.rs` tries each loss at each step of a change, and `model.rs`
 //! tests the rules of consensus alone.
+//!
+//! The record holds an *offer*, which the leader *confirms* with its *partner*, the other voter. A
+//! voter that loses its partner *claims* the offer, and the one that wins it goes on alone.
+//! `recovers` is whether the pods have `recover_after`.
 
 mod model;
 mod scripts;
@@ -58,11 +62,13 @@ enum Loss {
     Killed,
     /// Its process dies, and restarts at once.
     Crashed,
+    /// Its process pauses.
     Frozen,
     /// It reaches neither its peers nor the anchor.
     CutOff,
     /// It goes on until its log has used up the space that it has reserved.
     FullDisk,
+    /// Each sync of its disk takes as long as the loss lasts.
     HungDisk,
 }
 

@@ -4,6 +4,10 @@
 //! their replies are late, leaders read stale offers, the record is deleted, and the voters change
 //! all the time. That gives far more interleavings than the instances, which claim only after a
 //! loss.
+//!
+//! A member is only a `Consensus` and a disk. After each step, the model checks that no committed
+//! entry was replaced, no term has two leaders, and no read is stale. At the end, either of two
+//! voters must be able to go on alone.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,6 +30,7 @@ use crate::{
 struct Model {
     rng: Rng,
     members: Vec<Member>,
+    /// The messages in flight, each with its sender and its receiver.
     network: VecDeque<(Process, NodeId, RaftMessage)>,
     /// Each member reaches only those on the same side.
     sides: [u64; MEMBERS],
@@ -55,6 +60,7 @@ struct Member {
     process: Process,
     consensus: Consensus,
     disk: RestoredLog,
+    /// The writes that are not durable yet.
     writes: VecDeque<RaftWrite>,
 }
 
@@ -68,6 +74,7 @@ pub(super) fn run(seed: u64) -> Result<u64, String> {
 
 impl Model {
     fn new(seed: u64) -> Self {
+        // The second argument only selects a random stream.
         let mut rng = Rng::stream(seed, 0x5b << 32);
         let disk = RestoredLog {
             hard_state: HardState::new(1, 0, 1),
@@ -94,12 +101,14 @@ impl Model {
         }
     }
 
+    /// Takes `STEPS` random steps, each on a random member.
     fn run_with_faults(&mut self, seed: u64) -> Result<(), String> {
         // Slow replies let the voters and the offer change between a claim and its use.
         let claim_ppm = [1_000_000, 1_000_000, 250_000, 60_000][(seed % 4) as usize];
         let reply_ppm = [1_000_000, 300_000, 100_000][(seed % 3) as usize];
         for _ in 0..STEPS {
             let at = self.rng.below(MEMBERS as u64) as usize;
+            // The ranges are the frequencies of the steps, in thousandths.
             match self.rng.below(1000) {
                 0..600 if !self.network.is_empty() => self.move_message()?,
                 0..800 => self.members[at].consensus.tick(),
@@ -211,6 +220,7 @@ impl Model {
         Ok(())
     }
 
+    /// Delivers the message at the position `at` of the network, unless a partition is in its way.
     fn deliver(&mut self, at: usize) -> Result<(), String> {
         let (sender, to, message) = self.network.remove(at).expect("the position is in range");
         let to = position(to);
@@ -222,6 +232,7 @@ impl Model {
         self.drain(to)
     }
 
+    /// Begins a linearizable read. Its context is its position in `reads`.
     fn begin_read(&mut self, at: usize) {
         let context = (self.reads.len() as u128).to_le_bytes();
         self.reads.push(self.applied.keys().next_back().copied().unwrap_or(0));
@@ -240,6 +251,7 @@ impl Model {
         self.members[at].consensus.set_open_offer(self.record.map(|(offer, _)| offer));
     }
 
+    /// Lets a leader of two voters confirm its offer with the other one's current process.
     fn confirm(&mut self, at: usize) {
         if let Some(follower) = self.members[at].consensus.other_voter() {
             let process = self.members[position(follower)].process;
@@ -257,6 +269,7 @@ impl Model {
         }
     }
 
+    /// Sends a claim to the record, if the member has an offer that it may claim.
     fn claim(&mut self, at: usize) {
         let member = &self.members[at];
         if let Some(offer) = member.consensus.claimable_offer() {
@@ -384,6 +397,7 @@ impl Member {
         Self { process, consensus, disk, writes: VecDeque::new() }
     }
 
+    /// Makes a write durable.
     fn save(&mut self, write: RaftWrite) {
         if let Some(first) = write.entries.first() {
             self.disk.entries.retain(|entry| entry.index < first.index);
@@ -404,6 +418,7 @@ fn position(id: NodeId) -> usize {
 }
 
 const MEMBERS: usize = 4;
+/// The number of random steps in one run.
 const STEPS: usize = 6_000;
 /// Enough for several elections, and for the slowest member to catch up.
 const CALM_TICKS: usize = 150;

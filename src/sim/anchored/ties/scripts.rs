@@ -1,5 +1,8 @@
 //! The directed sequences. Each begins with two voters that have confirmed an offer, and runs with
 //! and without `recover_after`. The caller checks that no acknowledged write is lost.
+//!
+//! The voters are the pods 0 and 1, and each holds a lock of its own, which it must keep if it
+//! survives. `BOUND` is the time in which the survivor commits again.
 
 use std::time::Duration;
 
@@ -72,6 +75,7 @@ impl Deployment {
         self.expect_one_winner()
     }
 
+    /// The same, if only the frames of one voter are lost.
     fn cut_one_direction(&mut self) -> Result<(), String> {
         let from = self.rng.below(2) as usize;
         let ids = [from, 1 - from].map(|pod| self.cluster.machines[pod].id);
@@ -79,6 +83,8 @@ impl Deployment {
         self.expect_one_winner()
     }
 
+    /// Checks that one voter goes on alone, and that both keep their locks and their nodes after
+    /// the partition has healed.
     fn expect_one_winner(&mut self) -> Result<(), String> {
         self.without_recovery(|world| {
             let boots = [0, 1].map(|pod| world.status(pod).map(|status| status.incarnation));
@@ -89,6 +95,7 @@ impl Deployment {
 
             world.heal();
             world.wait_for_confirmation()?;
+            // Longer than the TTL of the locks.
             world.run_for(seconds(12))?;
             for (pod, boot) in boots.into_iter().enumerate() {
                 ensure(world.holds_own_lock(pod), &format!("pod {pod} has lost its lock"))?;
@@ -146,6 +153,7 @@ impl Deployment {
 
     /// The voter that stays wins each time, although its anchor is slower.
     fn cut_off_a_voter_that_leaves(&mut self) -> Result<(), String> {
+        // The duration of each call to the anchor. Repeats meet the race at different moments.
         for milliseconds in [0, 0, 0, 0, 300, 300, 300, 1_000, 1_000] {
             let time = Duration::from_millis(milliseconds);
             self.anchor().latency = Latency { read: time, write: time, ..Latency::default() };
@@ -324,6 +332,7 @@ impl Deployment {
         let before = self.anchor().calls;
         self.run_for(seconds(10 * interval_seconds))?;
         let calls = self.anchor().calls - before;
+        // Two reads and one write in each interval, and one more interval for the rounding.
         ensure(calls <= 11 * 3, &format!("the anchor got {calls} calls in ten intervals"))?;
         let is_same = self.anchor().record().and_then(|record| record.offer) == offer;
         ensure(is_same, "the offer has changed")

@@ -4,6 +4,10 @@
 //! A change is first played without a loss. That gives its steps, and the times at which a loss
 //! leaves a tie that cannot be broken, which must be as short as the design says. The simulator is
 //! deterministic, so the change is then played again up to each step, once for each loss.
+//!
+//! A *window* is a time in which one voter depends on the other, and so is *exposed*. The *victim*
+//! is the pod that is lost, and the *survivor* the other one. Outside its windows, the survivor
+//! must go on in the same cluster. Within one, the cluster must only be safe, and recover later.
 
 use std::time::Duration;
 
@@ -20,6 +24,7 @@ use crate::{
 /// A change that begins with the pods 0 and 1, unless it says otherwise.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Change {
+    /// The voters are at rest.
     None,
     /// The record is deleted, so the leader makes and confirms a new offer.
     Offer,
@@ -27,6 +32,7 @@ enum Change {
     Claim,
     /// Pod 1 joins pod 0.
     SecondPromotion,
+    /// A third pod joins.
     ThirdPromotion,
     ShutdownOfLeader,
     ShutdownOfFollower,
@@ -43,6 +49,7 @@ struct Moment {
     pods: [Option<View>; 2],
 }
 
+/// The state of one pod. A loss is tried whenever any part of a `Moment` changes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct View {
     term: u64,
@@ -55,6 +62,7 @@ struct View {
     survives: bool,
 }
 
+/// One loss of one pod, at one step of a change.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     change: Change,
@@ -73,6 +81,8 @@ pub(super) fn run(combination: usize, recovers: bool) -> Result<(), String> {
     try_each_step(change, Loss::ALL[combination % Loss::ALL.len()], recovers)
 }
 
+/// Plays `change` without a loss, checks the length of its windows, and then tries `loss` on each
+/// pod at each step that differs from the previous one.
 fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), String> {
     let mut world = change.begin(recovers)?;
     let mut moments = Vec::new();
@@ -111,11 +121,14 @@ fn steps_until_effect(loss: Loss) -> usize {
         Loss::Killed | Loss::Crashed | Loss::Frozen | Loss::CutOff => STEPS_IN_FLIGHT,
         // A member pauses once a write has taken an election timeout.
         Loss::HungDisk => STEPS_IN_FLIGHT + 10,
+        // The victim goes on for as long as its reserved space lasts.
         Loss::FullDisk => usize::MAX,
     }
 }
 
 impl Case {
+    /// Plays the change up to its step, and then the loss. Unless that `is_in_window`, the survivor
+    /// must keep committing.
     fn run(self, is_in_window: bool) -> Result<(), String> {
         let mut world = self.change.begin(self.recovers)?;
         for _ in 0..self.step {
@@ -188,6 +201,7 @@ impl Change {
         Ok(world)
     }
 
+    /// Returns the time for which the change is observed.
     fn duration(self) -> Duration {
         if self == Self::None { STEP } else { seconds(8) }
     }

@@ -70,9 +70,10 @@ pub(super) struct Caller {
     observed: Arc<Mutex<Observed>>,
 }
 
+/// A waker that only records that it was woken.
 struct Flag(AtomicBool);
 
-/// The entry of a partition in [`Observed::owners`].
+/// A guard that removes the entry of a partition from [`Observed::owners`] when its job ends.
 struct Owner {
     caller: Caller,
     partition: u32,
@@ -125,6 +126,7 @@ impl Application {
         while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(&mut cx) {}
     }
 
+    /// Starts a call, whose error fails the run.
     fn spawn<F>(&mut self, name: &'static str, call: impl FnOnce(Caller) -> F)
     where
         F: Future<Output = Result<(), Error>> + 'static,
@@ -141,8 +143,8 @@ impl Application {
 }
 
 impl Caller {
-    /// Blocks under a lock until the job has seen its lease suspended and then renewed. It must not
-    /// count as complete.
+    /// Blocks under a lock until the job has seen its lease suspended and then renewed. The job
+    /// then returns, and the call must report `LockLost` instead of a success.
     pub(super) async fn block_through_outage(self) -> Result<(), Error> {
         let term = RefCell::new(None);
         let has_given_up = Cell::new(false);
@@ -186,6 +188,7 @@ impl Caller {
         or(self.service.schedule("/jobs/billing", schedule, job), is_done).await
     }
 
+    /// Campaigns, and makes a fenced write after each pause while it leads.
     async fn lead(self) -> Result<(), Error> {
         let this = &self;
         let job = |term: Term| async move {
@@ -210,8 +213,10 @@ impl Caller {
         self.service.schedule("/jobs/schedule", Schedule::every(interval), job).await
     }
 
-    /// Records a scheduled run, and acts as a straggler of the `earlier` one on this machine.
+    /// Records a scheduled run. Checks that the term of the `earlier` run on this machine has
+    /// ended, and that its fence rejects a write.
     async fn run(&self, due: SystemTime, earlier: Option<Term>) {
+        // The due time is on this machine's wall clock, and the check needs the world's.
         let lateness = self.service.system_time().duration_since(due).unwrap_or_default();
         let due = self.observed.lock().now.saturating_sub(lateness);
         self.observed.lock().ran_for.insert(self.at, due);
@@ -222,6 +227,7 @@ impl Caller {
         }
     }
 
+    /// Runs its share of `count` partitions, and lists them in `Observed::owners`.
     async fn own_partitions(self, count: u32) -> Result<(), Error> {
         let caller = self.clone();
         let job = move |partition, term: Term| async move {
@@ -234,6 +240,7 @@ impl Caller {
         pending().await
     }
 
+    /// Takes a lock and then a permit, again and again.
     async fn work(self) -> Result<(), Error> {
         let locks = [self.service.lock("/jobs/lock"), self.service.semaphore("/jobs/permits", 2)];
         loop {

@@ -1,4 +1,8 @@
 //! The progress check of the recipes (docs/design/testing.md, "Recipes on simulated instances").
+//!
+//! `application.rs` uses every recipe on each permanent machine, and `scenarios.rs` disturbs it.
+//! This file starts and stops the applications, and decides whether all work is being done
+//! (`stalled_work`).
 
 mod application;
 mod scenarios;
@@ -46,9 +50,12 @@ pub(super) struct Recipes {
     crash_loop: Option<CrashLoop>,
 }
 
+/// A machine whose process is killed again and again.
 struct CrashLoop {
     at: usize,
+    /// The time from each kill to the next start.
     downtime: Duration,
+    /// The time from each start to the next kill.
     lifetime: Duration,
     next_crash: Duration,
 }
@@ -56,6 +63,7 @@ struct CrashLoop {
 impl Applications {
     /// Returns the application for a process that is starting on `machine`.
     pub(super) fn start(&self, machine: NodeId) -> Slot {
+        // The machines have the ids 1, 2, 3 and so on.
         let at = machine.as_u64() as usize - 1;
         let application = Rc::default();
         self.0.borrow_mut().slots.insert(at, Rc::downgrade(&application));
@@ -107,6 +115,7 @@ impl World {
         Ok(())
     }
 
+    /// Starts the applications, with a TTL and a schedule that fit the latencies of the run.
     fn start_recipes(&mut self) {
         let settings = Settings {
             // This outlasts any single failure of the leader, with a split vote.
@@ -126,6 +135,7 @@ impl World {
         self.poll_applications();
     }
 
+    /// Makes all applications due now, so that they notice a change at once.
     fn poll_applications(&mut self) {
         let processes =
             self.cluster.machines.iter_mut().filter_map(|machine| machine.process_mut());

@@ -1,4 +1,8 @@
 //! The disturbances under which the recipes must make progress, and the bounds for that.
+//!
+//! The bounds are multiples of the session's TTL and of `call_time`, the time of one write.
+//! docs/design/testing.md lists them. A scenario that needs a spare machine plays a burst instead
+//! if the cluster has none.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,6 +25,7 @@ impl Run {
         self.with_recipes(scenario).map_err(|why| format!("{name}: {why}"))
     }
 
+    /// Starts the applications, waits until they work, plays `scenario`, and stops them.
     fn with_recipes(&mut self, scenario: Scenario) -> Result<(), String> {
         self.world.start_recipes();
         // The first calls create the znodes of the recipes, one level at a time.
@@ -38,6 +43,8 @@ impl Run {
         self.expect_work(&self.all(), self.world.call_time() * 4)
     }
 
+    /// One machine crashes again and again. It may cost its own share of the partitions, which
+    /// `check_recipes` checks at each step, and the others must do all the work.
     fn crash_loop(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
         let downtime = self.rng.between(Duration::from_millis(100), Duration::from_secs(3));
@@ -54,6 +61,7 @@ impl Run {
         self.expect_return()
     }
 
+    /// One member's disk fills up, and the others must take over its work.
     fn full_disk(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
         self.world.cluster.machines[at].disk.set_full(true);
@@ -118,6 +126,7 @@ impl Run {
         self.bill()
     }
 
+    /// Runs an at-most-once schedule on a random machine, for two more due times.
     fn bill(&mut self) -> Result<(), String> {
         let at = self.any();
         self.call(at, "an at-most-once schedule", |caller| caller.bill(2))?;
@@ -127,6 +136,7 @@ impl Run {
     /// Makes `count` calls of each recipe, in turn on each machine.
     fn call_each_recipe(&mut self, count: usize) -> Result<(), String> {
         let size = self.world.size;
+        // The recipes that serve one call at a time get only two calls from each machine.
         let few = count.min(2 * size);
         for index in 0..count {
             let at = index % size;
@@ -157,6 +167,8 @@ impl Run {
             }
         }
         let call = self.world.call_time();
+        // The number of holders that must follow each other. For the read-write lock, those are the
+        // readers before the writer, the writer, and the readers after it.
         let turns = |name: &str| match name {
             "semaphore" => count.div_ceil(LIMIT as usize),
             "read_lock and write_lock" => count.min(3),
@@ -167,7 +179,8 @@ impl Run {
         self.expect_results(|name| (JOB + call * 2) * turns(name) as u32, call * 8)
     }
 
-    /// Checks that the awaited calls of each kind succeed within `base` and their own `limit`.
+    /// Checks that the awaited calls of each kind succeed within the sum of `base` and the `limit`
+    /// for their name.
     fn expect_results(
         &mut self,
         limit: impl Fn(&str) -> Duration,
@@ -249,6 +262,7 @@ impl Run {
     }
 }
 
+/// Holds a lock or a permit for the time `JOB`.
 async fn hold(lock: Lock, caller: Caller) -> Result<(), Error> {
     lock.run(|_| caller.service.sleep(JOB)).await?
 }
@@ -261,9 +275,11 @@ const SCENARIOS: [(&str, Scenario); 6] = [
     ("outage", Run::outage),
     ("restored_backup", Run::restored_backup),
 ];
-/// The calls of a burst that can be served together, and the permits of its semaphore.
+/// The number of calls of a burst, for each recipe that can serve several together.
 const BURST: usize = 96;
+/// The permits of a burst's semaphore.
 const LIMIT: u32 = 24;
+/// The time for which each call of a burst holds its lock or permit.
 const JOB: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
@@ -271,6 +287,8 @@ mod tests {
     use super::*;
     use crate::sim::instances::Conditions;
 
+    /// Plays a scenario on three founders: in the ideal world, and at full length also in the
+    /// farthest one and in six random ones.
     fn check(scenario: Scenario) {
         for seed in 0..testkit::length::pick(1, 8) {
             let conditions = match seed {
