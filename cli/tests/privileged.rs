@@ -1,6 +1,10 @@
 //! Tests that need abilities which some systems deny: mount namespaces, and IPv6 on loopback.
 //!
 //! They run only when they are named, with `--test privileged`, and fail if an ability is missing.
+//!
+//! An empty file system at `/proc` stands for a container without one, and elsewhere for a disk
+//! that is almost full. A job's parent (`$PPID`) is its supervisor, whose death makes `lock` exit
+//! with 125. `assert_exit` takes the exit code and a part of standard error.
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
@@ -57,6 +61,7 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
     let script = r#"sleep 100 >/dev/null 2>&1 & echo $! > "$0""#;
     let terminal = fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     assert_exit(&lock("env", script).arg(&file).stdin(terminal).output().unwrap(), 0, "");
+    // The state `Z` is that of a zombie: it has ended, but nobody has reaped it yet.
     let is_gone = || {
         let child = fs::read_to_string(&file).unwrap();
         let stat = fs::read_to_string(Path::new("/proc").join(child.trim()).join("stat"));
@@ -152,6 +157,7 @@ const VALUE_BYTES: usize = 1_000_000;
 fn lock_reports_sigint_as_the_first_process_of_a_namespace() {
     let server = Server::start();
     let mut command = Command::new("unshare");
+    // Process 1 cannot kill itself with SIGINT, so `lock` must exit with 128 + 2 instead.
     command.args(["--map-root-user", "--pid", "--fork", "--mount-proc", "env", "--default-signal"]);
     command.args([env!("CARGO_BIN_EXE_quorate"), "lock", "/a", "--", "sh", "-c", "kill -INT $$"]);
     command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));

@@ -1,4 +1,8 @@
 //! Tests the comparison of two builds of a benchmark, with scripts that write fixed rows.
+//!
+//! With `--beside OTHER`, a benchmark runs itself and another build in alternating order, and
+//! prints the ratios of their figures. Here the script `new` is the benchmark and `old` the other
+//! build. The latency that `new` reports is the number of its run, which makes that figure noisy.
 
 use std::{
     fs,
@@ -42,6 +46,7 @@ fn program(name: &str) -> PathBuf {
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).expect("it is writable");
         for (name, body) in PROGRAMS {
+            // Each script logs its name and first argument, and sets `rows` to its last argument.
             let count = "echo \"${0##*/} $1\" >> \"${0%/*}/runs\"\n\
                 n=$(grep -c \"^${0##*/} \" \"${0%/*}/runs\")\nfor rows; do :; done";
             let written = Command::new("sh")
@@ -56,6 +61,7 @@ fn program(name: &str) -> PathBuf {
     folder.join(name)
 }
 
+/// Parses `words` as the command line of `new`, which passes `--common` to both programs.
 fn asked(words: &[&str]) -> Result<Option<Baseline>, String> {
     let words = words.iter().map(|&it| it.to_owned());
     Baseline::from_words(program("new"), &["--common"], words).map_err(|error| error.to_string())

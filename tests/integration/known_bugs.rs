@@ -1,5 +1,10 @@
 //! Tests for known bugs of other systems, on a cluster of nodes. Also checks that every test in
 //! their index, `known_bugs.txt`, exists.
+//!
+//! Each test replays the scenario of a published bug. `Cluster` runs bare `Node`s on virtual time,
+//! with a network that delivers at once and disks that confirm at once. Members are numbered from
+//! 1. `run` takes ticks of 50 ms; an election timeout is 10 ticks, and a request times out after
+//! 200.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -49,6 +54,7 @@ fn cluster_id() -> ClusterId {
     ClusterId::named("known")
 }
 
+/// Returns the configuration of member `n`, with limits at which a few writes cause a snapshot.
 fn config(n: u64, members: u64) -> Config {
     let mut limits = Limits::default();
     limits.snapshot_log_bytes = 4 << 10;
@@ -58,6 +64,7 @@ fn config(n: u64, members: u64) -> Config {
     builder.limits(limits).found_at_once(true).build().expect("a sound set-up")
 }
 
+/// Returns the empty store of member `n` at its first boot.
 fn restored(n: u64) -> Restored {
     Restored::new(StoreId::from_bytes([n as u8; 16]), Boot { counter: 1, nonce: n })
 }
@@ -97,6 +104,7 @@ impl Cluster {
         }
     }
 
+    /// Delivers frames until none is left, without letting time pass.
     fn settle(&mut self) {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         ids.into_iter().for_each(|at| self.drain(at));
@@ -152,6 +160,7 @@ impl Cluster {
         running.max_by_key(|it| it.1.status().term).map(|it| it.0.as_u64())
     }
 
+    /// Runs until member `n` leads, and transfers the leadership to it if another member wins.
     fn elect(&mut self, n: u64) {
         for _ in 0..400 {
             self.run(1);
@@ -181,6 +190,7 @@ impl Cluster {
         })
     }
 
+    /// Submits `op` to member `n` without an identity, and runs until the response.
     fn write(&mut self, n: u64, op: Op) -> Result<Option<Outcome>, RequestError> {
         let ticket = self.submit(n, &Identities::none(), op);
         for _ in 0..250 {
@@ -192,6 +202,7 @@ impl Cluster {
         panic!("no answer at member {n}");
     }
 
+    /// Lets the members catch up, and checks that all still run and have the same state.
     fn assert_agreement(&mut self) {
         self.run(60);
         let state = |node: &Node| (node.status().applied, node.image().checksum());
@@ -216,6 +227,7 @@ fn two_snapshots_in_quick_succession_are_taken() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.write(1, create("/a", "")).expect("written");
+    // Counts the snapshots that member 3 has received. Index 1 is the one of the bootstrap.
     let installs = |cluster: &Cluster| {
         let is = |step: &&SnapshotWrite| match step {
             SnapshotWrite::Install { reset_log, index, .. } => *reset_log && *index > 1,
@@ -227,6 +239,7 @@ fn two_snapshots_in_quick_succession_are_taken() {
     for round in 0..12 {
         let before = installs(&cluster);
         cluster.part(&[3], &[1, 2]);
+        // These exceed the log tail, so member 3 can catch up only from a snapshot.
         for n in 0..30 {
             cluster.write(1, set("/a", vec![n; 700], None)).expect("written");
         }
@@ -257,6 +270,7 @@ fn a_leader_without_a_quorum_does_not_block_an_election() {
     cluster.elect(1);
     cluster.write(1, create("/a", "")).expect("written");
     cluster.run(5);
+    // The leader reaches only member 2, which forms a majority with 3 and 4.
     cluster.keep_links(&[(1, 2), (2, 3), (2, 4), (3, 4)]);
     // Ten election timeouts.
     let asked = cluster.submit(3, &Identities::none(), set("/a", "other", None));
@@ -285,6 +299,7 @@ fn a_member_that_cannot_reach_the_leader_does_not_disrupt_it() {
     cluster.write(1, create("/a", "")).expect("written");
     cluster.run(5);
     let term = cluster.node(1).status().term;
+    // Member 4 reaches only member 2.
     cluster.keep_links(&[(1, 2), (1, 3), (2, 3), (2, 4), (1, 5)]);
     for n in 0..20 {
         for at in [1, 2, 3, 5] {
@@ -431,7 +446,8 @@ fn conditional_writes_of_many_lose_no_update() {
     let (data, stat) = cluster.node(1).view().read(&path("/count")).expect("there");
     let count: u64 = String::from_utf8_lossy(&data).parse().expect("a number");
     assert_eq!(count, stat.version, "each write added one");
-    // A write with an unknown outcome may have been applied.
+    // A write with an unknown outcome may have been applied. There is at most one for each of the
+    // 12 partitions.
     assert!(done >= 60 && (done..=done + 12).contains(&count), "{done} of {count}");
 }
 
@@ -475,7 +491,8 @@ fn nested_groups_overrun_no_stack() {
     }
 }
 
-/// Returns a frame from member 2 with a valid checksum.
+/// Returns a frame from member 2 to member 1 with a valid checksum. Its store and boot are those of
+/// `restored(2)`. src/wire/mod.rs has the layout of the header.
 fn frame(kind: u16, body: &[u8]) -> Bytes {
     let mut bytes = b"QRF1\x01\0".to_vec();
     bytes.extend_from_slice(&kind.to_le_bytes());

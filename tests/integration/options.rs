@@ -1,4 +1,8 @@
-//! Options of the examples: values as people type them, and what is said of those that are wrong.
+//! The options of `quorate serve` and `tools/zookeeper_server`: the accepted spellings of values,
+//! and the errors for wrong ones.
+//!
+//! The parsers are private to those programs, so their source files are included here. `--a` is a
+//! made-up option, whose name each error must start with.
 
 #[path = "../../cli/src/serve/server/listen.rs"]
 mod listen;
@@ -92,7 +96,7 @@ fn sizes_and_switches_are_taken_as_they_are_typed() {
     }
 }
 
-/// The name of a new pod is not known at once, and may lead to its predecessor first.
+/// The name of a new pod does not resolve at once, and may first resolve to its predecessor.
 #[test]
 fn a_server_waits_for_its_own_name() {
     let (asked, here) = (Cell::new(0), SocketAddr::from(([127, 0, 0, 1], 7001)));
@@ -109,7 +113,8 @@ fn a_server_waits_for_its_own_name() {
     let bound = listen::listen(("--peer", "pod-1:7001"), &stop, look_up, bind);
     assert_eq!((bound, asked.get()), (Ok(here), 3));
 
-    // What waiting does not mend is told at once.
+    // Errors that waiting cannot fix are reported at once: a port that is in use, and a literal
+    // address of another machine.
     let taken = |_: &[_]| Err::<(), _>(io::ErrorKind::AddrInUse.into());
     let refused = listen::listen(("--peer", "pod-1:7001"), &stop, look_up, taken);
     assert!(refused.is_err_and(|it| it.starts_with("--peer pod-1:7001: ")));
@@ -120,7 +125,7 @@ fn a_server_waits_for_its_own_name() {
     assert!(listen::listen(("--peer", "pod-1:7001"), &stop, look_up, bind).is_err());
 }
 
-/// The sentence of an error, and not what `Debug` shows of it.
+/// An error is printed with `Display`, not with `Debug`.
 #[test]
 fn programs_say_what_is_wrong_and_what_helps() {
     let data = tempfile::tempdir().expect("a folder");
@@ -150,7 +155,8 @@ fn programs_say_what_is_wrong_and_what_helps() {
         let said = says(options);
         assert!(said.starts_with("error: ") && said.contains(part), "{options:?}: {said}");
     }
-    // What only the library knows comes out as its sentence, too.
+    // The same holds for an error of the library. To get one, let server 1 create its store, and
+    // then start server 2 on it.
     let serves = Command::new(&server)
         .args(["--id", "1", "--client", "127.0.0.1:0", "--data", folder])
         .stdin(Stdio::null())

@@ -3,6 +3,10 @@
 //!
 //! The test fails without fsync: `MemoryFs` tracks unsynced data, and a crash keeps either none of
 //! it or a random subset with torn sectors.
+//!
+//! The members are bare `Node`s with a `Wal` each, on virtual time. A *step* is one attempt to
+//! drain a node. The power fails after a random number of steps, so it can fail between any two
+//! outputs. Each seed goes through five rounds of a start, a check, writes and a power cut.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -65,6 +69,7 @@ impl Cluster {
     fn new(seed: u64, disks: Disks) -> Self {
         let member = || Member { fs: MemoryFs::new(), running: None, out: VecDeque::new() };
         Self {
+            // The multiplier spreads small seeds over all bits, and the state must not be 0.
             draw: XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
             members: ids().map(|id| (id, member())).into(),
             network: VecDeque::new(),
@@ -101,6 +106,7 @@ impl Cluster {
         }
     }
 
+    /// Stops all members. Each disk keeps none, all or a random part of its unsynced data.
     fn cut_power(&mut self) {
         self.network.clear();
         for (n, member) in self.members.values_mut().enumerate() {
@@ -122,6 +128,7 @@ impl Cluster {
     }
 
     fn drain(&mut self, id: NodeId) {
+        // Now and then the disk skips its turn, so that writes queue up.
         if self.disks == Disks::Behind && self.draw.below(3) > 0 {
             self.write(id);
         }
@@ -176,6 +183,7 @@ impl Cluster {
         }
     }
 
+    /// Delivers messages until none is left or the power fails, without letting time pass.
     fn settle(&mut self) {
         for id in ids() {
             self.drain(id);
@@ -223,7 +231,8 @@ impl Cluster {
     }
 }
 
-/// Creates sequential znodes in one session, each exactly once, until the power fails.
+/// Creates sequential znodes in one session, each exactly once, until the power fails. Returns the
+/// acknowledged paths, and the number of submitted writes.
 fn write_until_power_loss(
     cluster: &mut Cluster,
     at: NodeId,
@@ -378,5 +387,6 @@ fn an_fsync_that_does_nothing_is_detected() {
         let run = std::panic::catch_unwind(|| power_cuts(seed, Disks::Lying));
         !matches!(run, Ok(Ok(_)))
     });
+    // One seed may be lucky, because a crash can also keep all unsynced data.
     assert!(lost.count() >= 9);
 }

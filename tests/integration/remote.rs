@@ -1,4 +1,9 @@
 //! Tests of remote clients over real sockets, while members stop and restart.
+//!
+//! A *remote client* connects to a member's port with `Client::connect`, and learns the addresses
+//! of the other members from it. Sessions have the TTL `wait::NEVER`, which outlasts any test, so a
+//! session that ends was lost or closed and has not expired. The later tests cover secrets,
+//! passwords and certificates.
 
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
@@ -35,6 +40,7 @@ impl Cluster {
         cluster
     }
 
+    /// Starts the member with the index `at`, or restarts it on its directory.
     fn member(&self, at: usize) -> Member {
         self.founders.founder(at).transport(self.options.clone()).start().unwrap()
     }
@@ -63,6 +69,7 @@ fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     let last = service.follow("/last").wait().unwrap();
     let prefix = quorate::Path::sequential_prefix("/q/n-").unwrap();
     let mut count = 0;
+    // The sequence number in each name would reveal a write that was lost or applied twice.
     let mut write = || {
         for _ in 0..50 {
             let made = session
@@ -278,6 +285,7 @@ fn a_certificate_identifies_a_client_and_is_required() {
     let clear = Client::connect(cluster.founders.addresses()).start().unwrap();
     let refused = clear.exists(&node, Consistency::Local).wait().unwrap_err().to_string();
     assert!(refused.contains("only TLS is taken"), "{refused}");
+    // This client trusts the members, but its own certificate is from another authority.
     let foreign = Authority::new();
     let [certificate, key, _] = foreign.write(&["ann"], "ann", 2100);
     let [_, _, authorities] = authority.write(&["x"], "x", 2100);

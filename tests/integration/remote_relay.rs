@@ -1,4 +1,6 @@
 //! Tests of remote clients that reach a member through a relay, which delays or cuts connections.
+//!
+//! The member advertises the relay's address as its own, so a client cannot learn a way around it.
 
 #![expect(
     clippy::disallowed_methods,
@@ -53,6 +55,7 @@ impl Relayed {
         Self { member, address, connections }
     }
 
+    /// Closes all connections, and drops new ones until `reopen`.
     fn cut(&self) {
         for stream in self.connections.lock().unwrap().take().unwrap() {
             let _ = stream.shutdown(Shutdown::Both);
@@ -83,6 +86,7 @@ fn a_member_without_a_leader_does_not_keep_a_client_from_a_distant_one() {
     let distant = Relayed::start(&data.path().join("distant"), Duration::from_millis(700));
     let [near, absent] = ports::addresses();
     let builder = Member::builder("relayed").data(data.path().join("near")).listen(&near);
+    // This member answers first, but never has a leader, because its other founder is absent.
     let _leaderless = builder.founders([&near, &absent]).start().unwrap();
 
     let client = Client::connect([&near, &distant.address]).start().unwrap();

@@ -1,5 +1,8 @@
-//! `tools/zookeeper_server` as a process: it serves soon after its start, and when it is told to
-//! end it answers what it has taken, and forgets nothing.
+//! `tools/zookeeper_server` as a process: it serves soon after its start, and on SIGTERM it answers
+//! every request that it has accepted.
+//!
+//! Several clients pipeline creates over plain sockets while the server stops. After a restart, the
+//! tree must have exactly the znodes whose creation was acknowledged.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real process")]
 
 use std::{
@@ -93,7 +96,7 @@ impl Server {
         report
     }
 
-    /// A client with a session.
+    /// Returns a connection with a new session.
     fn connect(&self) -> TcpStream {
         let mut socket = TcpStream::connect(self.address).expect("it listens");
         socket.set_read_timeout(Some(wait::DEADLINE)).expect("it is open");
@@ -120,7 +123,7 @@ impl Server {
         }
     }
 
-    /// Asks it to end, as a service's keeper does, and waits until it has.
+    /// Sends SIGTERM, as a service manager does, and waits for the exit.
     fn end(mut self) -> ExitStatus {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it runs");
         wait::until_some("the server to exit", || self.child.try_wait().expect("its own child"))
@@ -129,14 +132,14 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Its own child, which may be gone already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Creates one node after the other, waiting for nothing, until nobody listens; returns how many
-/// were answered: the first ones, each with a whole packet, and then an end in order.
+/// Pipelines creates until the server closes the connection, and returns the number of responses.
+/// Checks that they are complete and in order, and that the connection ends without a reset.
 fn creates(client: usize, mut socket: TcpStream) -> i32 {
     let mut writer = socket.try_clone().expect("it is open");
     let writes = thread::spawn(move || {
@@ -153,7 +156,7 @@ fn creates(client: usize, mut socket: TcpStream) -> i32 {
     });
     let mut all = Vec::new();
     socket.read_to_end(&mut all).expect("the end comes in order, behind the answers");
-    // The writer may wait for room.
+    // Unblock the writer, which may be waiting for space in the socket's buffer.
     let _ = socket.shutdown(Shutdown::Both);
     writes.join().expect("it ends");
     let (mut rest, mut answered) = (&all[..], 0);
@@ -172,7 +175,7 @@ fn name(client: usize, number: i32) -> String {
     format!("{client}-{number}")
 }
 
-/// A packet behind its length.
+/// Returns `packet` with its length in front.
 fn framed(packet: &[u8]) -> Vec<u8> {
     let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
     [&length[..], packet].concat()

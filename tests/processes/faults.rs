@@ -3,6 +3,11 @@
 //! session's TTL must be fenced off.
 //!
 //! `QUORATE_ROUNDS=100 cargo test --workspace --all-features --test processes stopped` runs longer.
+//!
+//! A *register* is one of the znodes below `/r`, which all members read and write at random. The
+//! *history* has the start and the response of each such request, and a checker searches for an
+//! order that explains it. The holder of `/lock` also makes *fenced* writes to `/f`, which apply
+//! only while it holds the lock. Members are identified by their index.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,12 +53,14 @@ fn histories_are_correct_while_tls_members_are_stopped_killed_and_partitioned() 
     histories_are_right(trust);
 }
 
+/// Injects one fault per round, and checks the histories. `trust` has options for the members.
 fn histories_are_right(trust: Vec<String>) {
     let rounds = std::env::var("QUORATE_ROUNDS").ok().and_then(|it| it.parse().ok());
     let (started, rounds) = (Instant::now(), rounds.unwrap_or(FAULTS.len()));
     let mut world = World::start(seed(), trust);
     let mut order = FAULTS;
     for round in 0..rounds {
+        // Shuffle the faults, so that each occurs once in every seven rounds.
         if round % FAULTS.len() == 0 {
             for at in (1..order.len()).rev() {
                 let other = world.draw(at + 1);
@@ -122,17 +129,22 @@ struct World {
     links: Vec<Vec<Option<Link>>>,
     lines: Receiver<Output>,
     sender: Sender<Output>,
+    /// The next unused number, for request ids, written values and process starts.
     next: u64,
+    /// The requests in flight by their ids, each with its member.
     asked: BTreeMap<u64, (usize, Request)>,
     answers: BTreeMap<u64, Result<String, String>>,
     linear: Linear,
     /// The last observed version of each register.
     versions: [u64; REGISTERS],
     locks: Locks,
+    /// The fencing tokens of all holders so far.
     tokens: BTreeSet<u64>,
+    /// The number of fenced writes that were applied.
     fenced: u64,
+    /// The number of fenced writes that were refused to a paused holder.
     stale: u64,
-    /// The number of responses from members without a fault.
+    /// The number of successful responses.
     answered: usize,
 }
 
@@ -155,7 +167,7 @@ enum Lock {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Request {
-    /// An operation on a register, with its identifier in the history.
+    /// An operation on a register: its identifier in the history, the register and the operation.
     Register(usize, usize, Operation),
     Lock,
     /// A write that takes effect only while the lock is held by this token.
@@ -255,6 +267,7 @@ impl World {
         member
     }
 
+    /// Sets the state of a member's outgoing links if `from`, and of its incoming links if `to`.
     fn set_links(&mut self, member: usize, wire: Wire, (from, to): (bool, bool)) {
         for other in 0..3 {
             let sends = self.links[member][other].as_ref().filter(|_| from);
@@ -275,6 +288,7 @@ impl World {
             self.step();
             assert!(since.elapsed() < DEADLINE, "nobody gets the lock of a stopped holder");
         }
+        // The request waits in the pipe, so the member reads it as soon as it resumes.
         let id = self.ask(member, "fenced /f {} /lock", Request::Stale);
         self.signal(member, Signal::CONT);
         let refused = self.wait_for(id).expect_err("its lock is another's");
@@ -309,6 +323,7 @@ impl World {
         self.asked.retain(|_, it| it.0 != member);
     }
 
+    /// Sends the command `what`, in which `{}` stands for the request's id, and returns that id.
     fn ask(&mut self, member: usize, what: &str, ask: Request) -> u64 {
         let id = self.next;
         self.next += 1;
@@ -319,6 +334,7 @@ impl World {
         id
     }
 
+    /// Records a response.
     fn hear(&mut self, said: &Output) {
         let member = said.member;
         assert!(!said.line.is_empty(), "node {} ended by itself", member + 1);
@@ -349,6 +365,7 @@ impl World {
         }
     }
 
+    /// Ends the history's `entry` with what its response shows, or marks it as refused.
     fn hear_of_register(
         &mut self,
         entry: usize,
@@ -411,6 +428,8 @@ impl World {
         self.listen();
     }
 
+    /// Starts a random operation on a random register. Half of the sets and deletes are
+    /// conditional.
     fn use_register(&mut self, member: usize) {
         let (register, value) = (self.draw(REGISTERS), self.next);
         let expected = (self.draw(2) == 0).then_some(self.versions[register]);
@@ -505,6 +524,7 @@ impl World {
         self.answers.clear();
     }
 
+    /// Returns a random number below `n`.
     fn draw(&mut self, n: usize) -> usize {
         self.random.index(n)
     }

@@ -1,5 +1,9 @@
 //! Three members are killed (SIGKILL) at random times. No acknowledged write may be lost or applied
 //! twice, and the lock must never have two holders.
+//!
+//! Each member keeps creating sequential znodes below `/w`, with the request's id as their data,
+//! and contends for `/lock`. In the end, the tree is compared with the responses, and the fencing
+//! tokens must have grown from holder to holder. Members are identified by their index.
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +29,7 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
         let holders = world.tokens.len() + if round % 2 == 0 { 3 } else { 0 };
         world.drive_until_held_by(holders);
         let leader = world.leader();
+        // Most kills hit the leader.
         let victim = match world.draw(5) {
             0 => world.draw(3),
             _ => leader,
@@ -57,6 +62,7 @@ struct World {
     members: Vec<Option<Member>>,
     lines: Receiver<Output>,
     sender: Sender<Output>,
+    /// The next unused number, for request ids and process starts.
     next: u64,
     /// The requests in flight.
     asked: BTreeMap<u64, (usize, Request)>,
@@ -86,7 +92,9 @@ struct Member {
     process: Process,
     /// The time until which no requests are sent, after one was refused.
     retry_at: Instant,
+    /// Whether it has asked for the lock, and has not released it since.
     locks: bool,
+    /// Whether that request was granted.
     holds: bool,
 }
 
@@ -156,6 +164,7 @@ impl World {
         self.asked.retain(|_, it| it.0 != member);
     }
 
+    /// Sends the command `what`, in which `{}` stands for the request's id, and returns that id.
     fn ask(&mut self, member: usize, what: &str, ask: Request) -> u64 {
         let id = self.next;
         self.next += 1;
@@ -169,6 +178,7 @@ impl World {
         id
     }
 
+    /// Records a response.
     fn hear(&mut self, member: usize, line: &str) {
         assert!(!line.is_empty(), "node {} ended by itself", member + 1);
         let (id, result) = answer(line);
@@ -240,6 +250,7 @@ impl World {
         }
     }
 
+    /// Runs until the lock has had `holders` holders in total.
     fn drive_until_held_by(&mut self, holders: usize) {
         let since = Instant::now();
         while self.tokens.len() < holders {
@@ -286,6 +297,8 @@ impl World {
         self.answers.clear();
     }
 
+    /// Compares the tree with the outcome of each write. Returns the numbers of acknowledged writes
+    /// and of those with an unknown outcome.
     fn check(&mut self) -> (usize, usize) {
         self.compare_states();
         let trees: Vec<_> = (0..3).map(|it| self.tree(it)).collect();
@@ -327,6 +340,7 @@ impl World {
         nodes
     }
 
+    /// Returns a random number below `n`.
     fn draw(&mut self, n: usize) -> usize {
         self.random.index(n)
     }
@@ -356,5 +370,7 @@ fn kill_count() -> usize {
     length::pick(6, 20)
 }
 
+/// The least number of acknowledged writes between two kills.
 const WRITES: usize = 1_000;
+/// The number of writes in flight on each member.
 const WINDOW: usize = 32;

@@ -1,8 +1,8 @@
-//! Clusters of real processes, each a `tests/programs/member`, under load.
+//! Clusters of real processes on loopback, under load. Most run `tests/programs/member`, which
+//! takes requests as lines on its standard input.
 //!
-//! `QUORATE_SEED=7 cargo test --workspace --all-features --test processes` repeats the choices of a
-//! run, but not its timing.
-//! Processes are stopped and killed by their ids; everything stays on the loopback.
+//! `QUORATE_SEED=7 cargo test --workspace --all-features --test processes` repeats the random
+//! choices of a run, but not its timing.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // real processes
 
 #[cfg(all(unix, feature = "sim"))]

@@ -1,4 +1,8 @@
 //! One member in a process of its own.
+//!
+//! The process is `tests/programs/member`. A request is a line `#ID COMMAND` on its standard input,
+//! and its response is a line `#ID ok TEXT` or an error. Responses can come in any order. A
+//! `member` is an index from 0, and the member's id is one more.
 
 use std::{
     collections::BTreeMap,
@@ -37,6 +41,7 @@ pub(crate) struct Start<'a> {
     pub(crate) data: &'a Path,
     /// The command-line options for authentication between members.
     pub(crate) trust: &'a [String],
+    /// The channel that gets each line of the process's output.
     pub(crate) said: Sender<Output>,
 }
 
@@ -66,6 +71,7 @@ impl Process {
         Self { child, stdin, life }
     }
 
+    /// Sends the command `what` with the tag `id`.
     pub(crate) fn ask(&mut self, id: u64, what: &str) -> io::Result<()> {
         writeln!(self.stdin, "#{id} {what}")
     }
@@ -152,5 +158,6 @@ pub(crate) fn seed() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let seed = seed.unwrap_or_else(|| now.expect("after 1970").as_nanos() as u64);
     println!("seed {seed}");
+    // The state of a `XorShift` must not be 0.
     seed | 1
 }

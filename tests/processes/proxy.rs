@@ -29,6 +29,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// Starts an open proxy on a free loopback port, which forwards to `target`.
     pub(crate) fn to(target: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
@@ -68,6 +69,7 @@ fn join(one: &TcpStream, other: &TcpStream, state: &Arc<AtomicU8>) {
     }
 }
 
+/// Copies bytes in one direction until a side closes or the link is cut.
 fn carry(mut from: TcpStream, mut to: TcpStream, state: &AtomicU8) {
     let mut bytes = vec![0; 64 << 10];
     let _ = from.set_read_timeout(Some(POLL_INTERVAL));
@@ -97,4 +99,5 @@ fn carry(mut from: TcpStream, mut to: TcpStream, state: &AtomicU8) {
     let _ = to.shutdown(Shutdown::Both);
 }
 
+/// The longest time that an idle or held connection takes to notice a new state.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,4 +1,7 @@
 //! Tests of a remote client while the member processes are killed, paused and partitioned.
+//!
+//! The client runs in the test's process. It reaches each member through a `Link`, a proxy that can
+//! hold back or cut its traffic. Only one member has a fault at a time, so a quorum always remains.
 
 use std::{
     path::PathBuf,
@@ -37,7 +40,9 @@ struct Cluster {
     listen: Vec<String>,
     /// The addresses at which members and clients reach each member.
     peers: String,
+    /// The number of processes that have been started.
     lives: u64,
+    /// The channel for the members' output, which these tests do not read.
     said: (Sender<Output>, Receiver<Output>),
 }
 
@@ -53,6 +58,7 @@ impl Cluster {
         cluster
     }
 
+    /// Starts or restarts the member with this index.
     fn begin(&mut self, member: usize) {
         self.lives += 1;
         self.members[member] = Some(Process::start(Start {
@@ -145,6 +151,7 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     let wires: Vec<Link> = listen.iter().map(|it| Link::to(it)).collect();
     let stalled = Link::to(&listen[0]);
     let cluster = Cluster::start(listen, &wires);
+    // Returns the resident memory of a member in MiB.
     let resident = |member| {
         let status = format!("/proc/{}/status", cluster.pid(member).as_raw_nonzero());
         let status = std::fs::read_to_string(status).unwrap();
@@ -166,6 +173,7 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     }
     let sizes = [0, 1, 2].map(resident);
     println!("resident, MiB: {sizes:?}");
+    // The other members have the same data, so the difference is what the stalled client costs.
     assert!(sizes[0] < sizes[1].max(sizes[2]) + 64, "MiB: {sizes:?}");
     assert!(matches!(session.state(), LeaseState::Held { .. }));
     stalled.set(Wire::Open);
@@ -191,6 +199,7 @@ fn round_count() -> usize {
     length::pick(3, 9)
 }
 
+/// The number of writes that a run must exceed.
 fn count_min() -> u64 {
     length::pick(50, 1_000)
 }

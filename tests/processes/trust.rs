@@ -1,5 +1,9 @@
-//! Servers that prove who they are, while they are killed and stopped, and their certificates are
-//! replaced.
+//! Servers that authenticate each other with certificates and a secret, while they are killed and
+//! their certificates are replaced.
+//!
+//! Each is a process of `tools/zookeeper_server`, identified by its index. `Authority::write` takes
+//! a certificate's names, its subject and its last year, and overwrites the files of that subject.
+//! A certificate for 2021 has expired, and a member's must have the name `member.zookeeper`.
 
 use std::{
     fs,
@@ -33,7 +37,7 @@ impl Servers {
         }
     }
 
-    /// Starts a member with these files, in a directory of that name.
+    /// Starts a server with these certificate files, on the data directory named `data`.
     fn start(&mut self, member: usize, data: &str, [certificate, key, authorities]: &[PathBuf; 3]) {
         let peers: Vec<_> = (1..).zip(&self.members).map(|(id, at)| format!("{id}={at}")).collect();
         let child = Command::new(&self.program)
@@ -72,7 +76,7 @@ impl Servers {
         child.wait().expect("its own child");
     }
 
-    /// What a member says of itself, if it serves.
+    /// Returns the mode that a server reports to `srvr`, or `None` if it does not serve.
     fn mode(&self, member: usize) -> Option<String> {
         let mut socket = TcpStream::connect(&self.clients[member]).ok()?;
         socket.write_all(b"srvr").ok()?;
@@ -112,7 +116,8 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
         servers.start(n, &n.to_string(), &member(n, 2040));
     }
     servers.wait_for(&[0, 1, 2], "all serve");
-    // A client of the same authority, with the secret and the data of a member, is none.
+    // A client's certificate from the same authority does not make a member, even with the secret
+    // and a member's data.
     servers.kill(2);
     servers.start(2, "2", &authority.write(&["client"], "client", 2040));
     for _ in 0..50 {
@@ -123,7 +128,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     servers.wait_for_log(0, "warning: connection refused");
     servers.wait_for(&[0, 1], "the others go on");
     servers.kill(2);
-    // What the files say now counts for new connections: those of before have ended long ago.
+    // A server with an expired certificate is refused, until it reloads the renewed files.
     let ended = member(2, 2021);
     servers.start(2, "2", &ended);
     thread::sleep(Duration::from_secs(3));

@@ -1,8 +1,8 @@
-//! A client of ZooKeeper that nobody here wrote, the crate `zookeeper-client`, on three members in
-//! this process; and what it shares with the handles of this crate.
+//! Tests with an independent ZooKeeper client, the crate `zookeeper-client`, alone and beside this
+//! crate's own clients, which these tests call *handles*.
 //!
-//! What it talks to is `zookeeper::Listener` over loopback sockets, and in `options`
-//! `tools/zookeeper_server`. Other clients are in `tests/interop`.
+//! Most connect over loopback to the `zookeeper::Listener`s of three members in this process.
+//! `options` starts `tools/zookeeper_server` instead. `tests/interop` has tests with other clients.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 mod cluster;

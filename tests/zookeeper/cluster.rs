@@ -1,4 +1,7 @@
-//! Three members in one process, each with a listener; and clients of them.
+//! Three members in this process, each with a ZooKeeper listener, and clients for them.
+//!
+//! The members are connected in memory, and only the listeners have sockets. `at` is a member's
+//! index. A *client* speaks ZooKeeper's protocol, and a *handle* is this crate's own `Client`.
 
 use std::{net::SocketAddr, path::Path as Directory, time::Duration};
 
@@ -14,12 +17,12 @@ use testkit::wait::DEADLINE;
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions};
 
-/// The members; one that was killed is none until it is started again.
+/// A running cluster. The entry of a killed member is `None` until it is restarted.
 pub(crate) struct Cluster {
     board: MemoryNetwork,
     data: TempDir,
     members: Vec<Option<Member>>,
-    /// Where each listens, in all its lives.
+    /// The address of each listener, which stays the same across restarts.
     addresses: Vec<SocketAddr>,
 }
 
@@ -68,7 +71,8 @@ impl Cluster {
         Member { _listener: listener.expect("its port"), driver }
     }
 
-    /// The member is gone without a word to anybody; its files stay.
+    /// Stops a member as if it had crashed: it is isolated first, so it cannot hand over its
+    /// leadership. Its files stay.
     pub(crate) fn kill(&mut self, at: usize) {
         self.board.isolate(id(at));
         drop(self.members[at].take());
@@ -79,12 +83,12 @@ impl Cluster {
         self.members[at] = Some(self.open(at));
     }
 
-    /// A handle of this crate, at a member that lives.
+    /// Returns the handle of a running member.
     pub(crate) fn handle(&self, at: usize) -> &Handle {
         self.members[at].as_ref().expect("it lives").driver.client()
     }
 
-    /// Waits for a leader.
+    /// Waits for a leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         loop {
             for (at, member) in self.members.iter().enumerate() {
@@ -98,12 +102,12 @@ impl Cluster {
         }
     }
 
-    /// What a client needs to know of one member.
+    /// Returns the connect string for one member.
     pub(crate) fn one(&self, at: usize) -> String {
         self.addresses[at].to_string()
     }
 
-    /// And of all.
+    /// Returns the connect string for all members.
     pub(crate) fn all(&self) -> String {
         self.addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
     }
@@ -115,7 +119,8 @@ pub(crate) async fn client(servers: &str) -> Client {
     connector.connect(servers).await.expect("a session")
 }
 
-/// Runs a test, at most for a minute. Its thread may wait for handles: clients have others.
+/// Runs a test for at most a minute. The test may block its thread on a handle, because the clients
+/// run on other threads.
 pub(crate) fn run(test: impl Future<Output = ()>) {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(2).enable_time().build().expect("there are threads");
@@ -133,6 +138,7 @@ fn id(at: usize) -> NodeId {
 pub(crate) const MEMBERS: usize = 3;
 /// Twice the default. Each test waits for it once.
 const ELECTION_TICKS: u32 = 20;
+/// The shortest session timeout that the cluster grants.
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub(crate) const PERSISTENT: CreateOptions<'_> =
     CreateMode::Persistent.with_acls(Acls::anyone_all());

@@ -1,4 +1,7 @@
 //! Handles of this crate that contend for a lock with clients of ZooKeeper.
+//!
+//! A *handle* is this crate's own client. Each holder of `/locks/one` increments `/count`, so the
+//! final count shows whether an update was lost.
 
 use std::sync::{
     Arc,
@@ -13,12 +16,13 @@ use crate::cluster::{Cluster, path};
 #[derive(Default)]
 pub(crate) struct Protected {
     held: AtomicBool,
-    /// The number of the newest holder's node.
+    /// The sequence number of the newest holder's znode.
     newest: AtomicU64,
 }
 
 impl Protected {
-    /// A holder comes; the number of its node is above that of each before it.
+    /// Records a new holder, whose znode is `name`. Checks that it is the only one, and that its
+    /// sequence number exceeds all earlier ones. The very first number may be 0.
     pub(crate) fn enter(&self, name: &str) {
         assert!(!self.held.swap(true, Ordering::AcqRel), "two holders at once");
         let number: u64 = name[name.len() - 10..].parse().expect("a number at its end");
@@ -31,6 +35,7 @@ impl Protected {
     }
 }
 
+/// Acquires the lock `ROUNDS` times, and increments the count in a fenced write each time.
 pub(crate) async fn lock_as_handle(session: Session, layout: Layout, protected: Arc<Protected>) {
     let count = path("/count");
     for _ in 0..ROUNDS {
@@ -48,6 +53,7 @@ pub(crate) async fn lock_as_handle(session: Session, layout: Layout, protected: 
     session.close().await.expect("closed");
 }
 
+/// Returns the decimal number after `count`.
 pub(crate) fn next(count: &[u8]) -> String {
     let count: usize = String::from_utf8_lossy(count).parse().expect("a number");
     (count + 1).to_string()

@@ -1,4 +1,5 @@
-//! A client of ZooKeeper and handles of this crate want the same lock and the same leadership.
+//! ZooKeeper clients and handles (this crate's own clients) contend for the same lock and the same
+//! election, in Curator's layout.
 
 use std::sync::Arc;
 
@@ -38,6 +39,7 @@ fn one_lock_serves_clients_and_handles_in_turn() {
     });
 }
 
+/// Does with a ZooKeeper client what `lock_as_handle` does. Dropping the lock releases it.
 async fn lock_as_client(zk: Client, protected: Arc<Protected>) {
     for _ in 0..ROUNDS {
         let prefix = LockPrefix::new_curator("/locks/one", "lock-").expect("valid");
@@ -62,7 +64,7 @@ fn one_election_elects_clients_and_handles_in_turn() {
         one.create("/app/leader", b"", &PERSISTENT).await.expect("created");
         let prefix = || LockPrefix::new_curator("/app/leader", "latch-").expect("valid");
         let leads = one.lock(prefix(), b"client 1", anyone()).await.expect("it leads");
-        // The others are at members that stay.
+        // The Raft leader will be killed, so the other candidates connect to the other two members.
         let killed = cluster.leader().await;
         let (stays, stays_too) = ((killed + 1) % MEMBERS, (killed + 2) % MEMBERS);
         let mut observed = cluster.handle(stays).observe(&election);
@@ -81,6 +83,7 @@ fn one_election_elects_clients_and_handles_in_turn() {
         cluster.kill(killed);
         cluster.leader().await;
         assert!(campaign.try_take().is_none() && !third.is_finished(), "the first one leads on");
+        // The first client must be connected again before it can release its leadership.
         while one.sync("/").await.is_err() {
             tokio::task::yield_now().await;
         }

@@ -1,4 +1,7 @@
 //! `tools/import` on files of a ZooKeeper 3.8, which `tests/interop/files.sh` has written.
+//!
+//! That script also shows how each znode that `check` expects came about. A test copies some of the
+//! files, and imports them into a running cluster through its ZooKeeper listener.
 
 use std::{
     fs,
@@ -12,8 +15,8 @@ use testkit::example;
 
 use crate::cluster::{Cluster, path};
 
-/// Each snapshot with the log after it gives the same tree: the first has next to nothing in it,
-/// and the others are compressed.
+/// Each snapshot gives the same tree with the logs after it. `snapshot.0` is almost empty, and the
+/// other two are compressed.
 #[test]
 fn the_tree_of_a_zookeeper_is_read_from_its_files() {
     for begins in ["snapshot.0", "gz", "snappy"] {
@@ -26,6 +29,7 @@ fn the_tree_of_a_zookeeper_is_read_from_its_files() {
     }
 }
 
+/// Checks that the cluster has the tree that the script left in ZooKeeper.
 fn check(client: &Client) {
     let node = |at: &str| {
         let found = client.get(&path(at), Consistency::Linearizable).wait();
@@ -58,7 +62,7 @@ fn check(client: &Client) {
 
 #[test]
 fn files_that_are_missing_or_damaged_are_told() {
-    // Nothing is written there.
+    // Each import fails before it connects to its target.
     let nowhere = "127.0.0.1:1";
     let refused = |data: &Directory, options: &[&str], part: &str| {
         let ended = import(data, nowhere, options);
@@ -94,7 +98,7 @@ fn files_that_are_missing_or_damaged_are_told() {
     refused(cut.path(), &[], "the checksum of a transaction is wrong");
 }
 
-/// A copy of those that are wanted.
+/// Returns a directory with copies of the files whose names are `wanted`.
 fn files(wanted: impl Fn(&str) -> bool) -> TempDir {
     let copy = tempfile::tempdir().expect("a folder");
     for entry in fs::read_dir(FILES).expect("they are there") {
@@ -106,6 +110,7 @@ fn files(wanted: impl Fn(&str) -> bool) -> TempDir {
     copy
 }
 
+/// Returns the file names, sorted by length first, which puts the logs in the order of their zxids.
 fn names(folder: &TempDir) -> Vec<String> {
     let entries = fs::read_dir(folder.path()).expect("it is there");
     let name = |it: fs::DirEntry| it.file_name().into_string().expect("ASCII");

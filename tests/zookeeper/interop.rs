@@ -1,6 +1,9 @@
 //! kazoo and Curator contend with handles of this crate for locks, elections and semaphores.
 //!
 //! `tests/interop/run.sh` provides the clients and runs these tests. A plain `cargo test` does not.
+//!
+//! A *handle* is this crate's own client. The other library runs in a child process, whose
+//! arguments are the connect string and a command; see `tests/interop/contend.py`.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 #[expect(dead_code, reason = "`clients.rs` uses the rest")]
@@ -40,7 +43,8 @@ fn curator() -> Vec<String> {
     vec!["java".into(), "-cp".into(), required_variable("QUORATE_CURATOR"), "Contend".into()]
 }
 
-/// A program, whose proposal is `name`, and handles of these layouts want a lock and an election.
+/// Lets `program` and one handle for each of `layouts` contend for a lock, and then for an
+/// election. `name` is the data that the program proposes as the leader.
 fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
     let cluster = Cluster::start();
     let spawn = |arguments: &[&str]| {
@@ -72,6 +76,7 @@ fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
         let election = path("/app/leader");
         let (first, last) = (session(&cluster, 0).await, session(&cluster, 1).await);
         let leads = first.campaign_with(layouts[0], &election, "first").await.expect("it leads");
+        // The program queues between `first` and `last`, and leads until `/enough` exists.
         let mut other = spawn(&["elect", "/app/leader", "/enough"]);
         // The server of this client may not have applied the creation of the election yet.
         zk.sync("/").await.expect("synced");

@@ -1,4 +1,8 @@
-//! What the command line of `tools/zookeeper_server` leads to, as a client of ZooKeeper sees it.
+//! The effects of the options of `tools/zookeeper_server`, as a ZooKeeper client sees them.
+//!
+//! Each `Server` is a process on loopback. The digest that the tests pass is that of the superuser
+//! `super` with the password `test`. A quota is set as in ZooKeeper, by creating `zookeeper_limits`
+//! below `/zookeeper/quota`.
 #![expect(clippy::disallowed_types, reason = "the clients of a server have sockets")]
 
 use std::{
@@ -14,7 +18,7 @@ use testkit::{example, ports, wait::DEADLINE};
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, EnsembleUpdate};
 
-/// ZooKeeper has no bound for it.
+/// ZooKeeper does not limit the size of a subtree that gets a quota, so the server must not either.
 #[test]
 fn a_subtree_of_many_nodes_gets_a_quota() {
     let server = Server::start(&["--id", "1"]);
@@ -31,6 +35,7 @@ fn a_subtree_of_many_nodes_gets_a_quota() {
         }
         let quota = "/zookeeper/quota/wide";
         client.create(quota, b"", &OPEN).await.expect("made");
+        // The subtree has exactly this many znodes, counting `/wide`.
         let bounds = b"count=-1,bytes=-1;countHardLimit=11001";
         let set = client.create(&format!("{quota}/zookeeper_limits"), bounds, &OPEN).await;
         set.expect("it is counted");
@@ -68,7 +73,8 @@ fn hard_quotas_only_warn_if_the_cluster_was_founded_so() {
     });
 }
 
-/// They set the time-outs as far as a cluster grants them, and `conf` tells no others.
+/// Session timeouts range from 2 to 20 ticks, but the cluster grants no less than a second. `conf`
+/// must report the range that applies.
 #[test]
 fn short_ticks_make_short_sessions() {
     let server = Server::start(&["--id", "1", "--tick-ms", "100"]);
@@ -142,7 +148,7 @@ fn a_server_serves_on_all_addresses_of_its_name() {
     }
 }
 
-/// Told to the cluster by `reconfig`, it is dialed where it is now.
+/// Once `reconfig` has announced its new address, the others connect to it there.
 #[test]
 fn a_founder_that_has_moved_takes_part_again() {
     let [first, second, third] = ports::addresses();
@@ -166,13 +172,13 @@ fn a_founder_that_has_moved_takes_part_again() {
         client.update_ensemble(update, None).await.expect("it is told");
         let there = servers[2].connect().await;
         assert!(there.check_stat("/before").await.expect("it serves").is_some());
-        // It is half of the majority that is left.
+        // Without server 2, a write needs the vote of the server that has moved.
         drop(servers.remove(1));
         there.create("/after", b"", &OPEN).await.expect("made");
     });
 }
 
-/// What the cluster wrote down of its members is older than their command lines then.
+/// The addresses on the command lines must override the older ones that the cluster has stored.
 #[test]
 fn founders_that_have_all_moved_find_each_other() {
     let start = |data: [TempDir; 3]| {
@@ -212,7 +218,7 @@ impl Server {
         Self::start_with(arguments, tempfile::tempdir().expect("a folder"))
     }
 
-    /// One of several that begin a cluster.
+    /// Starts one of the founders in `peers`, with `peer` as its own member address.
     fn founder(id: usize, peer: &str, peers: &str, data: TempDir) -> Self {
         let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
         let (id, rest) = (id.to_string(), ["--peer", peer, "--peers", peers]);
@@ -236,12 +242,12 @@ impl Server {
         Self { child, address, data: Some(data) }
     }
 
-    /// Kills it, and leaves what it wrote.
+    /// Kills the server, and returns its data directory.
     fn stop(mut self) -> TempDir {
         self.data.take().expect("it is taken once")
     }
 
-    /// A client, once there are the nodes that each server has.
+    /// Connects a client, and waits until the server has created `/zookeeper/config`.
     async fn connect(&self) -> Client {
         let connector = Client::connector().with_session_timeout(DEADLINE);
         let client = connector.connect(&self.address).await.expect("it serves");
@@ -254,18 +260,19 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Its own child, which may be gone already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The time-out in ms that a session gets which asks for so many.
+/// Asks for a session of `timeout` milliseconds, and returns the timeout that is granted.
 fn granted(address: &str, timeout: i32) -> i32 {
     let (mut packet, password) = (vec![0; 4], Some(&[0; 16][..]));
     let (protocol_version, last_zxid_seen, session, read_only) = (0, 0, 0, None);
     ConnectRequest { protocol_version, last_zxid_seen, timeout, session, password, read_only }
         .encode(&mut packet);
+    // The first four bytes are the packet's length, which fits into the last of them.
     packet[3] = packet.len() as u8 - 4;
     let mut socket = TcpStream::connect(address).expect("it listens");
     socket.write_all(&packet).expect("it is open");

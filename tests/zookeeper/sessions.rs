@@ -1,4 +1,8 @@
-//! Sessions outlive the members that serve them, move, and end.
+//! The sessions of ZooKeeper clients survive the failure of their member, move between members, and
+//! end no earlier than their timeout.
+//!
+//! `cluster.all()` and `cluster.one(at)` are connect strings. A *detached* client does not close
+//! its session when it is dropped.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +40,7 @@ fn a_session_and_its_acknowledged_writes_outlive_each_member() {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        // One of them serves the client.
+        // Kill each member in turn, which includes the one that serves the client.
         let leader = cluster.leader().await;
         for at in [leader, (leader + 1) % MEMBERS, (leader + 2) % MEMBERS] {
             more_writes().await;
@@ -63,15 +67,15 @@ fn a_session_and_its_acknowledged_writes_outlive_each_member() {
     });
 }
 
-/// What a client has been told of its writes.
+/// The outcomes of a client's writes, each identified by the number in its data.
 struct Writes {
-    /// The number that each acknowledged node got.
+    /// The sequence number of the znode that each acknowledged write has created.
     acknowledged: BTreeMap<u32, i64>,
-    /// Nobody knows what became of these.
+    /// The writes whose connection was lost, which may or may not have been applied.
     unknown: Vec<u32>,
 }
 
-/// Makes one node after the other until there are enough, and counts the acknowledged ones.
+/// Creates sequential znodes one at a time until `enough` is set, and counts the acknowledged ones.
 async fn write(zk: Client, enough: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> Writes {
     let mut writes = Writes { acknowledged: BTreeMap::new(), unknown: Vec::new() };
     let mut number = 0;
@@ -81,7 +85,7 @@ async fn write(zk: Client, enough: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> 
                 writes.acknowledged.insert(number, sequence.into_i64());
                 count.fetch_add(1, Ordering::Release);
             }
-            // The client tells of a reset of its socket as it is.
+            // The client reports a reset of its socket as `Custom`.
             Err(Error::ConnectionLoss | Error::Custom(_)) => {
                 writes.unknown.push(number);
                 sleep(Duration::from_millis(10)).await;
@@ -94,7 +98,8 @@ async fn write(zk: Client, enough: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> 
 }
 
 impl Writes {
-    /// What was acknowledged is there once, where it was said to be; else only what may be.
+    /// Checks that member `at` has each acknowledged write once, under its reported name, and
+    /// otherwise only writes with an unknown outcome.
     async fn check(&self, cluster: &Cluster, at: usize) {
         let handle = cluster.handle(at);
         handle.exists(&path("/log"), Consistency::Linearizable).await.expect("read");
@@ -163,7 +168,7 @@ fn the_end_of_a_session_is_seen_by_others_and_never_early() {
         assert_eq!(silent.session_timeout(), TIMEOUT_MIN);
         let heard = Instant::now();
         silent.create("/mine", b"", &EPHEMERAL).await.expect("created");
-        // It says nothing any more.
+        // This drops the connection without closing the session, which then has to expire.
         let session = silent.into_session();
         assert_eq!(watcher.changed().await.event_type, EventType::NodeCreated);
         let event = watcher.changed().await;

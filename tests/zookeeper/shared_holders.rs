@@ -1,4 +1,9 @@
 //! kazoo and Curator contend with services of this crate for a semaphore and a read-write lock.
+//!
+//! *Foreign* contenders are processes of the other library, and *own* ones are services. `hold`
+//! takes a kind of claim, a path and a closure that runs while the claim is held, so nested calls
+//! are simultaneous holders. `is_refused` asserts that a claim is not granted within
+//! `REFUSAL_TIME`.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -292,6 +297,7 @@ impl Contenders {
         });
     }
 
+    /// Waits until the znode `at` has exactly `length` children.
     fn wait_for_queue(&self, at: &str, length: u64) {
         wait::until("the queue", || {
             let stat = self.cluster.handle(0).exists(&path(at), Consistency::Linearizable);
@@ -324,6 +330,7 @@ impl Contender for Service {
             Claim::Plain => self.lock(at),
             Claim::Leader => {
                 let candidate = self.join_election(at, "").wait().expect("it joins");
+                // Only a caller that expects to lead waits for it.
                 if timeout > REFUSAL_TIME {
                     wait::until("the leadership", || candidate.is_leader());
                 }
@@ -393,7 +400,9 @@ impl Drop for Program {
     }
 }
 
+/// The number of permits of every semaphore.
 const LIMIT: usize = 2;
 /// The time for which a claim that must not be granted is waited for.
 const REFUSAL_TIME: Duration = Duration::from_millis(500);
+/// The time for which `contend` holds each claim, so that a wrong overlap would be seen.
 const HOLD_TIME: Duration = Duration::from_millis(20);

@@ -1,4 +1,7 @@
-//! Nodes, transactions and rights: what a client makes, other clients and handles see.
+//! Znodes, transactions and ACLs through ZooKeeper's protocol. What one client writes, other
+//! clients and handles (this crate's own clients) must see.
+//!
+//! A ZooKeeper read may be stale, so a client calls `sync` before it reads another member's write.
 
 use quorate::node::Consistency;
 use zookeeper_client::{
@@ -89,6 +92,7 @@ fn rights_are_those_of_whoever_has_proved_who_he_is() {
         let own = CreateMode::Persistent.with_acls(Acls::creator_all());
         alice.create("/hers", b"1", &own).await.expect("created");
         let (acl, _) = alice.get_acl("/hers").await.expect("read");
+        // The hash is the Base64 of the SHA-1 of `alice:secret`.
         let id = AuthId::new("digest", "alice:aYXlLOpEooaV1cRAvUL1fp9Qt7E=");
         assert_eq!(acl, [Acl::new(Permission::ALL, id)]);
         let bob = client(&cluster.one(1)).await;

@@ -1,4 +1,8 @@
-//! Watches: what others do, clients and handles, is told once, in order, and before its answers.
+//! The watches of ZooKeeper clients report each change once, in order, and before any response that
+//! shows it.
+//!
+//! The client watches on member 0, and most changes come from a handle (this crate's own client) on
+//! member 1.
 
 use std::time::Duration;
 
@@ -27,6 +31,7 @@ fn watches_that_fire_once_fire_once() {
         let event = data.changed().await;
         let expected = (EventType::NodeDataChanged, first.as_u64() as i64);
         assert_eq!((event.event_type, event.zxid), expected, "the first of the two");
+        // A watch that the client has dropped must not disturb the next one.
         let (_, _, given_up) = zk.get_and_watch_data("/a").await.expect("read");
         drop(given_up);
         let (_, gone) = zk.check_and_watch_stat("/a/b").await.expect("read");

@@ -1,4 +1,7 @@
-//! The `acl` command in the hands of a user who is no superuser.
+//! The `acl` command, run by a user who is not a superuser.
+//!
+//! The letters of an ACL entry are its permissions: read, write, create, delete and admin. Changing
+//! an ACL needs `a`, and the recursion of `-r` needs `r` to list children.
 
 use std::fs;
 
@@ -28,6 +31,7 @@ fn a_recursive_change_that_would_lock_out_its_own_client_changes_nothing() {
 fn a_recursive_change_that_fails_half_way_says_so() {
     let server = Server::start();
     server.say(&["set", "/orders/database", "x"]);
+    // Without `a`, the child refuses the change that its parent has already taken.
     server.say(&["acl", "/orders/database", "world:anyone:rw"]);
     let output = server.run(&["acl", "-r", "/orders", "world:anyone:r"]);
     assert_exit(&output, 1, "/orders has the new ACL, but some of its descendants may still");

@@ -1,4 +1,8 @@
 //! `backup` and `restore`.
+//!
+//! `Server` is a single server, and `Servers` an ensemble of three whose commands run as the
+//! superuser. `assert_exit` takes the exit code and a part of standard error. The file name `-`
+//! stands for standard output or input.
 
 use std::{
     fs::{self, File},
@@ -11,6 +15,7 @@ use crate::{
     quorate, wait_for_output,
 };
 
+/// Returns the sorted names in a directory.
 fn entries(dir: impl AsRef<Path>) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("a directory").map(|it| it.expect("an entry"));
     let mut names: Vec<_> = entries.map(|it| it.file_name().to_string_lossy().into()).collect();
@@ -18,6 +23,7 @@ fn entries(dir: impl AsRef<Path>) -> Vec<String> {
     names
 }
 
+/// Runs `backup` as the superuser.
 fn back_up(server: &Server, file: &str) -> std::process::Output {
     server.run(&["--user", "super", "--password-file", &server.path("password"), "backup", file])
 }
@@ -33,6 +39,7 @@ fn a_survivor_provides_a_backup_without_a_quorum() {
     servers.kill(1);
     servers.kill(2);
     servers.kill(3);
+    // Server 3 restarts alone, so it has only what its own disk says is committed.
     servers.start_server(3);
     wait_for_output(&["--connect", &servers.peers[2], "status"], |_, output| {
         output.contains("no leader")
@@ -51,6 +58,7 @@ fn a_backup_touches_only_its_own_file() {
     server.say(&["ls"]);
     let dir = server.path("backups");
     fs::create_dir(&dir).expect("it is new");
+    // A temporary file that was named by replacing the extension of `b.1` would clobber this one.
     fs::write(format!("{dir}/b.part"), "unrelated").expect("written");
     let file = format!("{dir}/b.1");
     assert_exit(&server.run(&["backup", &file]), 1, "requires a superuser");
@@ -73,6 +81,7 @@ fn a_failed_restore_leaves_no_files_and_can_be_repeated() {
     let backup = back_up(&server, "-");
     assert_exit(&backup, 0, "wrote");
     let volume = server.path("volume");
+    // The root of a new ext4 volume has this directory, and must still count as empty.
     fs::create_dir_all(format!("{volume}/lost+found")).expect("it is new");
     let restore = |bytes: &[u8]| {
         fs::write(server.path("input"), bytes).expect("written");
@@ -98,6 +107,8 @@ fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
     let data_dir = server.path("dataDir");
     fs::create_dir(&data_dir).expect("it is new");
     fs::write(format!("{data_dir}/myid"), "3\n").expect("written");
+    // Beside a `myid`, the store belongs in this subdirectory. It takes its member id from that
+    // file, and the cluster name `zookeeper` unless `--cluster-name` gives another.
     let store = Path::new(&data_dir).join("quorate").display().to_string();
     assert_exit(&server.run(&["restore", &backup, "--data", &data_dir]), 1, &store);
     assert_exit(&server.run(&["restore", &backup, "--data", &store, "--name=x"]), 2, "zookeeper");

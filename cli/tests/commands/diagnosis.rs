@@ -1,4 +1,10 @@
 //! The answers that lead an operator from a symptom to its cause (docs/on-call.md).
+//!
+//! Each test provokes a symptom on an `Operated` cluster, a single member in this process, and
+//! reads the report of `quorate jobs` or another command. A job is *vacant* if no instance runs it.
+//! A session's *record* is the znode below `/quorate/sessions` in which a service publishes its
+//! name and the state of its jobs. Restart delays of an hour keep a failed job from restarting
+//! during a test.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{future::pending, process::Stdio, sync::mpsc, thread, time::Duration};
@@ -37,6 +43,7 @@ impl Operated {
         })
     }
 
+    /// Writes the znodes of a schedule that has no candidate. `last` holds a time of 8 bytes.
     fn add_vacant_schedule(&self, path: &str) {
         self.member.put(path, "quorate:schedule").wait().unwrap();
         self.member.put(format!("{path}/last"), "12345678").wait().unwrap();
@@ -54,6 +61,9 @@ fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
     session.create(&record, "", CreateMode::Ephemeral).wait().unwrap();
     let contended = format!("contended {}\n", RecentFailure::checksum_of(&path("/lock")));
     let held = format!("{contended}held {} 0\n", holder()["czxid"].as_str().unwrap());
+    // Each case is the further lines of the holder's record, whether `jobs` then knows when the
+    // lock was granted, and whether it shows the holder as new. A service that has waited for a
+    // lock lists its claim under `held` once that has lasted for a second.
     for (lines, is_exact, is_new) in [
         ("", true, false),
         (&contended, false, true),
@@ -83,6 +93,7 @@ fn a_script_learns_of_problems_and_of_a_misspelled_path_from_the_exit_code() {
     watch.wait_for("VACANT");
     assert_exit(&cluster.run(&["jobs", "--problems"]), 0, "");
     assert_exit(&cluster.run(&["jobs", "--check"]), 6, "found problems in 1 job");
+    // A reader that has gone away, as in `jobs --check | head`, must not change the exit code.
     let mut unread = cluster.command(&["jobs", "--check"]);
     let mut unread = unread.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     drop(unread.stdout.take());
@@ -99,6 +110,7 @@ fn a_job_that_awaits_its_restart_has_failed_and_is_not_vacant() {
     let hour = Duration::from_secs(3_600);
     let policy = FailurePolicy::restart(|_| {}).delays(hour, hour);
     let service = cluster.member.service().with_failure_policy(policy);
+    // The leader's error has a terminal escape sequence, which the table must show escaped.
     let leader = service.clone();
     thread::spawn(move || leader.lead_blocking("/leader", |term| term.fail("no \u{1b}[2Jqueue")));
     thread::spawn(move || {
@@ -150,6 +162,8 @@ fn the_error_of_an_election_with_its_own_acl_is_neither_disclosed_nor_forged() {
     let cluster = Operated::start();
     cluster.member.put("/job", "").wait().unwrap();
     cluster.restrict("/job", Rights::READ | Rights::CREATE | Rights::DELETE);
+    // A leader reports its failure in this sibling of the election, which is outside the ACL of
+    // `/job`. The forged data has a header, an instance, a count of failures and a message.
     let znode = path("/job.quorate-failure");
     let forged = "quorate:failure\nweb\n1\nforged";
     let mode = CreateMode::Ttl(Duration::from_secs(3_600));
@@ -168,6 +182,7 @@ fn a_failure_never_takes_the_room_that_the_restart_needs() {
     let cluster = Operated::start();
     let hour = Duration::from_secs(3_600);
     let policy = FailurePolicy::restart(|_| {}).delays(hour, hour);
+    // The error is stored only if the quota leaves room for 100 further znodes.
     for (tenant, znodes) in [("/tight", 3), ("/roomy", 200)] {
         let job = format!("{tenant}/job");
         cluster.member.put(job.as_str(), "").wait().unwrap();
@@ -178,6 +193,7 @@ fn a_failure_never_takes_the_room_that_the_restart_needs() {
     }
     cluster.sole_problem("/roomy/job", |problem| problem["error"] == "no disk");
     cluster.sole_problem("/tight/job", |problem| problem["problem"] == "failed");
+    // A new candidate still fits into the quota.
     cluster.member.lead_blocking("/tight/job", |_| ()).unwrap();
 }
 
@@ -207,6 +223,7 @@ fn a_client_has_its_name_without_a_job_or_a_session() {
             clients.iter().any(|client| client["name"] == name)
         };
         thread::scope(|scope| {
+            // The client keeps making requests while `clients` samples the load.
             let operator = scope.spawn(|| wait::until(name, is_listed));
             while !operator.is_finished() {
                 client.exists(&Path::root(), Consistency::Linearizable).wait().unwrap();
@@ -234,6 +251,7 @@ fn a_member_is_never_shown_by_its_id_alone() {
                     let output =
                         quorate().args(["--connect", asked]).args(command).output().unwrap();
                     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+                    // An id is bare if some line has it without the member's address.
                     let is_bare = |(id, address): (&String, &String)| {
                         text.lines().any(|line| line.contains(id) && !line.contains(address))
                     };

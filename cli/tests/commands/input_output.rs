@@ -1,4 +1,7 @@
 //! Input that is too large or looks wrong, and output that is unsafe or cannot be written.
+//!
+//! `/dev/zero` stands for an input without an end. `assert_exit` takes the exit code and a part of
+//! standard error.
 
 use std::{
     fs::{self, File},
@@ -59,6 +62,7 @@ fn invisible_characters_of_a_password_count_and_are_reported() {
 #[test]
 fn json_and_usage_errors_escape_control_characters() {
     let server = Server::start();
+    // U+202E reverses the direction of text, U+009B starts a terminal command, and U+007F is DEL.
     server.say(&["set", "/a\u{202e}", "\u{9b}31m\u{7f}"]);
     assert!(server.say(&["--json", "get", "/a\u{202e}"]).contains(r#""\u009b31m\u007f""#));
     assert!(server.say(&["--json", "ls"]).contains(r#""a\u202e""#));
@@ -68,6 +72,7 @@ fn json_and_usage_errors_escape_control_characters() {
 #[test]
 fn a_closed_standard_error_does_not_change_the_exit_code() {
     for (arguments, code) in [(["inspect", "/dev/null"], 1), (["get", "invalid"], 2)] {
+        // The other end is dropped at once, so every write fails.
         let (closed, _) = UnixStream::pair().expect("a pair");
         let status = quorate().args(arguments).stderr(OwnedFd::from(closed)).status();
         assert_eq!(status.expect("it runs").code(), Some(code));

@@ -1,4 +1,13 @@
 //! `lock` and `lead`: no process of a job outlives its lock.
+//!
+//! The *holder* is the process `quorate lock` or `quorate lead`. Its child is the *supervisor*,
+//! whose child is the *job*, the user's command. Either of the first two must end the job if the
+//! other fails. A job therefore finds its supervisor in `$PPID`. Scripts run with `sh -c`, so the
+//! argument after a script is its `$0`.
+//!
+//! The exit codes are 5 if no member is reachable, 124 if the lock was lost or not acquired, 125 if
+//! the supervisor was killed, 126 and 127 if the job cannot be executed or found, and 128 + N if
+//! signal N killed the job.
 
 use std::{
     fs::{self, File},
@@ -33,6 +42,7 @@ const DETACHED_WORKER: &str = r#"
 
 /// The TTL for a test that waits for its expiry.
 const SHORT_TTL: &str = "4s";
+/// A TTL that outlasts any test, so that a handover proves a release.
 const LONG_TTL: &str = "900s";
 
 /// Starts [`DETACHED_WORKER`] under the lock `/NAME`, and waits until the worker runs.
@@ -65,10 +75,12 @@ fn stop_ignoring_signals() {
     }
 }
 
+/// Returns a new pseudo-terminal, for a holder whose standard input is a terminal.
 fn terminal() -> Stdio {
     File::options().read(true).write(true).open("/dev/ptmx").expect("a terminal").into()
 }
 
+/// Returns the supervisor of the job `name`, whose id the job has written to a file.
 fn supervisor(server: &Server, name: &str) -> Pid {
     pid_in(&server.path(&format!("{name}.supervisor")))
 }
@@ -181,6 +193,7 @@ fn a_taken_lock_can_have_another_exit_code_than_a_lost_one() {
     assert_exit(&attempt("75"), 75, "timed out waiting for lock /job");
     let expected = attempt("0");
     assert!(expected.status.success() && expected.stderr.is_empty(), "{expected:?}");
+    // Deleting its znode makes the holder lose the lock, which `-E` does not cover.
     server.say(&["rm", "-r", "/job"]);
     assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
 }
@@ -272,6 +285,7 @@ fn a_standby_runs_its_job_after_an_upgrade() {
         let candidates = server.say(&["ls", "/job"]);
         (candidates.lines().count() == 2).then_some(()).ok_or(candidates)
     });
+    // The upgrade removes the program and changes its options while the standby waits.
     fs::remove_file(&program).expect("it exists");
     fs::write(&options, "option-of-the-next-release = 1\n").expect("written");
     leader.signal(Signal::TERM);
@@ -300,6 +314,7 @@ const COUNTING_JOB: &str = r#"
         test -z "$left" || left=$((left - 1))
     done"#;
 
+/// Waits until `file` has a process id, and returns it.
 fn pid_in(file: &str) -> Pid {
     Pid::from_raw(wait_for(Path::new(file)).trim().parse().expect("a number")).expect("not 0")
 }
@@ -313,6 +328,7 @@ fn a_signal_to_all_processes_of_a_service_reaches_the_job_once() {
     for (name, prefix) in [("direct", &[][..]), ("wrapped", &[wrapper])] {
         let file = server.path(name);
         let mut command = server.command(&["lead", &format!("/{name}"), "--", "sh", "-c"]);
+        // systemd sets `INVOCATION_ID`, and signals every process of a service itself.
         command.args(prefix).args([COUNTING_JOB, &file]).env("INVOCATION_ID", "1");
         let holder = Background::start(&mut command, format!("{file}.log"));
         let mut others = vec![supervisor(&server, name), pid_in(&file)];

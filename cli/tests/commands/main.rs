@@ -1,4 +1,14 @@
-//! The commands as an operator types them, against a server that one of them has started.
+//! The `quorate` program as an operator runs it: each test starts commands as child processes, and
+//! checks their output and exit codes. This file covers the basic commands, restores and rescues;
+//! its modules cover the rest.
+//!
+//! Most tests connect to a `Server`, a single `quorate serve` on loopback. `say` runs a command
+//! that must succeed and returns its output, and `run` returns any outcome. Tests of `Member` use
+//! `Founders`, which starts the first members of a cluster in this process.
+//!
+//! The exit codes are those of cli/README.md: 1 for a refused request, 2 for a usage error, 3 for a
+//! missing znode or job, 5 for no reachable leader, 6 for a problem that `jobs --check` has found,
+//! 124 for a lock that was lost or not acquired, and 125 for a failure of the job's supervisor.
 
 mod acls;
 mod backups;
@@ -40,6 +50,7 @@ use testkit::{ports, wait};
 
 use self::server::{Server, property, quorate};
 
+/// Waits until a job has written a complete line to `file`, and returns the file's text.
 #[cfg(unix)]
 fn wait_for(file: &Path) -> String {
     let written = || fs::read_to_string(file).ok().filter(|text| text.ends_with('\n'));
@@ -84,6 +95,7 @@ fn znodes_are_written_read_listed_and_removed() {
     assert_eq!(String::from_utf8_lossy(&missing.stderr), "error: no node /nothing\n");
     server.say(&["rm", "-r", "/config"]);
     assert_eq!(server.say(&["ls"]), "zookeeper\n");
+    // The test assumes that nothing listens on port 1.
     let nobody = server.run(&["--connect", "127.0.0.1:1", "ls"]);
     assert_eq!(nobody.status.code(), Some(5));
     assert!(String::from_utf8_lossy(&nobody.stderr).contains("127.0.0.1:1"));
@@ -94,6 +106,7 @@ fn a_subtree_above_the_limit_of_a_transaction_is_removed_in_steps() {
     let data = TempDir::new().expect("a directory");
     let members = Founders::new("steps", 1, data.path()).start(|builder| builder);
     members[0].ready().wait().expect("it is alone");
+    // 12,000 znodes are more than one transaction may delete by default.
     for batch in 0..12 {
         let put = |key| {
             let path = format!("/leaked/{batch}/{key}").parse().expect("valid");
@@ -136,7 +149,7 @@ fn a_command_has_the_lock_as_long_as_it_runs() {
     assert_eq!(output.status.code(), Some(7));
     let token: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().expect("a token");
     assert!(token > 0);
-    // Whoever has it is killed, and the command with it.
+    // Killing the holder must end its command too, and frees the lock when the TTL is over.
     let (pid, out) = (server.path("pid"), "echo $$ > \"$0\"; exec sleep 100");
     let mut holder = server
         .command(&["lock", "/locks/a", "--ttl", "3s", "--", "sh", "-c", out, &pid])
@@ -149,6 +162,7 @@ fn a_command_has_the_lock_as_long_as_it_runs() {
     holder.wait().expect("it has ended");
     let next = server.run(&["lock", "/locks/a", "--wait", "60s", "--", "true"]);
     assert_eq!(next.status.code(), Some(0), "{}", String::from_utf8_lossy(&next.stderr));
+    // The state `Z` is that of a zombie: it has ended, but nobody has reaped it yet.
     if cfg!(target_os = "linux") {
         let state = fs::read_to_string(format!("/proc/{}/stat", command.trim()));
         assert!(state.is_err() || state.is_ok_and(|it| it.contains(") Z ")), "it still runs");
@@ -225,6 +239,7 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
     assert!(status.contains("leader      member 1, in term"), "{status}");
     assert_eq!(server.say(&["members"]), "ID  ROLE    STATE  ADDRESS\n1   leader  asked\n");
     let (backup, password) = (server.path("backup"), server.path("password"));
+    // A backup contains all data regardless of ACLs, so it requires a superuser.
     let refused = server.run(&["backup", &backup]);
     assert_eq!(refused.status.code(), Some(1), "all data is in it");
     server.say(&["--user", "super", "--password-file", &password, "backup", &backup]);
@@ -252,6 +267,7 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
         Some(1)
     );
     assert!(server.say(&["inspect", &new]).contains("every checksum holds"));
+    // Restart the server on the restored store.
     fs::remove_dir_all(&data).expect("it is a folder");
     fs::rename(&new, &data).expect("both are folders");
     server.process = quorate()
@@ -262,6 +278,7 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
         .expect("it starts");
     server.wait_until_healthy();
     assert_eq!(server.say(&["get", "/config/color"]), "blue");
+    // Inspect a copy of the old store in which one sector of the log is overwritten.
     let segment = before.iter().find(|it| it.0.to_string_lossy().contains("wal-")).expect("a log");
     let (damaged, mut bytes) = (server.path("damaged"), segment.1.clone());
     bytes[512..1_024].fill(0x55);
@@ -354,6 +371,7 @@ fn empty_servers_join_the_one_with_the_restored_backup() {
 fn servers_that_each_restored_the_backup_report_the_conflict() {
     let mut ensemble = Ensemble::restored(&["1", "2"]);
     [1, 2].into_iter().for_each(|id| ensemble.start(id));
+    // `id` counts from 1, but `other` is the other server's index in `peers`.
     for (id, other) in [(1, 1), (2, 0)] {
         let conflict = format!("{} has the same cluster name", ensemble.peers[other]);
         ensemble.wait_for(id, &["status"], &conflict);
@@ -388,6 +406,7 @@ fn inspect_reads_only_the_store_and_needs_no_write_access() {
     for entry in fs::read_dir(&data).expect("a directory") {
         set_mode(&entry.expect("a file").path(), 0o444);
     }
+    // `inspect` must not open this unreadable file, which is not part of the store.
     fs::write(data.join("private"), "").expect("written");
     set_mode(&data.join("private"), 0);
     set_mode(&data, 0o755);
@@ -401,6 +420,7 @@ fn inspect_reads_only_the_store_and_needs_no_write_access() {
             .or_else(|_| fs::copy(program, &copy).map(drop))
             .expect("a copy");
         command = Command::new(copy);
+        // The ids of the user `nobody`.
         command.uid(65_534).gid(65_534);
     }
     let output = command.arg("inspect").arg(&data).output().expect("it runs");
@@ -428,6 +448,7 @@ fn the_last_instance_of_three_goes_on_after_a_rescue() {
     let alone = quorate().args(status).output().expect("it runs").stdout;
     let alone = String::from_utf8_lossy(&alone).into_owned();
     assert!(alone.contains("no leader: nothing can be written"), "{alone}");
+    // A rescue continues the cluster from one survivor, given the addresses of the lost members.
     let rescue = |data: &Path, lost: &[String]| {
         let output = quorate().arg("rescue").arg("--data").arg(data).args(lost).output();
         output.expect("it runs").status.code()

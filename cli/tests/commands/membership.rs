@@ -1,4 +1,7 @@
 //! `members add|promote|remove` and `transfer-leader`.
+//!
+//! `Servers` runs servers 1 to 3, and its commands run as the superuser. `peers[3]` is the address
+//! of server 4, which the test adds, promotes and makes the leader before it removes server 1.
 
 use crate::{
     processes::{Servers, assert_exit},
@@ -15,6 +18,7 @@ fn the_leader_is_replaced_by_a_new_server() {
         let anonymous = quorate().args(["--connect", &servers.peers[0]]).args(arguments).output();
         assert_exit(&anonymous.expect("it runs"), 1, "requires a superuser");
     }
+    // The refusal below needs the addresses of the members, which the servers publish here.
     let config = ["--connect", &servers.peers[0], "get", "/zookeeper/config"];
     wait_for_output(&config, |_, output| output.contains("server.1="));
     let taken = servers.run(&["members", "add", "4", &servers.peers[0]]);
@@ -24,8 +28,10 @@ fn the_leader_is_replaced_by_a_new_server() {
     assert_exit(&servers.run(&["members", "promote", "4"]), 1, "the members are 1, 2, 3");
 
     servers.succeed(&["members", "add", "4", &new]);
+    // Repeating the command is harmless.
     servers.succeed(&["members", "add", "4", &new]);
     assert_exit(&servers.run(&["transfer-leader", "4"]), 1, "is a learner");
+    // Server 4 has not started, so it cannot have caught up.
     assert_exit(&servers.run(&["members", "promote", "4", "--wait=0"]), 1, "learner 4");
     servers.start_server(4);
     servers.succeed(&["members", "promote", "4"]);

@@ -1,4 +1,7 @@
 //! `health` and `watch` when the quorum is lost, and the metrics of `ui`.
+//!
+//! `Servers` is an ensemble of three, and `Server` a single one. The exit code 5 means that no
+//! member has responded; `health` exits with 1 if one responds but has no quorum.
 
 use testkit::{ports, wait};
 
@@ -53,9 +56,11 @@ fn the_metrics_port_of_the_page_serves_nothing_else() {
     let get = |path: &str, host: &str| {
         exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n"))
     };
+    // A survey is one scan of the jobs. The metrics need no token, and accept any host name.
     wait::until("a survey", || get("/metrics", "ops.test").contains("\nquorate_jobs_fresh 1\n"));
     for path in ["/", "/tree", &format!("/{token}/"), &format!("/{token}/tree")] {
         assert!(get(path, "localhost").starts_with("HTTP/1.1 404"), "{path}");
     }
+    // A second `ui` finds the port taken.
     assert_exit(&server.run(&arguments), 1, &format!("cannot listen on {address}"));
 }

@@ -1,4 +1,12 @@
-//! The commands for jobs, on holders without a name and under ACLs. tests/operating plays the rest.
+//! The commands that show and control jobs (`jobs`, `drain`, `evict` and `schedule`), on holders
+//! without a name and under ACLs. tests/operating covers the ordinary cases.
+//!
+//! A `Service` publishes its name and TTL in a *record*, an ephemeral znode below
+//! `/quorate/sessions`. A bare session has none, so the tests use one in place of a ZooKeeper
+//! client or an earlier release. A *claim* is the znode of a holder or a waiter. A *marker* is the
+//! znode that drains an instance, and a *placeholder* keeps an evicted holder's place until its
+//! lease is over. The data `quorate:schedule` and a child `last` of 8 bytes make a znode look like
+//! a schedule.
 
 use std::{
     process::{Command, Output},
@@ -20,6 +28,7 @@ use testkit::wait;
 
 use crate::{processes::assert_exit, server::quorate};
 
+/// A cluster of one member in this process, to which the commands connect.
 pub(crate) struct Operated {
     pub(crate) member: Member,
     pub(crate) data: TempDir,
@@ -47,6 +56,7 @@ impl Operated {
         self.command(arguments).output().expect("it runs")
     }
 
+    /// Runs a command with `--json`, and returns one value for each line. The command must succeed.
     pub(crate) fn json(&self, arguments: &[&str]) -> Vec<Value> {
         let output = self.run(&[arguments, &["--json"]].concat());
         assert!(output.status.success(), "{output:?}");
@@ -54,6 +64,7 @@ impl Operated {
         lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
+    /// Replaces the ACL of the znode at `text`, so that everyone has exactly `rights`.
     pub(crate) fn restrict(&self, text: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).expect("one entry");
         self.member.client().set_acl(&path(text), acl, None).wait().expect("it is open");
@@ -80,6 +91,7 @@ fn every_recipe_is_found_with_its_holders_and_waiters() {
         ("/kazoo", kazoo.semaphore("/kazoo", 1)),
         ("/a/leader", kazoo.lock("/a/leader")),
     ];
+    // Each claim is awaited before the next, which fixes the order of the queues.
     for (root, lock) in locks {
         let before = cluster.json(&["jobs"]);
         let claims = |jobs: &[Value]| {
@@ -98,6 +110,7 @@ fn every_recipe_is_found_with_its_holders_and_waiters() {
         format!("{} {} {} {}", job["path"], job["kind"], count("holders"), count("waiters"))
             .replace('"', "")
     };
+    // The path and kind of each job, and the numbers of its holders and waiters.
     let expected = [
         "/a/leader lock 1 0",
         "/curator semaphore 2 1",
@@ -187,7 +200,8 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
 #[test]
 fn a_lost_time_is_a_problem_until_it_is_run_again() {
     let cluster = Operated::start();
-    // The schedule has been without an instance since before its two due times.
+    // The schedule has been without an instance since before its two due times, which are 01:25 and
+    // 01:30 on 2026-01-15. Its `last` time is 01:20.
     let first = UNIX_EPOCH + Duration::from_secs(1_768_440_300);
     let due = UNIX_EPOCH + Duration::from_secs(1_768_440_600);
     cluster.member.put("/job", "quorate:schedule").wait().expect("it is open");
@@ -252,6 +266,8 @@ fn a_delay_does_not_shorten_a_published_ttl_and_a_placeholder_is_not_evicted() {
 #[test]
 fn odd_znodes_and_acls_do_not_defeat_the_commands() {
     let cluster = Operated::start();
+    // The path of `last` just fits the limit of a path, but those of the schedule's other znodes
+    // would not.
     let long = format!("/{}", "x".repeat(65_528));
     cluster.member.put(&*long, "quorate:schedule").wait().expect("it fits");
     cluster.member.put(format!("{long}/last"), "").wait().expect("it fits");

@@ -1,4 +1,7 @@
 //! Options, environment variables and shell completions.
+//!
+//! `assert_exit` takes the exit code (2 for a usage error) and a part of standard error.
+//! `ports::addresses` returns loopback addresses at which nothing listens.
 
 use testkit::ports;
 
@@ -26,6 +29,7 @@ fn completions_offer_the_public_commands() {
         assert_exit(&output, 0, "");
         let script = String::from_utf8_lossy(&output.stdout);
         assert!(script.contains("transfer-leader") && script.contains("secret-file"), "{shell}");
+        // `supervise` is the hidden command with which `lock` and `lead` run a job.
         assert!(!script.contains("supervise"), "{shell}");
     }
 }

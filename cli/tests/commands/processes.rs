@@ -1,4 +1,7 @@
 //! Fixtures: a command in the background, and an ensemble with a superuser.
+//!
+//! The superuser is `super` with the password `test`. Servers are numbered from 1, so the member
+//! address of server `id` is `peers[id - 1]`.
 #![cfg_attr(windows, allow(dead_code, reason = "the tests of jobs and signals use the rest"))]
 
 use std::{
@@ -129,6 +132,7 @@ pub(crate) fn stalled_output() -> (std::os::fd::OwnedFd, std::os::unix::net::Uni
 
     let (mut writer, reader) = std::os::unix::net::UnixStream::pair().expect("a pair");
     writer.set_nonblocking(true).expect("it is a socket");
+    // Fill the socket's buffer.
     while writer.write(&[0; 256]).is_ok() {}
     writer.set_nonblocking(false).expect("it is a socket");
     (writer.into(), reader)

@@ -1,4 +1,10 @@
 //! What `status` and `health` say while a cluster with an anchor repairs itself.
+//!
+//! An *anchor* is a record outside the cluster, here in memory, through which instances find each
+//! other. A *recovery* replaces a cluster that has not renewed the record for `recover_after`, and
+//! a *tie-break* lets one of two voters go on alone. A *trouble* is a line in which a command
+//! explains why the cluster does not serve. Dropping a `Member` stands for the loss of its
+//! instance.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{
@@ -61,6 +67,7 @@ fn block_on(future: impl Future) {
     }
 }
 
+/// The anchor, the data directories and the options that the instances of a test share.
 struct Deployment {
     anchor: MemoryAnchor,
     data: TempDir,
@@ -72,6 +79,7 @@ impl Deployment {
         Self { anchor: MemoryAnchor::default(), data: TempDir::new().unwrap(), recover_after }
     }
 
+    /// Starts an instance in the directory `name`. A name that was used before restarts it.
     fn start(&self, name: &str) -> Member {
         let mut builder = Member::builder("anchored")
             .data(self.data.path().join(name))
@@ -109,7 +117,8 @@ fn run(member: &Member, arguments: &[&str]) -> String {
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-/// Waits until both commands have a trouble with `expected`, and ask for no needless repair.
+/// Waits until `status` and `health` each report a trouble that contains `expected`, without the
+/// misleading advice to check certificates.
 fn wait_for_trouble(member: &Member, expected: &str) {
     for command in [&["status"][..], &["health", "--timeout", "2s"]] {
         wait::until_ok(expected, || {
@@ -123,6 +132,7 @@ fn wait_for_trouble(member: &Member, expected: &str) {
 
 #[test]
 fn every_instance_says_when_the_recovery_follows() {
+    // The wait is too long for the recovery to begin during the test.
     let deployment = Deployment::new(Some(Duration::from_secs(600)));
     let [survivor, second, third] = deployment.start_voters(["1", "2", "3"]);
     drop((second, third));

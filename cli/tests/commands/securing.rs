@@ -1,4 +1,9 @@
 //! Secures a cluster with the commands of docs/securing.md, and checks its table of permissions.
+//!
+//! The commands and the table are read from the guide, so the tests fail if it is wrong. The users
+//! are the superuser `admin`, the tenants `orders` and `billing`, which each own the subtree of
+//! their name, `reader`, and `anonymous`, which has no credentials. A `line` is the arguments of a
+//! command, separated by spaces. The commands of the table act on the jobs of `orders`.
 
 use std::{
     collections::BTreeSet,
@@ -64,6 +69,7 @@ impl Secured {
         cluster.start_instance("orders", "web-2");
         cluster.instances[1].put("/orders/mode", "off").wait().expect("it is open");
 
+        // Run the first shell block of the guide, with the program under test on the `PATH`.
         let script = GUIDE.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
         let programs = FilePath::new(env!("CARGO_BIN_EXE_quorate")).parent().expect("a directory");
         let search = format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
@@ -93,6 +99,7 @@ impl Secured {
         self.await_instance(tenant, name);
     }
 
+    /// Waits until `name` has a claim at both jobs of `tenant`.
     fn await_instance(&self, tenant: &str, name: &str) {
         wait::until("the instance", || {
             self.names(&format!("/{tenant}")).matches(name).count() == 2
@@ -235,6 +242,7 @@ impl Secured {
                 continue;
             }
             let quota = Some(Quota { nodes_hard: Some(1), ..Quota::default() });
+            // Creating a child of this name would drain `web-1` from the jobs below `path`.
             let child = path.join("quorate-drained-web-1.marker").expect("valid").into();
             let mode = CreateMode::Persistent;
             let mut ops = vec![
@@ -244,7 +252,8 @@ impl Secured {
                 Op::SetAcl { path: path.clone(), acl: Acl::open(), version: None },
                 Op::SetQuota { path: path.clone(), quota },
             ];
-            // A tenant has the permission to write there, which its records inherit.
+            // A tenant may write the data of `/quorate/sessions`, because the records of its
+            // sessions inherit that permission.
             if user != "billing" || path.as_str() != "/quorate/sessions" {
                 ops.push(Op::Put { path: path.clone(), data: "".into() });
             }
@@ -299,6 +308,7 @@ fn the_table_of_the_guide_has_every_command_that_uses_a_cluster() {
         .lines()
         .take_while(|line| !line.is_empty());
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    // The table omits these. The empty name comes from a continuation line of the help.
     let local = ["inspect", "restore", "rescue", "completions", "serve", "import", "help", ""];
     let commands: BTreeSet<&str> = names.filter(|name| !local.contains(name)).collect();
     let listed = table().into_iter().filter_map(|(line, _)| line.split(' ').next());
@@ -308,6 +318,7 @@ fn the_table_of_the_guide_has_every_command_that_uses_a_cluster() {
 #[test]
 fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
     let cluster = Secured::start();
+    // `orders` comes last, because its commands do disturb its jobs. Those of the others must not.
     for (line, allowed) in table() {
         cluster.with_reason_for(line, || {
             for (user, is_allowed) in USERS.into_iter().zip(allowed).skip(1) {
@@ -350,6 +361,8 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
 }
 
 const GUIDE: &str = include_str!("../../../docs/securing.md");
+/// The users in the order of the table's columns.
 const USERS: [&str; 4] = ["orders", "billing", "reader", "anonymous"];
-/// An eviction waits for it, and a busy machine must not interrupt the jobs.
+/// The TTL of the instances: short, because an eviction waits for it, but long enough that a busy
+/// machine does not interrupt the jobs.
 const TTL: Duration = Duration::from_secs(8);

@@ -1,4 +1,7 @@
 //! Fixtures: the program, and a single server.
+//!
+//! The server is member 1 of the cluster `zookeeper`. Its superuser is `super`, whose password
+//! `test` is in the file `password`. Its store is the directory `quorate`.
 
 use std::{
     fs,
@@ -12,6 +15,7 @@ use testkit::{ports, wait};
 /// A server of its own for each test, on the loopback.
 pub(crate) struct Server {
     pub(crate) folder: TempDir,
+    /// The member port, to which the commands connect.
     pub(crate) peer: u16,
     pub(crate) process: Child,
 }
@@ -22,6 +26,7 @@ impl Server {
         let folder = tempfile::tempdir().expect("a folder");
         let (client, peer) = (ports::port(), ports::port());
         let data = property(folder.path());
+        // The lines end as in a file that was edited on Windows.
         let zoo_cfg = format!(
             "tickTime=2000\r\ninitLimit=10\r\ndataDir={data}\r\nclientPort={client}\r\n\
              clientPortAddress=127.0.0.1\r\nserver.1=127.0.0.1:{peer}:3888\r\n\
@@ -58,7 +63,7 @@ impl Server {
         self.command(arguments).output().expect("it runs")
     }
 
-    /// What a command says that has to do what it was asked for.
+    /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn say(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -66,6 +71,7 @@ impl Server {
         String::from_utf8(output.stdout).expect("text")
     }
 
+    /// Returns the path of the file `name` in the server's temporary directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
@@ -78,6 +84,7 @@ impl Drop for Server {
     }
 }
 
+/// Returns a command for the program under test, without arguments or input.
 pub(crate) fn quorate() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.stdin(Stdio::null());

@@ -1,4 +1,9 @@
 //! `lock --permits`, `lock --shared` and `lock --write`.
+//!
+//! All jobs contend for `/job` on a single server, and `name` is the file that gets a job's output.
+//! An `attempt` exits with 42 if it got the lock, with 124 if the lock was taken, with 1 if the
+//! path is in use for another recipe, and with 5 if the server is down. A semaphore has Curator's
+//! layout: holders are children of `/job/leases`, and waiters of `/job/locks`.
 
 use std::{io::BufRead as _, process::Output};
 
@@ -17,12 +22,14 @@ fn start(server: &Server, name: &str, options: &[&str]) -> Background {
     Background::start(&mut command, server.path(name))
 }
 
+/// Starts a job, and waits until it has the lock.
 fn hold(server: &Server, name: &str, options: &[&str]) -> Background {
     let holder = start(server, name, options);
     holder.wait_for("token");
     holder
 }
 
+/// Ends a job with SIGTERM (15), which releases its lock.
 fn release(mut holder: Background) {
     holder.signal(Signal::TERM);
     assert_eq!(holder.wait().code(), Some(128 + 15), "{}", holder.output());
@@ -137,6 +144,7 @@ fn the_manuals_script_for_cron_runs_its_job_once_a_day() {
     let script = manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh\n"));
     let script = script.expect("the script").replace("./nightly-report.sh", "echo ran");
     let script = script.replace("quorate ", concat!(env!("CARGO_BIN_EXE_quorate"), " "));
+    // The test passes the day as an argument.
     let script = script.replace("$(date -u +%F)", "$0");
     let server = Server::start();
     for (day, output) in [("monday", "ran\n"), ("monday", ""), ("tuesday", "ran\n")] {

@@ -1,4 +1,12 @@
 //! `lock` and `lead` below an interactive shell, on a terminal.
+//!
+//! Each test types into Bash through a pseudo-terminal, and waits for text on its screen. `$Q` is
+//! the program. The prompt is the last exit code in brackets: `[0]` after a success, `[130]` after
+//! SIGINT, and `[148]` when a command is stopped. `\x04` is Ctrl-D, which ends the input.
+//!
+//! A job *has the terminal* if its process group is in the foreground. `lock` hands the terminal
+//! over at once to a simple command, and otherwise when the job tries to read. Where a test says
+//! "whoever has the terminal", it covers both a job that reads and one that does not.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{
@@ -17,7 +25,7 @@ use testkit::wait;
 
 use crate::Server;
 
-/// Bash with job control, in which `lock` is a command that takes a lock.
+/// An interactive Bash with job control.
 struct Shell {
     process: Child,
     keyboard: File,
@@ -59,6 +67,7 @@ impl Shell {
             }
         });
         let mut shell = Self { process, keyboard, screen };
+        // Typed text must not appear on the screen, and a stopped job must be reported at once.
         shell.step("stty -echo; set -b; PS1='[$?]'\n", "[0]");
         shell
     }
@@ -85,6 +94,7 @@ impl Drop for Shell {
 
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
+/// A job that echoes each line of its input.
 const READER: &str = "sh -c 'echo ready; while read line; do echo got $line; done'";
 
 #[test]
@@ -165,6 +175,7 @@ fn ctrl_z_stops_the_job_and_fg_continues_it_whoever_has_the_terminal() {
     shell.step(&format!("$Q lock /a --ttl 100s -- sh -c '{job}' 2>log\n"), "ready");
     shell.step(CTRL_Z, "[148]");
     let pid = crate::wait_for(&server.folder.path().join("pid"));
+    // `T` is the state of a stopped process.
     let is_stopped =
         || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap().contains(") T ");
     wait::until("a stopped job", is_stopped);
@@ -187,6 +198,7 @@ fn a_job_that_reads_without_a_shell_to_continue_it_does_not_keep_the_lock() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
     let job = "echo ready; until test -e go; do sleep 0.1; done; read line </dev/tty";
+    // The subshell exits at once, so no shell has the holder as a job.
     shell.step(&format!("($Q lock /a --ttl 900s -- sh -c '{job}' &)\n"), "ready");
     shell.step("touch go; $Q lock /a -- echo next\n", "next");
 }
@@ -228,6 +240,7 @@ fn a_script_gets_the_terminal_back_from_a_job_whose_supervisor_is_killed() {
 fn a_simple_command_has_the_terminal_without_asking() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
+    // With SIGTTIN ignored, a read from the background fails instead of asking for the terminal.
     let job = r#"trap "" TTIN; echo ready; sleep 1; read line; echo got $line"#;
     shell.step(&format!("$Q lock /a -- sh -c '{job}'\n"), "ready");
     shell.step("first\n", "got first");
@@ -236,6 +249,7 @@ fn a_simple_command_has_the_terminal_without_asking() {
 #[test]
 fn jobs_fits_the_terminal_and_shows_problems_first_and_in_colour() {
     let server = Server::start();
+    // These znodes look like a schedule without a candidate, and like a held lock.
     server.say(&["set", "/vacant", "quorate:schedule"]);
     server.say(&["set", "/vacant/last", "12345678"]);
     server.say(&["set", "/held/a-lock-0000000001", ""]);
@@ -246,6 +260,7 @@ fn jobs_fits_the_terminal_and_shows_problems_first_and_in_colour() {
     shell.step("unset NO_COLOR CLICOLOR CLICOLOR_FORCE; export TERM=xterm\n", "[0]");
     let coloured = shell.step("stty rows 24 cols 200; $Q jobs\n", "[0]");
     let problem = coloured.lines().find(|line| line.contains("VACANT")).unwrap();
+    // This sequence selects red.
     assert!(problem.starts_with("\x1b[31m"), "{coloured:?}");
     for width in [30, 60] {
         let screen = shell.step(&format!("stty cols {width}; NO_COLOR=1 $Q jobs\n"), "[0]");

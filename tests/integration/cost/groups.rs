@@ -1,4 +1,7 @@
 //! Large groups of workers that share partitions.
+//!
+//! A *group* is the set of callers of `Service::partitions` at one path. Ten times the workers may
+//! make a join cost at most ten times the bytes. `World::run` takes seconds, and returns bytes.
 
 use quorate::service::Partitioning;
 use testkit::length;
@@ -12,6 +15,8 @@ fn the_bytes_of_a_join_are_linear_in_the_workers() {
     assert!(many <= 10 * few, "{few} bytes have become {many}");
 }
 
+/// Returns the traffic that one more worker causes in a group of `workers`, beyond the idle
+/// traffic. There are two partitions for each worker, including the new one.
 fn bytes_of_a_join(workers: u32) -> u64 {
     let mut world = World::new();
     world.set_step_ms(50);

@@ -1,4 +1,7 @@
 //! The closing of unused sessions.
+//!
+//! A service closes its session when it has been idle for a while, and opens another on demand.
+//! `World::run` takes seconds; 40 of them are enough for that closing.
 
 use std::path::Path;
 
@@ -17,6 +20,7 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
         world.wait(service.put(*path, "")).unwrap();
     }
     world.run(40);
+    // Leave so little space that the member reports a full disk.
     let mut used = 0;
     for name in disk.list(dir).unwrap() {
         used += disk.open(&dir.join(name)).unwrap().len().unwrap();
@@ -40,6 +44,7 @@ fn the_session_of_a_cancelled_call_is_closed() {
     world.set_step_ms(200);
     let service = world.worker();
     let ready = service.ready();
+    // One step sends the request for a session, but does not bring its response.
     world.step();
     drop(ready);
     for (seconds, sessions) in [(5, 1), (35, 0)] {

@@ -1,4 +1,9 @@
 //! Locks with new names, and with long queues.
+//!
+//! A lock costs two writes: one that joins its queue and creates any missing parents, and one that
+//! leaves it. In Curator's layout the parents are containers, which the cluster deletes once they
+//! have been empty for a while. A *turn* is one acquisition. `World::run` takes seconds, and
+//! returns bytes.
 
 use quorate::{Service, recipes::Layout, service::Lock};
 use testkit::length;
@@ -83,6 +88,7 @@ fn a_worker_that_has_waited_for_ten_minutes_still_hears_of_the_release() {
     assert_eq!(turns.get(), 1);
 }
 
+/// Returns the traffic of one acquisition while `workers` contend, beyond the idle traffic.
 fn bytes_per_turn(workers: usize) -> u64 {
     let mut world = World::new();
     let turns = Count::default();
@@ -103,6 +109,7 @@ fn bytes_per_turn(workers: usize) -> u64 {
     (world.run(10) - idle) / (turns.get() - before)
 }
 
+/// Returns one lock of each kind, at the path that `path` returns for the kind's name.
 fn all_kinds(service: &Service, path: impl Fn(&'static str) -> String) -> [Lock; 5] {
     [
         service.lock(path("lock")),

@@ -1,4 +1,8 @@
 //! The record of a session stays complete, although a service at rest saves work.
+//!
+//! A *record* is the znode below `/quorate/sessions` in which a service describes its jobs to
+//! operators. A line `failed` reports a failure. A line `held` has the age of a claim at a lock for
+//! which the service has had to wait. `World::run` takes seconds.
 
 use std::{io, time::Duration};
 
@@ -26,9 +30,11 @@ fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
 #[test]
 #[ignore = "slow"]
 fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
+    // Both orders, so that the result cannot depend on how the paths sort.
     for (busy, quiet) in [("/a", "/b"), ("/b", "/a")] {
         let mut world = World::new();
         let [service, other] = world.warm_services();
+        // Make the service wait once at each lock, so that its record lists both as contended.
         for path in [busy, quiet] {
             let held = world.wait(other.write_lock(path).acquire()).unwrap();
             world.spawn(service.write_lock(path).acquire());
@@ -37,6 +43,7 @@ fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
             world.run(1);
         }
         let held = world.wait(service.write_lock(quiet).acquire()).unwrap();
+        // These are more claims than the 64 that a record lists, but each lasts less than a second.
         for index in 0..100 {
             let service = service.clone();
             world.spawn(async move {

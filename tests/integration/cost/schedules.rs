@@ -1,4 +1,7 @@
 //! The runs and the handovers of schedules.
+//!
+//! One instance leads a schedule and makes its runs. After a turn of 32 runs, it hands the schedule
+//! over to another instance. Each instance here is a worker, and `World::run` takes seconds.
 
 use std::time::Duration;
 
@@ -40,10 +43,12 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
         let shares =
             Vec::from_iter(runs.iter().zip(before).map(|(runs, before)| runs.get() - before));
         assert_eq!(shares, [schedules / 5; 5], "{gap_seconds} s apart");
+        // A run takes three writes, so no schedule was handed over in this period.
         assert_eq!(cost.writes, 3 * schedules);
     }
 }
 
+/// Returns the writes of `count` consecutive runs of one schedule that `instances` take part in.
 pub(super) fn writes_of_runs(instances: usize, count: u64) -> u64 {
     let mut world = World::new();
     world.set_step_ms(100);
@@ -59,6 +64,7 @@ pub(super) fn writes_of_runs(instances: usize, count: u64) -> u64 {
     cost.writes
 }
 
+/// Makes `service` take part in the schedule `number`, and counts its runs in `runs`.
 fn schedule(world: &mut World, service: &Service, number: u64, runs: &Count) {
     let runs = runs.clone();
     let every = Schedule::every(Duration::from_secs(PERIOD_SECONDS));

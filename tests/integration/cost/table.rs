@@ -1,4 +1,8 @@
 //! The column "cost" of docs/recipes.md. Each entry is rebuilt from the requests of workers.
+//!
+//! For each row, the test runs the recipe that the first column names, counts the requests that the
+//! member receives, and formats the counts in the words of the manual. Where a cost has a fixed and
+//! a variable part, it measures two sizes and takes the difference.
 
 use std::time::Duration;
 
@@ -27,6 +31,7 @@ fn every_cost_in_the_manual_is_the_measured_one() {
     assert!(wrong.is_empty(), "the manual differs from {wrong:#?}");
 }
 
+/// A new world for one row, with services on two workers: the measured one, and its rival.
 struct Scene {
     world: World,
     service: Service,
@@ -45,6 +50,7 @@ impl Scene {
         Self { world, service, other }
     }
 
+    /// Returns the text that the column "cost" must have in the row for `need`.
     fn measure(&mut self, need: &str) -> String {
         let service = self.service.clone();
         match need {
@@ -94,6 +100,7 @@ impl Scene {
             }
             "unique numbers" => {
                 let ids = service.ids("/a", 10);
+                // 30 ids are three blocks of ten.
                 let writes: u64 = (0..30).map(|_| self.writes(|| ids.next())).sum();
                 format!("{} write per block", writes.div_ceil(3))
             }
@@ -169,6 +176,7 @@ impl Scene {
                 world.run(2)
             })
         });
+        // The first instance has started all partitions, and the second has restarted half.
         assert_eq!(starts.get(), 3 * u64::from(moves));
         second.writes
     }
@@ -185,6 +193,7 @@ impl Scene {
         format!("{} write and {} reads each", three.writes - two.writes, three.reads - two.reads)
     }
 
+    /// Returns the cost of the most expensive of a list, a scan and a deletion of 2,000 znodes.
     fn subtree(&mut self) -> String {
         let service = self.service.clone();
         let puts = Vec::from_iter((0..2_000).map(|name| service.put(format!("/a/{name}"), "")));
@@ -202,6 +211,7 @@ impl Scene {
         format!("{} request per 1,000 znodes", requests.iter().max().unwrap().div_ceil(2))
     }
 
+    /// Checks that `read` sends no request.
     fn assert_local<T>(&mut self, read: impl FnOnce() -> T) {
         assert_eq!(self.world.cost(|_| read()), Cost { writes: 0, reads: 0 });
     }

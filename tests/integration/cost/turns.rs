@@ -1,4 +1,8 @@
 //! The work of one turn of a member with many workers.
+//!
+//! A *turn* is one iteration of the member's loop, and `World::step` makes one. Its work has a
+//! budget, so that a large fan-out cannot delay heartbeats. The tests check the most work of any
+//! turn, and that all workers still get every change.
 
 use testkit::length;
 
@@ -34,6 +38,7 @@ fn many_small_writes_for_many_workers_are_applied_and_sent_over_several_turns() 
     world.wait(writer.put("/routes", "")).unwrap();
     let writes = Vec::from_iter((0..WRITES).map(|key| writer.put(format!("/routes/{key}"), "up")));
 
+    // Each applied write produces one event for each follower.
     let built = || followers.len() * writes.iter().filter(|write| write.is_done()).count();
     let sent = || followers.iter().map(|follower| follower.latest().len()).sum::<usize>();
     for _ in 0..50 {
@@ -44,5 +49,6 @@ fn many_small_writes_for_many_workers_are_applied_and_sent_over_several_turns() 
         let events = [built() - before[0], sent() - before[1]];
         assert!(events[0] < 2 * 16_000 && events[1] < 16_000, "one turn has handled {events:?}");
     }
+    // Each follower also has `/routes` itself.
     assert_eq!(sent(), followers.len() * (WRITES + 1));
 }

@@ -1,4 +1,7 @@
 //! One member and its workers, on a network that counts bytes.
+//!
+//! A *worker* is a remote client on a `ClientHost`. Time is virtual, and advances by one *step* for
+//! each turn of the hosts. Tests lengthen the step to pass long times quickly.
 
 use std::{
     path::Path,
@@ -54,6 +57,7 @@ impl World {
         hosts.servers.insert(member_id(), Server::new(builder.open(storage).unwrap()));
         let mut world = Self { hosts, tasks: Vec::new() };
         world.set_step_ms(20);
+        // The member first listens for an existing cluster, and then elects itself.
         world.run(5);
         world
     }
@@ -68,10 +72,12 @@ impl World {
         self.hosts.worker_bytes()
     }
 
+    /// Returns a new service on the member itself.
     pub(super) fn local(&self) -> Service {
         Service::new(self.hosts.client(member_id()))
     }
 
+    /// Starts a worker, and returns a new service on it.
     pub(super) fn worker(&mut self) -> Service {
         let host = ClientHost::new(cluster(), [member_id()], usize::MAX).unwrap();
         let host = host.simulated(self.hosts.clock(), self.hosts.entropy());
@@ -99,7 +105,7 @@ impl World {
         self.hosts.finish(future)
     }
 
-    /// Returns the bytes of the next `seconds`.
+    /// Runs for `seconds`, and returns the bytes that were sent to and from workers meanwhile.
     pub(super) fn run(&mut self, seconds: u64) -> u64 {
         let before = self.bytes();
         self.hosts.run_for(Duration::from_secs(seconds));
@@ -114,6 +120,7 @@ impl World {
         Cost { writes: after.writes - before.writes, reads: after.reads - before.reads }
     }
 
+    /// Returns all requests so far. It asks through the first worker, which must exist.
     fn total(&mut self) -> Cost {
         // Requests that no call waits for may still be on their way.
         for _ in 0..3 {

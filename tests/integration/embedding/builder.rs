@@ -1,4 +1,9 @@
 //! The options of `Host::builder`, and the closing of a host.
+//!
+//! The helpers come from `manual`: `config` takes a member's id and the number of members. The
+//! number that `finish` and `run_until` take is the size limit of messages, which can be 0 because
+//! a single member sends none. A *disk job* is a closure in which the host has the application run
+//! its blocking calls to the store.
 
 use std::{
     collections::BTreeMap,
@@ -44,6 +49,7 @@ impl Store for Stalling {
     }
 }
 
+/// Returns the configuration of a cluster of one.
 fn alone() -> Config {
     config(1, 1).build().unwrap()
 }
@@ -64,6 +70,7 @@ fn an_abandoned_open_starts_no_commit() {
     let mut open = Box::pin(builder.open_async(store.clone()));
     assert!(open.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     drop(open);
+    // Run the job that the dropped future has left behind.
     jobs.try_recv().unwrap()();
     assert_eq!(store.started.load(Ordering::SeqCst), 0);
 }
@@ -144,6 +151,7 @@ fn a_simulated_host_takes_its_time_and_its_store_id_only_from_the_application() 
     let in_dirs = dirs.each_ref().map(|dir| Storage::from(dir.path()));
     let in_stores = [(); 3].map(|()| Storage::from(MemoryStore::new()));
     for storages in [in_dirs, in_stores] {
+        // The first two hosts get the same entropy, and the third gets another.
         let mut first_draws = [0, 0, 100].into_iter();
         let [one, same, other] = storages.map(|storage| {
             let draws = AtomicU64::new(first_draws.next().unwrap());
@@ -156,6 +164,7 @@ fn a_simulated_host_takes_its_time_and_its_store_id_only_from_the_application() 
         assert_eq!(one, same);
         assert!(one.store != other.store && one.boot.nonce != other.boot.nonce);
     }
+    // Without `simulated`, a seed in the configuration must not make the ids repeat.
     let seeded =
         || Host::manual(config(1, 3).seed(1).build().unwrap(), MemoryStore::new()).unwrap();
     let [one, other] = [seeded(), seeded()].map(|host| host.node().status().incarnation);
@@ -185,6 +194,7 @@ fn drivers_on_tcp_replace_a_lost_disk_and_answer_probes() {
     });
     drop(third);
 
+    // Each start gets a new `MemoryStore`, so server 3 returns without its data.
     let (third_probes, third) = start(3);
     wait::until("server 3 votes under a new id", || {
         let status = third.client().status().wait();
@@ -207,6 +217,7 @@ fn invalid_numbers_and_limits_are_refused() {
     let config = Config::founding(ClusterId::named("a"), id, [id]).build().unwrap();
     let error = Host::builder(config).self_healing().open(MemoryStore::new()).unwrap_err();
     assert!(matches!(error, HostError::Config(ConfigError::OutOfRange { .. })), "{error}");
+    // A worker needs a server, and a size limit of at least 256 bytes for its messages.
     assert!(ClientHost::new(ClusterId::named("a"), [], 1_200).is_err());
     assert!(ClientHost::new(ClusterId::named("a"), [id], 255).is_err());
 }

@@ -1,4 +1,8 @@
 //! `Host::manual`, and hosts on a `Store`.
+//!
+//! A manual host has no thread or transport: the test turns it, and carries its messages. The
+//! `limit` of `run_until` and `finish` is 0 for a single member, which sends no messages. The later
+//! tests run hosts on a `Driver`, which turns them on its own thread.
 
 use std::{
     collections::BTreeMap,
@@ -20,6 +24,7 @@ use quorate::{
 };
 use testkit::wait;
 
+/// Returns the configuration of member `id` in a cluster of the founders 1 to `members`.
 pub(super) fn config(id: u64, members: u64) -> ConfigBuilder {
     let ids = (1..=members).filter_map(NodeId::new);
     let config = Config::founding(ClusterId::named("manual"), NodeId::new(id).unwrap(), ids);
@@ -51,6 +56,7 @@ pub(super) fn run_until(
     }
 }
 
+/// Turns the hosts until `completion` is done, and returns its result, which must be a success.
 pub(super) fn finish<T>(hosts: &mut [Host], limit: usize, completion: Completion<T>) -> T {
     run_until(hosts, limit, |_| completion.is_done());
     completion.wait().unwrap()
@@ -109,6 +115,7 @@ fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
     let service = Service::new(hosts[0].client());
     finish(&mut hosts, LIMIT, service.put("/first", "1"));
 
+    // Member 3 stops, and misses so much that it needs a snapshot.
     let behind = hosts.pop().unwrap().node().status().last_index;
     let large = Bytes::from(vec![7; 70_000]);
     for _ in 0..5 {
@@ -149,6 +156,7 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
         for round in 0..200 {
             finish(&mut hosts, 0, service.put("/value", vec![round; 100_000]));
         }
+        // 20 MB were written, so the log can be this small only after a compaction.
         run_until(&mut hosts, 0, |hosts| hosts[0].node().status().disk.log_bytes < 5_000_000);
         drop(hosts);
         let mut hosts = open();
@@ -201,6 +209,7 @@ fn disk_threads_keep_a_stalled_commit_off_the_loop_and_a_failed_one_stops_the_me
 
 #[test]
 fn a_store_that_panics_stops_the_member_and_is_named() {
+    /// A store that panics after the given number of commits.
     struct Panics(MemoryStore, usize);
     impl Store for Panics {
         fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
@@ -256,6 +265,7 @@ fn drivers_run_on_a_store_and_respect_the_limit_of_their_transport() {
         let transport = Limited(network.connect(config.id(), inbox.clone()), limit);
         Host::with_storage(config, stores[id as usize - 1].clone(), transport, inbox)
     };
+    // The smallest limit that a transport may declare is 256 bytes.
     assert!(matches!(open(1, 255), Err(HostError::Config(_))));
     let start = || [1, 2, 3].map(|id| Driver::spawn(open(id, 256 * id as usize).unwrap()).unwrap());
     let large = Bytes::from(vec![7; 70_000]);
@@ -277,6 +287,8 @@ fn a_driver_refuses_a_manual_host() {
 
 #[test]
 fn a_stopping_driver_waits_for_a_write_as_slow_as_the_one_before() {
+    /// A store whose next commit takes 1.3 s if the flag is set. That is longer than a stopping
+    /// driver waits for a disk that has been fast so far.
     struct Slow(MemoryStore, Arc<AtomicBool>);
     impl Store for Slow {
         fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {

@@ -1,4 +1,11 @@
 //! Readiness, the permission to stop, and the numbers of servers.
+//!
+//! A `World` turns three self-healing servers on virtual time. `roles` returns the leader and then
+//! the two followers, and `start` restarts a server. A server keeps its *number* when it loses its
+//! store, but *heals* by rejoining under a new member id.
+//!
+//! `may_stop` asks for the permission to stop, which the cluster gives to one voter at a time, so
+//! that a rolling restart keeps the quorum. The last two tests cover the end of a session.
 
 use fixtures::world::{World, numbers};
 use quorate::{
@@ -38,6 +45,7 @@ fn a_request_that_has_failed_leaves_no_permission_behind() {
 #[test]
 #[ignore = "slow"]
 fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
+    // The disk of the leader hangs, and then that of a follower.
     for hung in [0, 1] {
         let mut world = World::ready();
         let roles = world.roles();
@@ -58,6 +66,7 @@ fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
 #[test]
 #[ignore = "slow"]
 fn a_voter_whose_disk_hangs_does_not_count_on_one_that_may_stop() {
+    // The leader has the permission, and then a follower.
     for holder in [0, 1] {
         let mut world = World::ready();
         let roles = world.roles();
@@ -98,6 +107,7 @@ fn a_voter_whose_disk_hangs_may_not_stop_without_a_quorum() {
 fn no_member_is_ready_while_no_write_commits() {
     let mut world = World::ready();
     let [leader, ..] = world.roles();
+    // Heartbeats still pass, but the message with the write does not.
     world.drops_above = Some(65_000);
     let _write = world.client(leader).set(&Path::root(), vec![1; 100_000], None);
     world.run_for(10 * SECOND);

@@ -1,4 +1,8 @@
 //! `Member` and remote clients over streams of the application, here an in-process network.
+//!
+//! With `Streams`, the application connects members instead of TCP: it gets one end of a local
+//! socket pair for each connection, and carries the bytes. `Overlay` does so with threads. The
+//! addresses end in `.invalid`, so a test would fail if anything tried to resolve them.
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +30,7 @@ struct Overlay {
 }
 
 impl Overlay {
+    /// Returns streams that dial the members of this overlay.
     fn streams(&self) -> Streams {
         let overlay = self.clone();
         Streams::new(move |address, socket| {
@@ -49,6 +54,7 @@ impl Overlay {
     }
 }
 
+/// Copies bytes in one direction on a new thread, at one byte per `byte_time`.
 fn forward(mut from: LocalSocket, mut to: LocalSocket, byte_time: Duration) {
     thread::spawn(move || {
         let mut block = [0; 8 << 10];
@@ -66,6 +72,7 @@ fn forward(mut from: LocalSocket, mut to: LocalSocket, byte_time: Duration) {
     });
 }
 
+/// The longest delay of a forwarding thread that its next blocks make up for.
 const LATENESS_MAX: Duration = Duration::from_millis(50);
 
 fn secret(byte: u8) -> ClusterSecret {
@@ -92,6 +99,7 @@ fn members_discover_authenticate_heal_and_serve_remote_clients() {
     // The client has learned the other addresses.
     drop(a);
     wait::until_ok("a write through another member", || remote.put("/value", "2").wait());
+    // Founder `a` returns with an empty directory, and `d` joins as a learner.
     let newcomers = [start("a", "empty"), start("d", "d")];
     for member in &newcomers {
         assert_eq!(wait::until_ok("a read", || member.get("/value").wait()), Some("2".into()));
@@ -105,6 +113,7 @@ fn members_discover_authenticate_heal_and_serve_remote_clients() {
 
 #[test]
 fn a_frame_that_takes_four_election_timeouts_does_not_depose_the_leader() {
+    // The write of 1 MB occupies a connection for 2 s, and an election timeout is 500 ms.
     let overlay = Overlay { byte_time: Duration::from_micros(2), ..Overlay::default() };
     let dir = tempfile::tempdir().unwrap();
     let start = |name| overlay.member(name, &dir.path().join(name)).found_at_once(true).start();

@@ -1,4 +1,9 @@
 //! Workers: their routes, their options, and the hint of a closed connection.
+//!
+//! A *worker* is a remote client on a `ClientHost`, whose messages the application carries. Its
+//! *route* is the closure through which a server replies to it. A `World` turns three servers and
+//! the workers on virtual time. A *gateway* is the handle through which a protocol server, such as
+//! the ZooKeeper listener, submits the requests of its own clients.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -22,6 +27,7 @@ fn a_worker_leaves_a_server_whose_connection_has_closed() {
     let mut watcher = world.finish(worker.watch(Filter::Node(Path::root()), None)).unwrap();
     let killed = world.finish(worker.status()).unwrap().id;
     world.servers.remove(&killed);
+    // With this hint, neither the servers nor the worker has to wait for a timeout.
     world.servers.values().for_each(|server| server.host.inbox().disconnected(killed));
     world.workers["worker"].inbox().disconnected(killed);
     let survivor = *world.servers.keys().next().unwrap();
@@ -37,6 +43,7 @@ fn a_server_names_its_workers_and_forgets_their_routes() {
     let worker = world.start_worker("10.0.0.7:4242");
     let loads = world.finish(worker.client_loads()).unwrap();
     assert!(format!("{loads:?}").contains("10.0.0.7:4242"), "{loads:?}");
+    // Each route holds a clone of `routes`.
     assert!(Arc::strong_count(&world.routes) > 1);
     world.workers.clear();
     world.until(|world| Arc::strong_count(&world.routes) == 1);
@@ -74,6 +81,7 @@ fn a_server_replies_through_the_latest_connection_of_a_worker() {
     let mut world = World::ready();
     let worker = world.start_worker("worker");
     world.finish(worker.set(&Path::root(), "old", None)).unwrap();
+    // From now on, replies through the earlier routes are lost.
     world.reconnections.fetch_add(1, SeqCst);
     let start = world.now();
     world.finish(worker.set(&Path::root(), "new", None)).unwrap();
@@ -83,6 +91,7 @@ fn a_server_replies_through_the_latest_connection_of_a_worker() {
 #[test]
 fn a_worker_has_its_own_logger_and_request_timeout() {
     for (timeout, expected) in [(2 * SECOND, 2), (30 * SECOND, 30), (Duration::ZERO, 0)] {
+        // This world has no servers, so the read can only time out.
         let mut world = World::default();
         let log = LogCapture::default();
         let host = world.new_worker().logger(log.logger()).request_timeout(timeout);

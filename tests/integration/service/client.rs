@@ -1,4 +1,7 @@
 //! The calls of `Client` and `Session` that a service does not make for the application.
+//!
+//! The tests run in a `Sim` of three voters, whose machines `local` and `peer` each have a client.
+//! `sim.wait` runs the cluster until a call completes.
 
 use quorate::{Consistency::Linearizable, Filter, Identities, Quota, Secret, recipes::Layout};
 
@@ -50,6 +53,7 @@ fn a_session_moves_to_another_member_with_its_leases() {
     sim.wait(lease.create(&path("/leased"), "kept")).unwrap();
 
     let mut key = session.key();
+    // Only a higher epoch takes the session from the member that has it.
     key.epoch += 1;
     let moved = sim.wait(there.attach(key)).unwrap();
     assert_eq!(moved.id(), session.id());

@@ -1,5 +1,10 @@
 //! Leases and jobs on long round trips and slow disks (docs/design/sessions.md, "The margin for an
 //! election").
+//!
+//! That page gives two formulas for the shortest TTL that keeps a job running: one under a steady
+//! leader, and one across an election. The tests hold a lock with exactly these TTLs in the
+//! simulator. `Latency::of_ms` takes the round trip between members and the time of a commit to
+//! disk, and `start` takes the simulator's seed.
 
 use std::{
     future::ready,
@@ -83,6 +88,7 @@ fn a_schedule_skips_no_run_because_recording_it_is_slow() {
     }
 }
 
+/// Starts a schedule after `delay`, and checks that it skips none of its first six due times.
 fn expect_consecutive_runs(delay: Duration) {
     let mut sim = WORST.start(1);
     sim.run_for(delay);
@@ -108,4 +114,6 @@ fn a_free_lock_is_acquired_without_a_wait_however_many_writes_that_takes() {
     }
 }
 
+/// The number of points between two keep-alives at which the leader is paused. A keep-alive is sent
+/// after a third of the TTL.
 const PHASES: u32 = 4;

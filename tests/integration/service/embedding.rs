@@ -1,4 +1,8 @@
 //! Hosts and recipes that the application drives never report two holders.
+//!
+//! The tests cover three ways in which a holder could miss the end of its lease: a loop whose clock
+//! has another origin than the host's, a sans-IO recipe that is reused in a new session, and a
+//! process that is paused in the middle of its job.
 
 use std::{
     future::poll_fn,
@@ -73,6 +77,7 @@ impl TurnedHosts {
     }
 }
 
+/// The way in which the holder's host, the first one, is kept from renewing its lease.
 #[derive(Clone, Copy, Debug)]
 enum Outage {
     Partition,
@@ -90,11 +95,13 @@ fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
         let session = cluster.open_session(0, 3 * SECOND);
         let mut acquiring = session.lock(&path("/lock"));
         let guard = cluster.turn_until(0, || acquiring.try_take()).unwrap();
+        // Wait for a renewal, so that the deadline comes from a time that the loop has passed in.
         let first_deadline = session.until();
         cluster.turn_until(0, || {
             let is_held = matches!(guard.state(), State::Held { .. });
             (is_held && session.until() != first_deadline).then_some(())
         });
+        // The index of the first host that is still turned.
         let first = match outage {
             Outage::Partition => {
                 cluster.network.isolate(cluster.hosts[0].id());
@@ -210,6 +217,7 @@ struct Process {
 }
 
 impl Process {
+    /// Blocks the calling thread while the process is paused.
     fn stand_still(&self) {
         while self.stopped.load(Ordering::SeqCst) && !self.ends.load(Ordering::SeqCst) {
             thread::sleep(Duration::from_millis(1));
@@ -236,6 +244,7 @@ impl Process {
         let _ = service.lead("/leader", |term| self.work(term)).wait();
     }
 
+    /// A job that never ends, and counts its polls.
     async fn work(&self, term: Term) {
         self.token.store(term.token().as_u64(), Ordering::SeqCst);
         poll_fn(|cx| {
@@ -281,6 +290,7 @@ fn a_resumed_process_does_not_continue_a_job_that_another_has_taken_over() {
         wait_until(|| processes.iter().any(|process| process.token() > token));
         let polls = old.polls.load(Ordering::SeqCst);
         old.stopped.store(false, Ordering::SeqCst);
+        // Give the old job time to be polled again, which it must not be.
         thread::sleep(Duration::from_secs(1));
         let went_on = old.polls.load(Ordering::SeqCst) - polls;
         assert_eq!((went_on, old.token()), (0, token), "the other one leads");

@@ -1,4 +1,8 @@
-//! The writes of a term.
+//! The writes of a term are fenced: the cluster applies them only while the term's lock is held.
+//!
+//! A *term* is one tenure of a lock, and its *fence* is the holder's znode. `sim.hold` acquires a
+//! lock, and returns its term with the task that holds it. The tests run in a `Sim`, with the
+//! holder on `sim.local`.
 
 use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use quorate::{
@@ -29,6 +33,7 @@ const WRITES: [(&str, Write); 14] = [
     ("/new-slots", |term| term.set_semaphore_limit("/new-slots", 2).boxed()),
 ];
 
+/// Creates the values, the semaphore and the group of partitions that `WRITES` change.
 fn prepare(sim: &mut Sim, service: &Service) {
     for at in ["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h/x", "/i/x", "/j"] {
         sim.wait(service.put(at, "1")).unwrap();
@@ -75,6 +80,7 @@ fn no_write_of_a_term_is_applied_once_its_lock_is_gone() {
 #[test]
 fn a_deletion_of_a_deposed_holder_stops_before_its_successor_writes() {
     let mut limits = Limits::default();
+    // Deleting 400 znodes then takes 200 writes, so the holder can be deposed in the middle.
     limits.subtree_nodes_max = 2;
     for access in [Access::Member, Access::Remote] {
         let mut sim = Sim::with_limits(access, limits.clone());
@@ -85,6 +91,7 @@ fn a_deletion_of_a_deposed_holder_stops_before_its_successor_writes() {
         let deletion = term.delete_tree("/staging");
         sim.run_for(SECOND / 50);
         assert!(!deletion.is_done());
+        // The pause is longer than the holder's TTL.
         sim.cluster.pause(sim.local, 9 * SECOND);
 
         let new = sim.service(sim.peer);

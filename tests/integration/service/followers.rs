@@ -1,4 +1,9 @@
 //! Followed values are never wrongly absent, stale or silently skipped.
+//!
+//! A *follower* is a local copy that a watch keeps current. Most tests check the three kinds at
+//! once: `follow`, `follow_tree` and `living`. A `Publisher` writes the same text to what each of
+//! them follows. `get` marks a value as seen, `latest` does not, and `changed` waits for an unseen
+//! one. In a `Sim`, the followers are on `sim.local`.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc, thread, time::Duration};
 
@@ -44,6 +49,7 @@ impl Followers {
     }
 }
 
+/// Returns the result of `Followers::get` when all three have `text`.
 fn all(text: &str) -> [Option<Bytes>; 3] {
     [text; 3].map(value)
 }
@@ -145,6 +151,7 @@ fn the_last_value_stays_while_a_member_rejoins() {
     let followers = block_on(Followers::start(member.service())).unwrap();
     wait_until(|| member.health().ready.is_ok() && followers.get() == all("1"));
     let id = member.client().status().wait().unwrap().id;
+    // A removed member discards its store, and rejoins under a new id.
     founder.client().remove(id).wait().unwrap();
     let has_rejoined = || {
         let status = member.client().status().wait();
@@ -270,6 +277,7 @@ fn an_unread_follower_shows_its_own_write_after_many_changes() {
                 mode: CreateMode::Persistent,
                 acl: None,
             };
+            // These are more events than the 1,024 that a watch buffers.
             let burst = service.client().txn(Txn::all((0..1_100).map(create)));
             let put = service.put("/config/limit", text);
             sim.wait(burst).unwrap();

@@ -1,4 +1,7 @@
 //! Standalone members, test clusters, and stopping a member from async code.
+//!
+//! These are real members in real time. `#[tokio::test]` runs all tasks on one thread, so a call
+//! that blocked it would keep the jobs from ending.
 
 use std::{future::pending, time::Instant};
 
@@ -12,6 +15,7 @@ use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
 use super::fixture::{DEADLINE, LONG_TTL, Members};
 
+/// Gives each member of a test cluster timeouts that a busy machine does not reach.
 fn patient(_: usize, builder: quorate::member::Builder) -> quorate::member::Builder {
     builder.session_ttl(LONG_TTL).configure(fixtures::cluster::patient)
 }
@@ -109,6 +113,7 @@ async fn a_test_cluster_keeps_its_data_across_restarts() {
         cluster.stop(index).await.unwrap();
     }
     assert!(cluster.member(0).get("/price").await.is_err());
+    // Two of the three are a quorum.
     for index in 0..2 {
         cluster.restart(index).await.unwrap();
     }

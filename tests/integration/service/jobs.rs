@@ -1,4 +1,8 @@
 //! The rules that all jobs and all calls that write have in common.
+//!
+//! A lease is *suspended* when its deadline has passed without a renewal. The session may still be
+//! alive, and a later renewal restores the lease. A job that has seen the suspension may have cut
+//! its work short, so its call must not report a success.
 
 use std::{
     cell::{Cell, RefCell},
@@ -28,6 +32,7 @@ const CHECKS: [fn(&Term) -> bool; 4] = [
 fn block_through_outage(sim: &RefCell<Sim>, term: &Term, during: impl FnOnce()) {
     let mut sim = sim.borrow_mut();
     sim.lose_quorum();
+    // This is longer than the TTL of 6 s. Without a quorum, the session cannot be expired.
     sim.run_for(7 * SECOND);
     during();
     sim.cluster.heal();
@@ -69,6 +74,7 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
         let registration = service.register("/workers", "old").wait().unwrap();
         let session = service.client().open_session(testkit::wait::NEVER).wait().unwrap();
         let lock = session.lock(&path("/lock")).wait().unwrap();
+        // Without the other two members, the write can be submitted but not committed.
         members.truncate(1);
         let failure: Box<dyn FnOnce() -> Error> = match call {
             "create" => {

@@ -1,4 +1,9 @@
 //! Values with a TTL or a lease, and values on containers.
+//!
+//! A value with a TTL is deleted when it has not been written for that long, and one with a lease
+//! when the lease ends. A *container* is a znode that is deleted once it has no children, such as a
+//! parent that a lock has created. The tests run in a `Sim`. Data of `2 << 20` bytes is above the
+//! size limit, so its write is refused.
 
 use std::time::Duration;
 
@@ -60,6 +65,7 @@ fn a_value_lasts_for_its_ttl_from_the_call_at_any_phase_of_a_tick() {
 fn a_ttl_is_refused_if_it_is_zero_or_would_delete_a_reserved_znode() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
+        // Half a millisecond is rounded down to zero.
         let zero = sim.wait(service.put_with_ttl("/key", "", SECOND / 2_000));
         let limit = LimitName::NodeTtl;
         assert_eq!(zero, Err(SubmitError::Limit { limit, value: 0, max: (1 << 40) - 1 }.into()));

@@ -1,4 +1,8 @@
 //! A lock call reports a missing permission or an expired lease, and never a false success.
+//!
+//! The tests of permissions use a real member, and the others a `Sim`. A job that must block past
+//! its lease runs the simulator itself, inside one poll. It shares the `Sim` with the test through
+//! a `RefCell`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,6 +30,7 @@ struct Denied {
 }
 
 /// Runs each kind of job on a member and on a remote client, without the permission `right`.
+/// `check` gets the outcome, and a function that counts the znodes in the lock's queue.
 fn run_without(right: Rights, check: impl Fn(Denied, &dyn Fn() -> usize) + Sync) {
     let (_cluster, member) = Members::single();
     let cases =
@@ -88,7 +93,7 @@ fn a_lock_that_cannot_be_created_reports_the_permission() {
     });
 }
 
-/// Runs `future` while leaving `sim` unborrowed during its polls.
+/// Runs `future` for up to a virtual minute, leaving `sim` unborrowed during its polls.
 pub(super) fn wait_unborrowed<T>(sim: &RefCell<Sim>, future: impl Future<Output = T>) -> T {
     let mut future = Polled::new(future);
     for _ in 0..6_000 {
@@ -105,6 +110,7 @@ fn overrun(sim: &RefCell<Sim>, term: &Term) {
     let mut sim = sim.borrow_mut();
     assert!(term.is_held());
     sim.lose_quorum();
+    // The callers have a TTL of 3 s.
     sim.run_for(4 * SECOND);
     sim.cluster.heal();
 }
@@ -166,7 +172,7 @@ fn every_call_ends_in_time_without_a_majority() {
     assert_eq!(late.collect::<Vec<_>>(), [""; 0], "these have no response");
 }
 
-/// Whether the answer is there.
+/// Returns a function that tells whether the call has completed, whatever its type of result.
 fn taken<T: 'static>(answer: Completion<T>) -> Box<dyn FnMut() -> bool> {
     Box::new(move || answer.is_done())
 }

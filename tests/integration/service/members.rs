@@ -1,4 +1,9 @@
 //! How real members find, found and rescue a cluster, and their blocking calls.
+//!
+//! To *found* a cluster is to create it. An *anchor* is a record outside the cluster, here in
+//! memory, through which instances without fixed addresses find each other. A *rescue* continues a
+//! cluster that has lost its quorum from the data of a survivor. The tests run in real time, on
+//! loopback.
 
 use std::{
     io,
@@ -35,6 +40,7 @@ impl Anchor for MemoryAnchor {
     }
 }
 
+/// Returns the builder of an instance that uses `anchor` and the directory `name` in `data`.
 fn anchored(anchor: &MemoryAnchor, data: &TempDir, name: &str) -> Builder {
     Member::builder("anchored")
         .data(data.path().join(name))
@@ -70,6 +76,7 @@ fn instances_find_each_other_through_an_anchor() {
 fn the_only_replica_is_replaced_without_a_rescue_and_its_first_call_waits_for_that() {
     let data = tempfile::tempdir().unwrap();
     let anchor = MemoryAnchor::default();
+    // The first member is dropped, and the second starts on an empty directory.
     let tokens = ["killed", "replacement"].map(|name| {
         let member = anchored(&anchor, &data, name).recover_after(20 * SECOND).start().unwrap();
         assert_eq!(member.get("/lock").wait(), Ok(None));
@@ -87,6 +94,8 @@ fn a_restarted_member_reclaims_the_lock_of_a_job_that_could_not_end() {
         let builder = Member::standalone().data(data.path()).session_ttl(wait::NEVER);
         builder.configure(patient).reclaim_session(true).start().unwrap()
     };
+    // The member is dropped while it blocks the only thread that could poll its job, so its session
+    // stays open. That session never expires, so only reclaiming it can free the lock.
     block_on(async {
         let member = start();
         let (started, has_started) = tokio::sync::oneshot::channel();

@@ -1,5 +1,8 @@
 //! Memory that followers and watches retain. The allocator counts for the whole process, so each
 //! test runs alone in a child process.
+//!
+//! Each test measures the bytes that are freed when it drops the handles. Keeping every old value
+//! would take several times the bound that it asserts.
 
 use std::{env, process::Command};
 
@@ -11,6 +14,7 @@ use super::fixture::{Access, SECOND, Sim, path};
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
+/// The environment variable that marks the child process.
 const IS_CHILD: &str = "QUORATE_TEST_CHILD";
 const VALUE_BYTES: usize = 16 << 10;
 
@@ -63,6 +67,7 @@ fn a_watch_without_its_view_keeps_no_tree() {
     assert!(retained < 10 * VALUE_BYTES, "{retained} bytes");
 }
 
+/// Runs only the test with this full name in a new process, and checks that it has passed.
 fn run_in_child(test: &str) {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", "--include-ignored", test]);

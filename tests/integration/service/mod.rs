@@ -2,6 +2,10 @@
 //!
 //! Most run in the simulator. Those that need threads, sockets or processes use real members on
 //! loopback, and wait for conditions rather than for fixed times.
+//!
+//! A simulated test uses `Sim`, three voters on virtual time. It usually runs its service on
+//! `sim.local`, and a rival or an observer on `sim.peer`, the first Raft leader.
+//! `on_member_and_remote` runs it twice: with clients inside the members, and with remote clients.
 
 #![expect(
     clippy::disallowed_methods,

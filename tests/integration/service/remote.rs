@@ -1,4 +1,7 @@
 //! Remote clients: their calls time out, their connection lasts, and their exit frees their locks.
+//!
+//! These use real members and sockets. Sessions have a TTL that outlasts the test, so a znode that
+//! disappears was released and has not expired.
 
 use std::net::TcpListener;
 
@@ -21,6 +24,7 @@ enum Outage {
 
 #[test]
 fn calls_time_out_when_no_member_answers() {
+    /// Returns a function that waits for the error of `call`. All calls then time out together.
     fn error_of<T: 'static>(mut call: Completion<T>) -> Box<dyn FnOnce() -> Option<Error>> {
         Box::new(move || call.wait_timeout(DEADLINE)?.err())
     }
@@ -72,7 +76,7 @@ fn one_connection_serves_any_number_of_status_calls() {
 }
 
 #[test]
-// These cannot wait for another thread after `main` has returned.
+// On these targets, a process cannot wait for another thread after `main` has returned.
 #[cfg(not(any(windows, target_env = "musl")))]
 fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
     use std::{

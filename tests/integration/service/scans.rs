@@ -1,4 +1,9 @@
 //! Scans, bounded lists and range deletions.
+//!
+//! A *scan* reads a list in pages, all from one snapshot of the tree. The member keeps that
+//! snapshot until the scan has been idle for a minute. The *history* is the member's bounded record
+//! of recent changes. A deletion *in steps* uses several transactions, each of at most
+//! `subtree_nodes_max` znodes. The tests keep their znodes below `/kv`, and most run in a `Sim`.
 
 use quorate::{
     Acl, Bytes, Check, Consistency, Error, Filter, Grant, Guard, LimitName, Limits, List, Op,
@@ -9,12 +14,14 @@ use testkit::length;
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 
+/// Returns a transaction that puts `data` at each of `names` below `/kv`.
 fn put_all(names: impl IntoIterator<Item = impl AsRef<str>>, data: &'static str) -> Txn {
     let at = |name: &str| path(&format!("/kv/{name}"));
     let put = |name: &str| Op::Put { path: at(name), data: data.into() };
     Txn::all(names.into_iter().map(|name| put(name.as_ref())))
 }
 
+/// Returns the names `0000`, `0001` and so on.
 fn numbered(count: usize) -> impl Iterator<Item = String> {
     (0..count).map(|number| format!("{number:04}"))
 }
@@ -24,6 +31,7 @@ fn subtree() -> List {
     List::of(path("/kv")).recursive().with_data().limit(2)
 }
 
+/// Reads the rest of a scan, and returns the name and data of each znode.
 fn finish(sim: &mut Sim, mut scan: Scan) -> Result<Vec<(String, Option<Bytes>)>, Error> {
     let mut found = Vec::new();
     while let Some(child) = sim.wait(scan.next_async()) {
@@ -72,6 +80,7 @@ fn a_scan_outlasts_the_history_but_not_a_long_pause() {
         let old: Vec<_> = numbered(6).map(|name| (name, value("old"))).collect();
         assert_eq!(finish(&mut sim, prompt), Ok(old));
 
+        // The snapshot expires. The first page of two znodes has arrived, so the third read fails.
         sim.run_for(65 * SECOND);
         let error =
             [(); 3].map(|()| sim.wait(paused.next_async()).unwrap())[2].clone().unwrap_err();
@@ -105,6 +114,7 @@ fn a_list_has_bounds_and_a_count_and_a_missing_znode_has_no_children() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
         assert_eq!(sim.wait(service.list("/kv")), Ok(Vec::new()));
+        // These are more than one page.
         drop(service.txn(put_all(numbered(1_100), "")));
         assert_eq!(sim.wait(service.list("/kv")), Ok(numbered(1_100).collect()));
 
@@ -160,11 +170,13 @@ fn the_limit_of_a_deletion_in_steps_is_a_total_and_dropping_it_stops_it() {
         drop(service.delete_in_steps(range.clone().limit(50)));
         drop(client.delete_in_steps(range.clone().limit(50)));
         sim.run_for(SECOND);
+        // The loop has deleted 26 znodes, and each dropped deletion only its first step of 4.
         assert_eq!(sim.wait(service.list("/kv")).unwrap().len(), 100 - 26 - 2 * 4);
 
         #[expect(deprecated, reason = "it has been released")]
         let mut released =
             |limit| sim.wait(service.delete_range_in_steps(range.clone().limit(limit)));
+        // In the deprecated call, the limit is the size of each step instead of a total.
         assert_eq!(released(0).unwrap().nodes, 0);
         assert_eq!(released(3).map(|deletion| (deletion.nodes, deletion.steps)), Ok((66, 22)));
     }
@@ -285,6 +297,7 @@ fn a_move_does_not_undo_a_revoked_permission_for_a_scan() {
 
 #[test]
 fn a_scan_fails_rather_than_return_part_of_a_directory() {
+    // The first page ends within the children of `a`, or just before them.
     for names in [["a/x", "a/y", "b"], ["0", "a/x", "b"]] {
         let mut sim = Sim::new(Access::Member);
         let service = sim.service(sim.local);

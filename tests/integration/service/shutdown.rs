@@ -1,4 +1,9 @@
 //! Every way of shutting down hands locks over promptly, but never while a job still runs.
+//!
+//! Most tests run once for each `Shutdown`, on real members. The `leaving` service is shut down,
+//! and the `staying` one waits for its locks. Sessions have a TTL that outlasts the test, so a
+//! handover proves a release. A shutdown first gives each job *notice* (`Term::is_stopping`), and
+//! waits a limited time for it to return.
 
 use std::{
     fmt::Debug,
@@ -26,6 +31,7 @@ use super::fixture::{
     on_member_and_remote, path, receive, wait_until,
 };
 
+/// The ways in which a service can end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Shutdown {
     CloseService,
@@ -118,6 +124,8 @@ impl Shutdown {
         let shut_down = Box::new(move || match self {
             Self::LeaveAsLearner => member.leave(DEADLINE).unwrap(),
             Self::LeaveAsVoter => {
+                // No other member can take over the vote, so the leave fails, but it still ends the
+                // jobs.
                 assert!(matches!(member.leave(SECOND / 10), Err(MemberError::StillNeeded)));
             }
             Self::DropMember => drop(member),
@@ -294,6 +302,7 @@ fn the_lock_of_a_job_that_outlasts_the_shutdown_expires_with_its_lease() {
 #[test]
 fn stop_waits_while_queued_writes_keep_completing() {
     let (cluster, _founder) = Members::single();
+    // At ten writes per second, the queue outlasts the second that a stop waits without progress.
     let builder = cluster
         .builder("slow")
         .configure(|config| fixtures::cluster::patient(config).session_rate(10, 1));
@@ -334,7 +343,7 @@ fn a_second_close_reports_the_failure_of_the_first() {
     });
 }
 
-/// Locals go in reverse order: the guard, the session, then the member.
+/// Locals are dropped in reverse order: the guard, the session, and then the member.
 #[test]
 fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
     for leads_raft in [true, false] {
@@ -351,6 +360,8 @@ fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
         });
         let election = "/app/leader".parse().unwrap();
         let next = {
+            // The standby is on member 0, so `3 - leader` is the one that is neither it nor Raft's
+            // leader.
             let member = members.remove(if leads_raft { leader } else { 3 - leader });
             let session = member.client().open_session(LONG_TTL).wait().unwrap();
             let _leader = session.campaign(&election, "first").wait().unwrap();

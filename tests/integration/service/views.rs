@@ -1,4 +1,8 @@
 //! Views, backups, and the values that describe paths, permissions and refusals.
+//!
+//! A *view* is a read-only copy of the tree as one client may see it. An *image* is the whole
+//! state, from which a backup is written, and its *lineage* identifies the cluster's history. The
+//! tests use standalone members, which need no directory or socket.
 
 use quorate::{
     Acl, Consistency, CreateMode, Identities, Member, Path, Rights, node::Image,
@@ -19,6 +23,7 @@ fn a_view_shows_permissions_and_leases_and_a_backup_has_its_lineage() {
     assert_eq!(acl.grants().len(), 1);
     assert!(view.allows(&path, Rights::WRITE));
     assert!(view.leases(None).is_err(), "only a superuser may list them");
+    // The one lease is that of the service's session.
     assert_eq!(admin.view().wait().unwrap().leases(None).unwrap().len(), 1);
 
     let image = admin.image().wait().unwrap();
@@ -40,6 +45,7 @@ fn any_key_becomes_the_name_of_one_znode_and_has_a_partition() {
     }
 }
 
+/// The rate is one operation per second, with a burst of one.
 #[test]
 fn a_session_above_its_rate_learns_when_to_retry() {
     let member =

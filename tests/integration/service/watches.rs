@@ -1,4 +1,8 @@
 //! Watches beside large transactions.
+//!
+//! A watch that starts in the past or has run out of *credit* (the room in its buffer) reads from
+//! the member's *history* of recent changes. The tests shorten that to 100 changes, and delete 300
+//! znodes in one transaction. The member must keep such a transaction long enough for its watches.
 
 use quorate::{
     Detail, Error, Filter, Limits, List, Op, Service, Txn,
@@ -48,6 +52,7 @@ fn a_watch_without_credit_gets_a_transaction_that_exceeds_the_history() {
         let mut sim = with_short_history(access);
         let service = sim.service(sim.local);
         let tables = ["/tables/a", "/tables/b"].map(|at| fill(&mut sim, &service, at, 300));
+        // The first deletion uses up this credit of 16, so the second finds the watch without any.
         let watch = Watch::of(Filter::Subtree(path("/tables")), 16);
         let mut watcher = sim.wait(service.client().watch_with(watch)).unwrap();
         let deletions = tables.map(|table| service.delete_in_steps(table));
@@ -67,6 +72,7 @@ fn remote_watches_get_a_transaction_that_exceeds_a_frame_and_the_backlog() {
     for key in 0..40 {
         member.put(format!("/blobs/{key}"), vec![key; 1_000_000]).wait().unwrap();
     }
+    // The events have the old data, so the one deletion sends 40 MB to each watch.
     let remote = connect(&member);
     let watch = Watch {
         detail: Detail::BeforeAndAfter,

@@ -1,4 +1,12 @@
 //! Writes are durable, ordered and independent, and a term's writes last as long as the term.
+//!
+//! A *term* is one tenure of a lock, and its writes are *fenced*: they apply only while the lock is
+//! held. `sim.hold` acquires a lock, and returns its term with the task that holds it. A lock's
+//! missing parents are *containers*, which are *reaped* (deleted) once they are empty.
+//!
+//! The tests run in a `Sim`, with the writer on `sim.local`. `sim.peer` is the Raft leader, and
+//! `sim.read` reads there. Outages of over 20 s are twice the request timeout, but within the
+//! holder's TTL of 45 s.
 
 use std::future::ready;
 
@@ -154,6 +162,7 @@ fn an_unread_refusal_blocks_no_other_call() {
         let service = sim.service(sim.local);
         sim.wait(service.put("/old", "1")).unwrap();
         let (term, _lock) = sim.hold(&service, "/lock");
+        // This is above the size limit, so both writes are refused.
         let data = vec![0; 2 << 20];
         let set = Op::Set { path: path("/old"), data: data.clone().into(), version: None };
         let refused_txn = term.txn(set.into());
@@ -208,6 +217,7 @@ fn a_term_write_whose_response_is_delayed_is_applied_once() {
     let service = sim.service_with_ttl(sim.local, 45 * SECOND);
     sim.wait(service.put("/log", "")).unwrap();
     let (term, _lock) = sim.hold(&service, "/lock");
+    // The writes reach the leader and are applied, but no response comes back.
     for node in sim.cluster.nodes() {
         sim.cluster.cut_one_way(node, sim.local);
     }

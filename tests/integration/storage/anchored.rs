@@ -1,4 +1,9 @@
 //! An instance continues from each record and directory that `tests/stores/anchored/mod.rs` saved.
+//!
+//! The *record* is the text in the anchor, and a *stage* is one saved point in the life of a
+//! cluster; that module has a table of them. Each test starts this build on a copy of a stage. It
+//! must either continue the same cluster or found a *successor*, a cluster with a new lineage and
+//! higher tokens, and must either keep the tree or start empty.
 
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 
@@ -155,7 +160,7 @@ pub(crate) struct Stage {
     addresses: RefCell<BTreeMap<String, String>>,
     old_record: String,
     record: Arc<Mutex<String>>,
-    /// The option of the instances.
+    /// The `recover_after` with which instances are started.
     pub(crate) recover_after: Option<Duration>,
 }
 
@@ -227,6 +232,7 @@ impl Instance {
         Stage::load(release, &format!("anchored/{stage}")).resume(Some("data"))
     }
 
+    /// Checks that the record names the same cluster as before, and that tokens have not fallen.
     pub(crate) fn check_same_cluster(&self) {
         for key in ["lineages", "generations"] {
             assert_eq!(field(&self.new_record, key), field(&self.old_record, key));
@@ -234,6 +240,8 @@ impl Instance {
         assert!(self.token() > self.old_zxid());
     }
 
+    /// Checks that the record has one new lineage before the old ones. A new cluster starts its
+    /// zxids 2^40 above the recorded one, so that its tokens exceed all earlier ones.
     pub(crate) fn check_successor(&self) {
         assert_eq!(field(&self.new_record, "lineages")[1..], field(&self.old_record, "lineages"));
         assert!(self.token() > self.old_zxid() + (1 << 40));
@@ -243,6 +251,7 @@ impl Instance {
         assert_eq!(self.member.get("/app/id").wait(), Ok(None));
     }
 
+    /// Checks that the tree has survived. The writer left the counter at 41.
     pub(crate) fn check_data(&self) {
         let member = &self.member;
         assert_eq!(member.counter("/recipes/counter").add(1).wait(), Ok(42));

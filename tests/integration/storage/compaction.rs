@@ -1,4 +1,8 @@
 //! A cluster on stores that crash between the steps of compactions and of split writes.
+//!
+//! A `Store` may limit the size of a commit, so one write of the log can take several. Each of
+//! three members crashes after a random number of commits, and restarts on the same records. Every
+//! acknowledged znode must survive, and the stores must not accumulate obsolete records.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -50,6 +54,7 @@ impl Cluster {
         cluster
     }
 
+    /// Starts or restarts a member, with limits so small that it compacts its log often.
     fn start(&mut self, id: NodeId) {
         let mut limits = Limits::default();
         limits.payload_bytes_max = 30_000;
@@ -76,6 +81,7 @@ impl Cluster {
         }
     }
 
+    /// Runs until `call` completes, and returns `None` if it has failed, as it may in a crash.
     fn finish<T>(&mut self, call: Completion<T>) -> Option<T> {
         while !call.is_done() {
             self.step();
@@ -99,6 +105,7 @@ fn acknowledged_writes_survive_crashes_between_the_commits_of_a_store() {
             }
             written.extend(cluster.finish(create).map(|_| path));
         }
+        // The run proves something only if most writes have succeeded, and members have crashed.
         assert!(written.len() > 300 && cluster.crashes > 8, "seed {seed}");
         for id in numbers() {
             let view = loop {

@@ -1,4 +1,8 @@
 //! `Member`s start on the data directories that an earlier release left behind.
+//!
+//! `tests/stores/RELEASE/members` has the directories `1` to `4`, the members' old `addresses`, and
+//! in `expected` a listing of `/app`. The members must keep their ids and roles, show the same
+//! tree, and accept new writes.
 
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 

@@ -1,5 +1,13 @@
 //! Crashes and corruption during a recorded run of a member. These tests sample the cases at a
 //! stride; `tests/storage_faults.rs` runs all of them.
+//!
+//! A *script* is the recorded writes of a member. It is replayed on a disk in memory, with a crash
+//! at each *boundary* between two file operations. A *stride* of N tests every Nth case. The
+//! asserted counts only show that a run has covered enough cases; the fixture itself panics if data
+//! is lost.
+//!
+//! Except for `compaction` and `scanner`, the modules check that this build continues from what
+//! earlier releases have stored in `tests/stores`.
 
 mod anchored;
 mod compaction;
@@ -24,9 +32,12 @@ use fixtures::storage::{
 };
 use testkit::length;
 
+/// A single member with many small writes and frequent snapshots.
 const ALONE: Plan =
     Plan { members: 1, operations: 2_000, payload_bytes_max: 60, snapshot_log_bytes: 6 << 10 };
+/// A follower in a cluster of three.
 const FOLLOWS: Plan = Plan { members: 3, operations: 600, payload_bytes_max: 600, ..ALONE };
+/// A single member with large files, for the tests of damage.
 const LARGE: Plan =
     Plan { members: 1, operations: 500, payload_bytes_max: 4_000, snapshot_log_bytes: 128 << 10 };
 
@@ -40,6 +51,8 @@ fn expected(count: u64) -> u64 {
     length::pick(count / (2 * stride_factor()), count)
 }
 
+/// Replays `script` on segments of 4 KiB, with a crash at every `run`-th boundary and at every
+/// fifth of each recovery. `share` is the shard to test, and the number of shards.
 fn crash(script: &Script, run: u64, share: (u64, u64)) -> Report {
     let stride = Stride { run: run * stride_factor(), recovery: 5, share };
     points::crash(script, 4096, stride, &AtomicU64::new(0))
@@ -86,6 +99,8 @@ fn damage_is_refused_or_reported() {
     let (mut files, mut states) = (damage::Report::default(), damage::Report::default());
     let store = |segment_bytes| Store::of(&script, segment_bytes, 64 << 10);
     let (one, many) = (store(68 << 10), store(4096));
+    // A reopened log, of which nothing may be truncated, a log of one segment, and one of many. The
+    // strides are primes, so that they do not keep hitting the same offset of a record.
     for (store, stride) in [(store(68 << 10).sealed(), 307), (one, 97), (many, 197)] {
         let stride = stride * stride_factor();
         let (log, snapshot) = store.sizes();

@@ -1,4 +1,7 @@
 //! The schedule that `tests/stores/outcomes/mod.rs` left behind keeps its outcomes and commands.
+//!
+//! The stored schedule is paused, and has an operator's pending request to run its oldest listed
+//! time again. An *entry* is a range of due times with their outcome. `releases` calls this check.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,6 +11,8 @@ use quorate::{
 };
 use tokio::{select, sync::mpsc};
 
+/// Checks the stored entries, and then leads the schedule until the request has an outcome.
+/// `is_restored` says whether the cluster was restored from a backup.
 pub(crate) async fn check(service: &Service, is_restored: bool) -> Result<(), Error> {
     let control = service.schedule_control(PATH);
     let stored = control.status().await?;

@@ -1,4 +1,7 @@
 //! The znodes that `tests/stores/ranges/mod.rs` left behind with the operations of release 0.4.
+//!
+//! The writer has deleted ranges of children, and put values under leases, in four rounds of the
+//! same writes. `releases` calls this check.
 
 use quorate::{List, View};
 

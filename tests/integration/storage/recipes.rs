@@ -1,4 +1,8 @@
 //! Recipes continue from the znodes that `tests/stores/common/mod.rs` left behind.
+//!
+//! That writer has added 41 to the counter, reserved the ids 1 to 100, raised the semaphore's limit
+//! to 3, completed the barrier's rounds 0 and 1, and grown the group to 4 partitions. A *claim* is
+//! the znode of a holder or a waiter. `releases` and `member_directories` call these checks.
 
 use std::{
     future::pending,
@@ -31,7 +35,7 @@ pub(crate) async fn check_persistent_state(service: &Service) -> Result<(), Erro
     let resized = service.barrier("/recipes/barrier", 3).await;
     assert!(matches!(resized, Err(Error::Conflict { .. })), "{resized:?}");
 
-    // So does the number of partitions.
+    // The stored number of partitions also overrides the one that the caller names.
     let partitioning = Partitioning::new(2).address("new");
     let own = service.partitions("/recipes/partitions", partitioning, |_, _| pending::<()>());
     let routes = service.follow_partitions("/recipes/partitions").await?;

@@ -1,5 +1,10 @@
 //! Clusters with automatic recovery continue from each stage that `tests/stores/recovery/mod.rs`
 //! saved.
+//!
+//! That module has a table of the stages. The *setting* is the `recover_after` that the cluster has
+//! replicated, and the *option* is the one with which an instance is started. The anchor's record
+//! has the setting as its `wait`. Each recovery founds a *successor*, which counts the earlier
+//! clusters as its predecessors.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 
@@ -123,5 +128,7 @@ fn load(stage: &str, recover_after: Option<Duration>) -> Stage {
     stage
 }
 
+/// The setting with which the writer founded its cluster.
 const FIRST_WAIT: Duration = Duration::from_secs(20);
+/// The setting from the stage `changed` on.
 const LATER_WAIT: Duration = Duration::from_secs(24);

@@ -1,6 +1,11 @@
 //! Stores and backups of earlier releases open with their full contents and accept new writes.
 //!
 //! The programs in `tests/stores` wrote them.
+//!
+//! Each release has a directory there. `1` to `3` are the log directories of three founders,
+//! `records` has such a cluster in the records of a `Store`, `backup` is a backup, and `restored`
+//! is a cluster that the release restored from one. A file `expected` has what that release itself
+//! read. The tests work on copies, on virtual time.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 
@@ -32,6 +37,7 @@ pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
 pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
 pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
 pub(crate) const V0_7: Release = Release { major: 0, minor: 7 };
+/// The release to whose rules a cluster upgrades once all its members run this build.
 const NEWEST_RULES: Release = Release { major: 0, minor: 8 };
 
 #[test]
@@ -149,6 +155,7 @@ fn a_backup_of_0_7_is_restored_whole_and_its_recipes_continue() {
     check_backup(V0_7);
 }
 
+/// Checks a cluster that `release` restored from a backup, and then wrote to.
 fn check_restored(release: Release) {
     let stored = stores(release).join("restored");
     let data = tempfile::tempdir().expect("a directory");
@@ -164,6 +171,7 @@ fn check_restored(release: Release) {
     check_recipes(&mut cluster, release);
 }
 
+/// Restores the backup of `release` with this build, and checks its tree and ACLs.
 fn check_backup(release: Release) {
     let stores = stores(release);
     let data = tempfile::tempdir().expect("a directory");
@@ -217,6 +225,7 @@ fn founders() -> [Config; 3] {
     })
 }
 
+/// Checks the three stored founders: their state, new writes, the upgrade and the recipes.
 fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
     check_recovered(&mut cluster, release, stored);
     if release >= V0_5 {
@@ -251,6 +260,7 @@ fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
 struct Records(BTreeMap<u64, Bytes>);
 
 impl Records {
+    /// Reads records that each consist of a key of 8 bytes, a length of 4 bytes and the data.
     fn read(file: &Dir) -> Self {
         let mut rest = Bytes::from(fs::read(file).expect("the records"));
         let mut records = BTreeMap::new();
@@ -287,6 +297,7 @@ pub(crate) fn open(
     let mut cluster = World::default();
     cluster.step_time = Duration::from_millis(50);
     cluster.turns_per_step = 8;
+    // A fixed date in January 2027, so that the tests do not depend on the real one.
     cluster.wall_ms = Some(1_800_000_000_000);
     let network = MemoryNetwork::new();
     for config in configs {
@@ -307,6 +318,7 @@ fn first_host(cluster: &World) -> &Host {
 pub(crate) fn check_recovered(cluster: &mut World, release: Release, stored: &Dir) {
     let mut recovered = String::new();
     for Server { host, .. } in cluster.servers.values_mut() {
+        // One turn applies the committed log. No time passes, so nothing expires.
         host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
         let status = host.node().status();
         assert_eq!(status.release, release);

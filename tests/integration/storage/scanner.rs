@@ -1,4 +1,7 @@
 //! Files that another program holds open for a moment, as a virus scanner does on Windows.
+//!
+//! A handle's *sharing mode* says what others may do to the file meanwhile: read, write or delete
+//! it. Anything else fails, so the file operations of the log must retry.
 
 #![expect(clippy::disallowed_methods, reason = "the scanner opens real files, in real time")]
 
@@ -73,6 +76,7 @@ fn a_member_writes_snapshots_and_restarts_beside_a_scanner() {
             scan(dir.path());
         }
     });
+    // A member that had taken its store for damaged would have moved it here.
     assert!(!dir.path().join("set-aside-1").exists());
 }
 

@@ -1,5 +1,9 @@
 //! The schedules that `tests/stores/schedules/mod.rs` left behind continue as they do with the
 //! release that wrote them.
+//!
+//! The file `continued` has the runs and the recorded outcomes with which that release went on from
+//! the store. This build runs the same schedules over the same virtual times, and must produce the
+//! same lines.
 
 use std::{
     fs,
@@ -60,5 +64,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_secs()
 }
 
+/// The virtual time at which the writer continued the schedules.
 const START: Duration = Duration::from_secs(135);
+/// The time for which it ran them.
 const LENGTH: Duration = Duration::from_secs(30);

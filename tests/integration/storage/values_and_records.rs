@@ -1,5 +1,8 @@
 //! The values with a TTL, the short session and the records that `tests/stores/write_0_5.rs` left
 //! behind.
+//!
+//! A *record* is a znode for operators: that of a session, a drain marker, or the recent runs of a
+//! schedule. The writer has made the same writes in four rounds. `releases` calls these checks.
 
 use std::time::Duration;
 

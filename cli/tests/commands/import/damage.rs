@@ -1,4 +1,10 @@
-//! Files that have lost transactions.
+//! Imports from files that are damaged or have lost transactions. An import must fail, unless the
+//! loss is accepted with `--accept-loss` or the files still prove that the tree is complete.
+//!
+//! ZooKeeper writes a snapshot while its tree changes, so the snapshot is *fuzzy*: it may have
+//! parts of later transactions, and is consistent only once the log is replayed. A *digest* is
+//! ZooKeeper's checksum of the whole tree, which newer servers log with each transaction. The
+//! parent module explains the names of the files.
 
 use super::*;
 
@@ -24,6 +30,9 @@ fn a_damaged_length_fails_the_import_unless_the_loss_is_accepted() {
     let txns = ["/a", "/b", "/c"].map(|path| Txn::create(path, "", OPEN, None));
     write_log(migration.dir(), 2, &txns);
     edit(&migration.dir().join("log.2"), |log| {
+        // The second entry follows the file's header (16 bytes) and the first entry: its checksum
+        // and length (12), its body, whose length fits into one byte, and its end mark. The change
+        // makes the second entry's length reach far beyond the end of the file.
         let second = 16 + 12 + usize::from(log[16 + 11]) + 1;
         log[second + 9] = 0x64;
     });
@@ -39,6 +48,7 @@ fn an_older_snapshot_is_used_only_if_the_logs_lead_to_the_damaged_one() {
     let migration = Migration::new();
     let create = |path| Txn::create(path, "", OPEN, None);
     Snapshot::default().write(migration.dir(), 0x1_0000_0001);
+    // The newest snapshot ends after its magic number, and no log has its transaction yet.
     fs::write(migration.dir().join("snapshot.100000003"), "ZKSN").unwrap();
     write_log(migration.dir(), 0x1_0000_0002, &[create("/a")]);
     write_log(migration.dir(), 0x2_0000_0001, &[create("/c")]);
@@ -84,6 +94,7 @@ fn digests_that_zookeeper_has_computed_wrongly_are_no_damage_but_hide_none() {
     fs::write(&log, include_bytes!("wrong-digests.bin")).unwrap();
     migration.import(&[]).unwrap();
     edit(&log, |log| {
+        // Other data with the same Adler-32 checksum, so that only the digests reveal the change.
         let at = log.windows(3).position(|bytes| bytes == b"two").unwrap();
         log[at..at + 3].copy_from_slice(b"uup");
     });
@@ -111,6 +122,7 @@ fn a_new_store_whose_snapshot_is_damaged_does_not_fall_back_to_an_empty_tree() {
 fn files_in_the_wrong_directory_fail_the_import_only_if_they_have_more_transactions() {
     let migration = Migration::of(&Snapshot::default());
     let dir = migration.dir();
+    // The configuration expects logs here, and snapshots in `dir`.
     let logs = dir.join("logs/version-2");
     fs::create_dir_all(&logs).unwrap();
     let config = dir.join("zoo.cfg");
@@ -149,6 +161,7 @@ fn a_snapshot_that_is_newer_than_the_logs_causes_a_warning() {
 #[test]
 fn the_name_of_an_empty_log_shows_a_gap() {
     let migration = Migration::of(&Snapshot::default());
+    // A new epoch may follow any transaction, but within an epoch the zxids are consecutive.
     write_log(migration.dir(), 0x1_0000_0001, &[]);
     migration.import(&[]).unwrap();
     write_log(migration.dir(), 0x500, &[]);

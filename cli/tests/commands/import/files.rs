@@ -1,7 +1,11 @@
 //! Writes snapshots and logs in ZooKeeper's format.
+//!
+//! The encoding is Jute: big-endian numbers, and a count before each string, buffer or list. The
+//! checksums are Adler-32. The files have no digests, like those of a server before 3.6.
 
 use std::{fs, path::Path};
 
+/// The entries of an ACL: permission bits (31 for all, 1 for read), scheme and id.
 pub(super) type Acl<'a> = &'a [(i32, &'a str, &'a str)];
 
 pub(super) const OPEN: Acl<'static> = &[(31, "world", "anyone")];
@@ -15,13 +19,17 @@ pub(super) struct Znode<'a> {
     pub(super) data: Option<&'a [u8]>,
     /// The position in the snapshot's table of ACLs, or `None` for an open ACL.
     pub(super) acl: Option<i64>,
+    /// The `czxid`, `mzxid` and `pzxid` alike.
     pub(super) zxid: i64,
     pub(super) version: i32,
+    /// The stored `cversion`, which is the next sequence number of a child.
     pub(super) children_made: i32,
     pub(super) aversion: i32,
+    /// The `ephemeralOwner`: 0, a session id, or the mark of a container or a TTL.
     pub(super) owner: i64,
 }
 
+/// Returns an empty, persistent znode with an open ACL.
 pub(super) fn znode(path: &str) -> Znode<'_> {
     Znode { path, data: Some(b""), zxid: 1, ..Znode::default() }
 }
@@ -35,9 +43,12 @@ pub(super) struct Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
+    /// Writes the snapshot to `dir`, as one that began at `zxid`.
     pub(super) fn write(&self, dir: &Path, zxid: i64) {
+        // The header has a magic number, the format version and a database id.
         let mut out = Record(b"ZKSN".to_vec()).int(2).long(-1).count(self.sessions);
         for session in self.sessions {
+            // Each session has its timeout in milliseconds.
             out = out.long(*session).int(4_000);
         }
         out = out.count(self.acls);
@@ -51,12 +62,14 @@ impl Snapshot<'_> {
             out = out.int(znode.version).int(znode.children_made).int(znode.aversion);
             out = out.long(znode.owner).long(znode.zxid);
         }
+        // The path `/` ends the list of znodes; the root itself has the empty path.
         out = out.text("/");
         let checksum = adler2::adler32_slice(&out.0).into();
         fs::write(dir.join(format!("snapshot.{zxid:x}")), out.long(checksum).text("/").0).unwrap();
     }
 }
 
+/// A transaction in a log. `kind` is ZooKeeper's opcode.
 pub(super) struct Txn {
     session: i64,
     kind: i32,
@@ -64,12 +77,15 @@ pub(super) struct Txn {
 }
 
 impl Txn {
+    /// Creates a znode, which is ephemeral if it has the session `owner`.
     pub(super) fn create(path: &str, data: &str, acl: Acl<'_>, owner: Option<i64>) -> Self {
         let mut body = Record::default().text(path).text(data).acl(acl);
         body.0.push(owner.is_some().into());
+        // The last field is the parent's new `cversion`.
         Self { session: owner.unwrap_or(1), kind: 1, body: body.int(1) }
     }
 
+    /// Sets the data of a znode, which has `version` afterwards.
     pub(super) fn set(path: &str, data: &str, version: i32) -> Self {
         Self { session: 1, kind: 5, body: Record::default().text(path).text(data).int(version) }
     }
@@ -87,15 +103,19 @@ impl Txn {
 pub(super) fn write_log(dir: &Path, first: i64, txns: &[Txn]) {
     let mut out = Record(b"ZKLG".to_vec()).int(2).long(0);
     for (zxid, txn) in (first..).zip(txns) {
+        // The 0 is the client's request id.
         let header = Record::default().long(txn.session).int(0).long(zxid).long(TIME_MS);
         let bytes = [&header.int(txn.kind).0[..], &txn.body.0].concat();
         out = out.long(adler2::adler32_slice(&bytes).into()).buffer(Some(&bytes));
+        // This byte ends each entry.
         out.0.push(b'B');
     }
+    // ZooKeeper preallocates its logs with zeros.
     out.0.extend([0; 64]);
     fs::write(dir.join(format!("log.{first:x}")), out.0).unwrap();
 }
 
+/// The bytes that have been encoded so far.
 #[derive(Default)]
 struct Record(Vec<u8>);
 

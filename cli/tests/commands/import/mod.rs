@@ -1,4 +1,9 @@
 //! `quorate import`, on files that the tests write and on those of a ZooKeeper 3.8.
+//!
+//! A `Migration` is a directory of ZooKeeper's files. A test fills it with the writers in `files`,
+//! imports it, and starts a `Member` on the result to read the tree. A snapshot's name has the zxid
+//! at which it began, and a log's name the zxid of its first transaction, both in hexadecimal. The
+//! upper 32 bits of a zxid are its epoch, so `0x2_0000_0001` is the first of epoch 2.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 mod damage;
@@ -44,6 +49,8 @@ impl Migration {
         self.import_from(&["--from-data", self.dir().to_str().unwrap()], options)
     }
 
+    /// Like `import`, with the arguments that name the `source`. It replaces the store of an
+    /// earlier import, and checks that a failed import leaves none.
     fn import_from(&self, source: &[&str], options: &[&str]) -> Result<String, String> {
         let store = self.dir().join("store");
         let _ = fs::remove_dir_all(&store);
@@ -83,6 +90,7 @@ impl Migration {
     }
 }
 
+/// A single member in this process, with a ZooKeeper listener.
 struct Member {
     listener: Listener,
     driver: Driver,
@@ -93,6 +101,7 @@ impl Member {
         self.listener.local_addr().to_string()
     }
 
+    /// Returns the current tree as the superuser sees it.
     fn view(&self) -> View {
         let client = self.driver.client().with_identities(Identities::superuser());
         client.exists(&path("/"), Consistency::Linearizable).wait().unwrap();
@@ -124,6 +133,7 @@ fn path(text: &str) -> quorate::Path {
     text.parse().unwrap()
 }
 
+/// Returns both output streams of a command: as `Ok` for the exit code 0, and as `Err` for 1.
 fn run(command: &mut Command) -> Result<String, String> {
     let output = command.output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -140,6 +150,10 @@ fn assert_contains(text: &str, part: &str) {
 }
 
 const SUPERUSER: &str = "digest:super:test";
+/// The high byte with which ZooKeeper marks a znode's `owner` as a TTL. The low 40 bits then have
+/// the TTL in milliseconds.
 const TTL: i64 = 0xff << 56;
+/// An ACL with a scheme that quorate does not support.
 const SASL: Acl<'static> = &[(31, "sasl", "kafka"), (1, "world", "anyone")];
+/// An ACL that has the same entry twice.
 const DUPLICATES: Acl<'static> = &[(31, "digest", "ann:hash"), (31, "digest", "ann:hash")];

@@ -1,4 +1,8 @@
 //! The tree that an import into a new store builds.
+//!
+//! Each test writes a snapshot or a log for a `Migration`, imports it, and reads the result from a
+//! member that it starts on the store. `Migration::of` writes its snapshot at zxid 1, so the logs
+//! of the tests start at 2. A znode's `acl` is an index into the snapshot's `acls`.
 
 use std::time::Duration;
 
@@ -9,6 +13,7 @@ use super::{files::TIME_MS, *};
 #[test]
 fn counters_zxids_and_times_are_kept_at_any_size() {
     let zxid = 0x7fff_0000_0005;
+    // `--counters-max` must not apply to a new store. The version -5 has wrapped around 32 bits.
     let queue = Znode { zxid, children_made: 2_000_000_000, ..znode("/queue") };
     let wrapped = Znode { data: None, version: -5, aversion: 70_000, ..znode("/wrapped") };
     let migration = Migration::of(&Snapshot { znodes: &[queue, wrapped], ..Snapshot::default() });
@@ -26,6 +31,8 @@ fn counters_zxids_and_times_are_kept_at_any_size() {
 
 #[test]
 fn a_znode_that_replaced_an_ephemeral_one_during_the_snapshot_keeps_its_data() {
+    // The snapshot already has the znode of transaction 4. The replay of the write to its ephemeral
+    // predecessor and of the end of session 7 must leave no trace on it.
     for paths in [Some(&["/owner"][..]), None] {
         let znodes = &[Znode { data: Some(b"final"), zxid: 4, ..znode("/owner") }];
         let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
@@ -42,6 +49,8 @@ fn a_znode_that_replaced_an_ephemeral_one_during_the_snapshot_keeps_its_data() {
 #[test]
 fn ephemeral_znodes_are_told_from_ttl_znodes_whatever_their_server() {
     let hour = 3_600_000;
+    // A session id starts with its server's id, so those of server 255 look like TTLs. These are
+    // recognized by the snapshot's list, by the log, and by bits that are zero in a TTL.
     let [listed, logged, unlisted] = [TTL | 0x1234_0001, TTL | 0x1234_0002, TTL | 0x12 << 40];
     let owned = |path, owner| Znode { owner, ..znode(path) };
     let znodes = &[
@@ -64,6 +73,7 @@ fn ephemeral_znodes_are_told_from_ttl_znodes_whatever_their_server() {
 
 #[test]
 fn an_acl_that_is_newer_than_the_snapshot_comes_from_the_log_or_is_reported() {
+    // The snapshot's table of ACLs has no entry 9.
     let znodes = &[Znode { acl: Some(9), zxid: 2, ..znode("/new") }];
     let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
     assert_contains(&migration.import(&[]).unwrap_err(), "/new: neither the snapshot nor the log");
@@ -93,6 +103,7 @@ fn logs_without_a_snapshot_need_the_override_after_the_first_epoch() {
     migration.import(&["--config", config.to_str().unwrap()]).unwrap();
     assert_eq!(migration.start().data("/a"), "one");
 
+    // This log starts in the middle of its epoch, which the override does not excuse.
     let purged = Migration::new();
     write_log(purged.dir(), 0x3_0000_0007, &[Txn::create("/a", "one", OPEN, None)]);
     assert_contains(&purged.import(&["--trust-empty-snapshot"]).unwrap_err(), "are missing");
@@ -102,6 +113,7 @@ fn logs_without_a_snapshot_need_the_override_after_the_first_epoch() {
 fn each_znode_that_cannot_be_copied_is_reported_with_its_cause_and_can_be_left_out() {
     let large = Znode { data: Some(&[0; 2_000]), ..znode("/large") };
     let kafka = Znode { acl: Some(0), ..znode("/kafka") };
+    // `/large-enough` shows that `--skip` matches whole names, not prefixes.
     let znodes = &[kafka, znode("/kafka/ids"), large, znode("/large-enough")];
     let migration = Migration::of(&Snapshot { acls: &[SASL], znodes, sessions: &[] });
     let output = migration.import(&[]).unwrap_err();
@@ -161,6 +173,7 @@ fn an_acl_whose_hashes_the_source_hides_is_not_copied() {
     let source = old.start();
     let import =
         |options: &[&str]| Migration::new().import_from(&["--from", &source.address()], options);
+    // ZooKeeper's protocol hides the hashes from a client that lacks the admin permission.
     let wrong_password = ["--from-auth", "digest:super:wrong"];
     for options in [&[][..], &wrong_password, &["--map-acl", "ip", "world:anyone"]] {
         let output = import(options).unwrap_err();

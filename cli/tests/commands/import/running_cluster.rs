@@ -1,4 +1,7 @@
-//! Imports with `--to`.
+//! Imports with `--to`, which copy a tree into a running member through ZooKeeper's protocol.
+//!
+//! A client cannot set a *counter* (a version, an ACL version or the next sequence number), so the
+//! import raises it by repeating writes, at most `--counters-max` times for each.
 
 use quorate::CreateMode;
 
@@ -6,6 +9,7 @@ use super::*;
 
 #[test]
 fn a_counter_that_is_out_of_reach_fails_the_import_unless_the_loss_is_accepted() {
+    // One more than the default of `--counters-max`. The negative counters have wrapped around.
     let high = 10_001;
     for (znode, name) in [
         (Znode { version: high, ..znode("/a") }, "version"),

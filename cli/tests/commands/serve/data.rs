@@ -1,4 +1,7 @@
-//! Data directories that have a past.
+//! `serve` and `import` on data directories that already hold ZooKeeper's files or a store.
+//!
+//! The parent module explains the arguments of `Servers`. In ZooKeeper's files, `/plain` has the
+//! value `two`, so reading that shows that the import has reached a server.
 
 use std::path::Path;
 
@@ -31,6 +34,7 @@ fn an_ensemble_waits_for_the_import_on_one_server_and_joins_it() {
     servers.start(2, &lines, &[]);
     servers.wait_for(2, &["status"], "3, of which 3 vote");
     (1..=3).for_each(|n| servers.wait_for(n, &["get", "/plain"], "two"));
+    // Server 1 still has ZooKeeper's files, but now also a store, so it restarts normally.
     servers.start(1, &lines, &[]);
     servers.wait_for_voters(&[1]);
     // A server that loses its store must not return to ZooKeeper's data, or start an empty tree.
@@ -61,6 +65,7 @@ fn a_standalone_server_starts_empty_only_on_request() {
 fn a_failed_import_leaves_no_store() {
     let servers = Servers::new();
     copy_zookeeper_files(&servers, 1);
+    // The files have values of more than 4 bytes.
     let output = servers.configure(1, "").args(["import", "--jute-maxbuffer", "4"]).output();
     assert_eq!(output.unwrap().status.code(), Some(1));
     assert!(!servers.path("1/quorate").exists());
@@ -72,6 +77,7 @@ fn a_store_in_the_data_dir_itself_is_not_hidden() {
     let data = servers.path(1).display().to_string();
     servers.start(1, "", &["--data", &data]);
     servers.wait_for_voters(&[1]);
+    // Without `--data`, the server would start an empty store in the subdirectory `quorate`.
     let log = servers.refused(1, "");
     assert!(log.contains(&format!("--data {data}")), "{log}");
 }

@@ -1,4 +1,8 @@
 //! Membership that follows from `zoo.cfg`.
+//!
+//! The parent module explains the arguments of `Servers`. Removing `path(n)` stands for the loss of
+//! a server's disk. The server then rejoins under a new member id, and the leader removes the old
+//! one.
 
 use super::*;
 
@@ -16,7 +20,8 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
         servers.wait_for_log(n, "rejoining as member");
         servers.wait_for_voters(&[n]);
         (0..3).for_each(|n| servers.wait_for(n, &["status"], "3, of which 3 vote"));
-        // With four voters, another failure of this server would cost the quorum.
+        // The leader must remove the old id before it promotes the new one. With four voters, of
+        // which one is dead, another failure would cost the quorum.
         for log in (0..3).map(|n| servers.log(n)) {
             let is_removal = |line: &&str| line.starts_with("removed the replaced");
             let since_addition = log.rsplit_once("added member").map_or("", |it| it.1);
@@ -42,6 +47,7 @@ fn a_server_catches_up_with_a_leader_that_its_configuration_does_not_list() {
     servers.wait_for_voters(&[0, 1, 2]);
     servers.wait_for(2, &["get", "/zookeeper/config"], "server.2=");
     servers.kill(2);
+    // Server 3 joins and becomes the leader while server 2, which does not list it, is down.
     let join = format!("1={}", servers.peers[1]);
     servers.start(3, &servers.lines(&[0, 1, 2, 3]), &["--join", &join]);
     servers.wait_for(1, &["members", "add", "3", &servers.peers[3]], "");
@@ -76,6 +82,7 @@ fn a_second_process_with_the_same_myid_does_not_replace_a_running_member() {
     let lines = servers.lines(&[1, 2]);
     [1, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
     servers.wait_for(1, &["set", "/a", "1"], "");
+    // The second process uses the ports and the directory of number 3, but claims to be server 2.
     let elsewhere = lines.replace(&servers.peers[2], &servers.peers[3]);
     servers.start(3, &elsewhere, &["--id", "2"]);
     servers.wait_for_log(3, "waiting");

@@ -1,4 +1,8 @@
-//! The safeguards against a second cluster.
+//! The safeguards that keep a server with an empty disk from founding a second cluster beside the
+//! real one.
+//!
+//! To *found* or *bootstrap* a cluster is to create it with an empty tree. The parent module
+//! explains the arguments of `Servers`.
 
 use super::*;
 
@@ -32,6 +36,7 @@ fn a_server_that_has_grown_its_ensemble_waits_for_it_on_an_empty_disk() {
         let text = fs::read_to_string(&file).unwrap();
         text.lines().any(|line| line.starts_with("server.2=") && line.contains("participant"))
     });
+    // If the file still listed server 1 alone, it would now found a new cluster.
     (1..=2).for_each(|n| servers.kill(n));
     fs::remove_dir_all(servers.path(1)).unwrap();
     servers.start(1, &dynamic, &[]);
@@ -58,6 +63,7 @@ fn a_restored_server_counts_the_voters_that_it_was_told_to_join() {
     let mut restore = quorate();
     restore.arg("restore").arg(backup).args(["--id", "4", "--data"]);
     assert!(restore.arg(servers.path("4/quorate")).output().unwrap().status.success());
+    // With its two absent peers, the server expects three voters, of which two are a majority.
     let join = format!("1={},2={}", servers.peers[1], servers.peers[2]);
     servers.start(4, "", &["--id", "4", "--peer", &servers.peers[4].clone(), "--join", &join]);
     servers.wait_for_log(4, "accepts no writes until it has 2 voters");

@@ -1,4 +1,9 @@
 //! ZooKeeper's procedures for growing an ensemble. `tests/interop/growth.py` compares them.
+//!
+//! The tests send ZooKeeper's `reconfig` request over a plain socket. Its `joining` has `server.N`
+//! lines, its `leaving` has numbers, and its `members` replaces the whole list. A `config_id` of -1
+//! makes it unconditional. A *participant* is a voter, and an *observer* a learner. The parent
+//! module explains the arguments of `Servers`.
 
 use quorate::zookeeper::proto::{
     ConnectRequest, ReconfigRequest, Request, Response, WatchedRequest,
@@ -6,9 +11,11 @@ use quorate::zookeeper::proto::{
 
 use super::*;
 
+/// Allows `reconfig`, also on a single server and without credentials.
 const SETTINGS: &str = "reconfigEnabled=true\nstandaloneEnabled=false\nskipACL=yes\n";
 
 impl Servers {
+    /// Returns the `server.N` line of a server in this role, with its client address.
     fn line(&self, n: usize, role: &str) -> String {
         format!("server.{n}={}:0:{role};127.0.0.1:{}", self.peers[n], self.clients[n])
     }
@@ -70,6 +77,7 @@ impl Servers {
 
 const ONE: (usize, &str) = (1, "participant");
 
+/// Starts server 1 as the only member of a new cluster.
 fn first_server() -> Servers {
     let mut servers = Servers::new();
     servers.start_with(1, &[ONE]);
@@ -107,7 +115,7 @@ fn clients_see_the_number_of_a_server_whatever_its_member_id_is() {
     fs::remove_dir_all(servers.path(2)).unwrap();
     servers.start_with(2, &listed);
     servers.wait_for_voters(&[2]);
-    // The servers, and the commands, still need the member id.
+    // The servers and the commands still need the member id, which now differs from the number.
     servers.wait_for(2, &["get", "/zookeeper/config"], "00000002=");
 
     let lines = [0, 1, 2].map(|n| servers.line(n, "participant")).join("\n");

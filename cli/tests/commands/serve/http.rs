@@ -1,4 +1,7 @@
-//! The HTTP port.
+//! The HTTP port of `quorate serve`: `/alive`, `/ready` and `/metrics`.
+//!
+//! The parent module explains the arguments of `Servers`. `exchange` sends raw text to a port, and
+//! returns the response.
 
 use super::*;
 
@@ -7,6 +10,7 @@ fn the_http_port_serves_metrics_and_probes() {
     let (mut servers, port) = (Servers::new(), ports::port());
     let lines = servers.lines(&[1, 2]);
     let http = format!("metricsProvider.httpHost=127.0.0.1\nmetricsProvider.httpPort={port}\n");
+    // Without server 2, the cluster cannot be founded, so server 1 is alive but not ready.
     servers.start(1, &(http + &lines), &[]);
     let get = |path: &str| exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
     wait::until("the reason", || get("/ready").contains("to bootstrap the cluster"));
@@ -44,6 +48,7 @@ fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
     servers.wait_for_voters(&[0, 1, 2]);
     servers.kill(2);
     let value = servers.path("value");
+    // Server 2 misses 10 MiB of writes, so that catching up takes longer than a probe.
     fs::write(&value, vec![b'x'; 512 << 10]).unwrap();
     (0..20)
         .for_each(|_| servers.wait_for(0, &["set", "/a", "--file", value.to_str().unwrap()], ""));

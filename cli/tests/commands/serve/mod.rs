@@ -1,4 +1,12 @@
 //! `quorate serve` and `quorate import` with a `zoo.cfg`.
+//!
+//! `Servers` runs up to five processes. The first argument of its methods is a server's number `n`,
+//! as in `myid` and `server.N`. `lines` is text that is added to that server's `zoo.cfg`.
+//! `peers[n]` is its member address, and `clients[n]` its ZooKeeper port. Its `dataDir` is
+//! `path(n)`, with the store in the subdirectory `quorate`.
+//!
+//! A server that loses its store keeps its number, but rejoins under a new member id. The
+//! four-letter word `srvr` reports a `Mode` only while the server serves clients.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 mod data;
@@ -67,6 +75,7 @@ impl Servers {
         command
     }
 
+    /// Starts or restarts a server with further `options` of `serve`, and empties its log.
     fn start(&mut self, n: usize, lines: &str, options: &[&str]) {
         self.kill(n);
         let log = File::create(self.path(format!("{n}.log"))).unwrap();
@@ -110,6 +119,7 @@ impl Servers {
         });
     }
 
+    /// Waits until each of these servers serves clients as a voter.
     fn wait_for_voters(&self, numbers: &[usize]) {
         numbers.iter().for_each(|n| self.wait_for_mode(*n, &["leader", "follower", "standalone"]));
     }

@@ -1,4 +1,9 @@
 //! The server as a process: its file descriptors, its output and its signals.
+//!
+//! The server keeps a share of its limit of open files from its clients (src/net/descriptors.rs),
+//! so the tests lower that limit with `ulimit` and open more connections than fit. `ruok`, `srvr`
+//! and `mntr` are ZooKeeper's four-letter words, which need no session. The parent module explains
+//! the arguments of `Servers`.
 
 use std::{os::unix::net::UnixStream, process::Stdio};
 
@@ -32,6 +37,8 @@ fn open_sessions(port: u16, count: usize) -> Vec<TcpStream> {
 
 fn open_sessions_with(count: usize, connect: impl Fn() -> TcpStream) -> Vec<TcpStream> {
     let timeout_ms = 40_000_u32.to_be_bytes();
+    // A `ConnectRequest` of 44 bytes: the protocol version and last zxid, the timeout, no session
+    // id, and a password of 16 zeros.
     let request = [&[0, 0, 0, 44][..], &[0; 12], &timeout_ms, &[0; 8], &[0, 0, 0, 16], &[0; 16]];
     let mut sockets = Vec::new();
     for _ in 0..count {
@@ -50,6 +57,7 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
     let _server = start_limited(&servers, "ulimit -n 128", http);
     servers.wait_for_log(1, "the limit of open files is 128");
     let client = servers.clients[1];
+    // At least half of the 128 descriptors are kept from ZooKeeper sessions.
     let sessions = open_sessions(client, 130);
     assert!((16..64).contains(&sessions.len()), "{} sessions", sessions.len());
 
@@ -101,6 +109,7 @@ fn a_server_at_a_connection_limit_answers_words_and_reports_the_refused_clients(
         let sessions = open_sessions(client, 8);
         assert_eq!(sessions.len(), 3);
         assert_eq!(exchange(client, "ruok"), "imok");
+        // Five of the eight clients were refused.
         wait::until("the metric", || {
             let metrics = exchange(http, "GET /metrics HTTP/1.1\r\n\r\n");
             metrics.lines().any(|line| line.contains("zookeeper_full") && line.ends_with(" 5"))
@@ -159,6 +168,7 @@ fn a_closed_or_stalled_log_affects_neither_the_service_nor_the_exit() {
     for output in [stalled, closed.into()] {
         let mut servers = Servers::new();
         let http = ports::port();
+        // The unknown key makes the server log a warning at its start.
         let mut command = servers.configure(1, &(servers.lines(&[1]) + "unknown=1"));
         command.args(["serve", "--found-at-once=yes", &format!("--http=127.0.0.1:{http}")]);
         command.stdout(output.try_clone().unwrap()).stderr(output.try_clone().unwrap());
@@ -183,6 +193,7 @@ fn a_closed_or_stalled_log_affects_neither_the_service_nor_the_exit() {
 #[test]
 fn text_from_the_configuration_cannot_forge_a_line_of_the_log() {
     let mut servers = Servers::new();
+    // The parser of `zoo.cfg` turns these escapes into a terminal command and a line break.
     let log = servers.refused(1, "tickTime=\\u001b[31m\\nforged");
     assert!(log.contains("\\u{1b}[31m\\nforged"), "{log}");
     servers.start(1, "odd\\u009b\\nforged=1", &[]);

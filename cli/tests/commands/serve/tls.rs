@@ -1,4 +1,8 @@
 //! The TLS keys of `zoo.cfg`.
+//!
+//! Keys with the prefix `ssl.quorum.` secure the member port, and those with `ssl.` the client
+//! port. An `Authority` is a test CA, whose `write` takes a certificate's names, its subject and
+//! its last year. The parent module explains the arguments of `Servers`.
 
 use testkit::certificates::Authority;
 
@@ -73,6 +77,7 @@ fn an_unusable_tls_setting_is_named() {
     assert!(log.contains("ignoring unsupported TLS_RSA_WITH_RC4_128_SHA"), "{log}");
     assert!(log.contains("ssl.ciphersuites: ") && log.contains("TLS_AES_128_GCM_SHA256"), "{log}");
     let store = servers.path("store.jks");
+    // The start of a Java key store, a format that the server does not read.
     fs::write(&store, [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2]).unwrap();
     let log =
         servers.refused(1, &format!("{lines}ssl.trustStore.location={}", crate::property(&store)));
@@ -117,6 +122,7 @@ fn a_unified_port_warns_and_never_serves_tls_without_a_restriction() {
         servers.wait_for_log(1, warning);
         // The response to a damaged handshake is an alert.
         let mut socket = TcpStream::connect(("127.0.0.1", servers.clients[1])).unwrap();
+        // A handshake record (0x16) with an empty `ClientHello`. An alert record starts with 0x15.
         socket.write_all(&[0x16, 3, 1, 0, 4, 1, 0, 0, 0]).unwrap();
         let mut response = Vec::new();
         let _ = socket.read_to_end(&mut response);

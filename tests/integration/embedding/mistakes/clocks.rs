@@ -1,4 +1,7 @@
 //! Hosts whose time differs from the machine's clock.
+//!
+//! These run in real time: a host compares the time that its loop passes to `turn` with the
+//! machine's clock. A fast clock expires leases early, which can give a lock two holders.
 
 use std::time::Duration;
 
@@ -26,10 +29,11 @@ fn a_fast_clock_is_reported() {
         host.turn(Now { mono: now.mono + lead, ..now });
     };
     turn(&mut host, Duration::ZERO);
-    // The first reading was old.
+    // One jump is no mistake: it can mean that the first reading was old.
     turn(&mut host, Duration::from_secs(5));
     assert_eq!(host.node().status().mistakes, []);
 
+    // Each turn gains a whole tick on the machine's clock.
     wait::until("the health names the clock", || {
         turn(&mut host, TICK);
         probes.health().warnings.iter().any(|warning| warning.contains("two holders"))

@@ -1,4 +1,9 @@
 //! Violations of the contract of a bare node: draining, tokens, credit and leadership.
+//!
+//! A loop must *drain* a node's outputs before it ticks. Each write to disk comes with a *token*,
+//! which the loop returns once the write is durable; some writes *block* the node until then.
+//! *Credit* is the number of events that a watch may still deliver. `Nodes::new` and `Nodes::ready`
+//! take the number of members, and the other methods a member's index.
 
 use quorate::{
     Now, Path,
@@ -87,6 +92,7 @@ fn a_node_that_has_lost_a_confirmed_write_is_stopped() {
 #[test]
 fn a_watch_without_credit_is_reported() {
     let mut nodes = Nodes::ready(1);
+    // The credit covers the first event only.
     let watch = nodes.node(0).watch(Watch::of(Filter::Subtree(Path::root()), 1)).unwrap().id;
     nodes.ask(0, write("/a"));
     nodes.ask(0, write("/b"));

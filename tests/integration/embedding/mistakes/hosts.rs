@@ -1,4 +1,7 @@
 //! Hosts in virtual time on a correct loop, which a test then breaks.
+//!
+//! A test breaks the transport by replacing `route`, or the timing through `sleep` and `pass`.
+//! Messages are delivered at once. Hosts are identified by their index.
 
 use std::{
     sync::{
@@ -71,6 +74,7 @@ impl Hosts {
         }
     }
 
+    /// Turns the hosts twice per tick until `is_done`, for at most two virtual minutes.
     pub(super) fn run_until(&mut self, mut is_done: impl FnMut(&Self) -> bool) {
         let deadline = self.clock.now() + Duration::from_secs(120);
         while !is_done(self) {

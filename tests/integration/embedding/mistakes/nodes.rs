@@ -1,4 +1,7 @@
 //! Bare nodes on a correct loop, which a test then breaks.
+//!
+//! A test breaks the transport by replacing `route`, the timing through `pass`, or one member
+//! through its flags. Time is virtual, and members are identified by their index.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -52,6 +55,7 @@ impl Nodes {
         Self { members, route: Some, now: Duration::ZERO, log, network: VecDeque::new() }
     }
 
+    /// Starts `count` nodes, and runs until all are ready.
     pub(super) fn ready(count: usize) -> Self {
         let mut nodes = Self::new(count);
         nodes.run_until(Self::are_ready);
@@ -74,6 +78,7 @@ impl Nodes {
         &mut self.members[index].node
     }
 
+    /// Handles all outputs of a node: sends its messages, and persists and confirms its writes.
     pub(super) fn drain(&mut self, index: usize) {
         let Member { node, outputs, skips_writes, log, .. } = &mut self.members[index];
         while let Some(ready) = node.ready() {
@@ -160,4 +165,5 @@ pub(super) fn put(path: &str) -> Txn {
     Txn::new(Op::Put { path: path.parse().unwrap(), data: "x".into() })
 }
 
+/// The time for which each message is in flight.
 const LATENCY: Duration = Duration::from_millis(20);

@@ -1,4 +1,8 @@
 //! Wrong sequence numbers in the session of a bare node.
+//!
+//! The loop numbers the writes of a session from 1, without gaps. The cluster applies each number
+//! once, and keeps its reply for a retry until the loop acknowledges it in `acked`. `Nodes::ready`
+//! takes the number of members, and the other methods a member's index.
 
 use std::time::Duration;
 
@@ -13,6 +17,7 @@ use super::nodes::{Nodes, put};
 
 const TTL: Duration = Duration::from_secs(60);
 
+/// Returns the sequence number `seq` in the attached session. It acknowledges no reply.
 fn place(attachment: &Attachment, seq: u64) -> Seq {
     Seq { session: attachment.session, epoch: attachment.epoch, seq, acked: 0 }
 }
@@ -22,6 +27,7 @@ fn place(attachment: &Attachment, seq: u64) -> Seq {
 fn another_command_under_the_number_of_a_write_that_timed_out_is_refused() {
     let mut nodes = Nodes::ready(3);
     let first = place(&nodes.open_session(0, TTL), 1);
+    // Drop all messages, so that the write times out.
     nodes.route = |_| None;
     let reply = nodes.ask(0, Request::SessionTxn { seq: first, txn: put("/first") });
     assert!(matches!(reply, Output::Reply { result: Err(error), .. } if error.outcome_unknown()));
@@ -59,6 +65,7 @@ fn a_true_retry_gets_the_original_reply_on_any_node() {
     ];
     let mut nodes = Nodes::ready(3);
     let mut rounds = Vec::new();
+    // The original writes, a retry on the same node, and a retry on another.
     for index in [0, 0, 1] {
         let attachment = nodes.open_session(index, TTL);
         let mut replies = Vec::new();

@@ -1,4 +1,8 @@
 //! Ticks and turns at the wrong times.
+//!
+//! A *pass* is one iteration of the application's loop, and `pass` takes the virtual time since the
+//! previous one. A node counts its timeouts in ticks of 50 ms. It ignores ticks that come too
+//! early, but does not make up for missing ones. `Nodes` and `Hosts` take the number of members.
 
 use std::time::Duration;
 
@@ -34,6 +38,7 @@ fn ticks_on_every_pass_shorten_no_timeout() {
 
 #[test]
 fn a_timer_with_jitter_loses_no_tick() {
+    // Counts the passes, of alternating lengths, until a write that reaches no peer times out.
     let ticks_until_timeout = |passes: [Duration; 2]| {
         let mut nodes = Nodes::ready(3);
         nodes.route = |_| None;
@@ -77,6 +82,7 @@ fn a_time_that_never_advances_is_reported_and_its_ticks_count() {
 #[test]
 fn a_time_that_stops_is_reported() {
     let mut nodes = Nodes::ready(1);
+    // A clock counts as stopped after 1,000 ticks with the same time.
     for _ in 0..990 {
         nodes.pass(Duration::ZERO);
     }
@@ -96,6 +102,7 @@ fn a_lease_expires_in_time_if_the_frames_do_not_divide_the_tick_interval() {
     let opened_at = nodes.now;
     while nodes.node(0).status().sessions > 0 {
         assert!(nodes.now < opened_at + ttl * 11 / 10, "it expires late");
+        // The loop of a game at 25 frames per second.
         nodes.pass(Duration::from_millis(40));
     }
     assert!(nodes.now + 2 * TICK >= opened_at + ttl);
@@ -105,6 +112,7 @@ fn a_lease_expires_in_time_if_the_frames_do_not_divide_the_tick_interval() {
 #[test]
 fn turns_on_every_pass_shorten_no_timeout() {
     let mut hosts = Hosts::new(1);
+    // A founder first listens for an existing cluster, for 3 s.
     while hosts.clock.now() < Duration::from_millis(2_900) {
         hosts.pass(Duration::from_millis(1));
         assert!(!hosts.hosts[0].node().is_leader());
@@ -121,6 +129,7 @@ fn rare_ticks_make_leases_expire_late() {
     let opened_at = nodes.now;
     while nodes.node(0).status().sessions > 0 {
         assert!(nodes.now < opened_at + 20 * ttl, "it never expires");
+        // With a tenth of the ticks, the lease lasts about ten times as long.
         nodes.pass(10 * TICK);
     }
     assert!(nodes.now > opened_at + 9 * ttl);

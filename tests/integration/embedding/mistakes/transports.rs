@@ -1,4 +1,8 @@
 //! Transports that break their contract.
+//!
+//! Each test replaces the `route` of `Nodes` or `Hosts`, a function that may change or drop each
+//! message. `Some` is the correct route. Members are identified by their index, and `run` takes
+//! ticks of 50 ms.
 
 use std::sync::{Arc, Mutex};
 
@@ -54,6 +58,7 @@ fn a_wrong_sender_is_reported() {
 /// Mistake: names the wrong sender
 #[test]
 fn one_name_for_two_senders_is_reported() {
+    // Every message seems to come from the first member that is not its recipient.
     let as_the_first_other = |packet: Packet| {
         let from = id(usize::from(index(packet.to) == 0));
         Some(Packet { from, ..packet })
@@ -65,6 +70,7 @@ fn one_name_for_two_senders_is_reported() {
 #[test]
 fn a_wrong_recipient_is_reported() {
     let to_the_third = |packet: Packet| {
+        // The indexes 0, 1 and 2 add up to 3.
         let to = id(3 - index(packet.from) - index(packet.to));
         Some(Packet { to, ..packet })
     };
@@ -97,6 +103,7 @@ fn damaged_messages_between_valid_ones_are_no_mistake() {
 fn a_few_damaged_messages_from_a_silent_member_are_no_mistake() {
     let mut nodes = Nodes::ready(3);
     nodes.route = |_| None;
+    // The fifth rejection in a row counts as a mistake.
     for _ in 0..4 {
         nodes.node(0).step(id(1), "noise".into()).unwrap_err();
         nodes.run(20);
@@ -124,6 +131,7 @@ fn a_worker_reports_a_wrong_sender() {
         }
         hosts.pass(TICK);
         for bytes in replies.lock().unwrap().drain(..) {
+            // The replies come from `id(0)`.
             worker.step(id(1), bytes);
         }
     }

@@ -1,4 +1,7 @@
 //! Blocking calls on the thread that turns a host. They take real time, so they run side by side.
+//!
+//! Such a call could never complete, because only a turn of the host can complete it. It must panic
+//! instead of hanging, while a thread that waits for a host on another thread must not.
 
 use std::{
     sync::{

@@ -3,6 +3,9 @@
 //!
 //! `returning_worker STYLE ADDRESS PATH TTL_SECONDS` creates one ephemeral znode below `PATH`,
 //! prints `holding`, and returns when its standard input is closed.
+//!
+//! `STYLE` selects what owns the znode: a lock's `guard`, a `task` on a tokio runtime, or a
+//! registration beside a `blocking` job.
 
 use std::{env, error::Error, future::pending, io, sync::mpsc, time::Duration};
 

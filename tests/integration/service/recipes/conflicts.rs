@@ -1,4 +1,7 @@
 //! Invalid arguments and conflicting uses of a path fail, and change nothing.
+//!
+//! A recipe marks its znode with its kind and size, so that another recipe, or the same one with
+//! another size, is refused there. The tests run in a `Sim`.
 
 use std::{future::pending, time::Duration};
 
@@ -11,6 +14,8 @@ use quorate::{
 use super::SETTLE;
 use crate::service::fixture::{Access, SECOND, Sim};
 
+/// A recipe with its parameter: a limit, a number of participants or partitions, an interval, or
+/// the size of a block of ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Use {
     Lock,
@@ -86,6 +91,7 @@ fn two_recipes_or_sizes_cannot_share_a_path() {
             );
         }
     }
+    // `/5` belongs to `USES[5]`, whose first block has moved the next id to 3.
     let error = sim.wait(service.counter("/5").add(1)).unwrap_err();
     assert!(
         error
@@ -100,6 +106,8 @@ fn foreign_znodes_are_left_alone() {
     for path in ["/value", "/app/members", "/app/waiting", "/app/last", "/full/leases/stray"] {
         sim.wait(service.put(path, "mine")).unwrap();
     }
+    // Only a plain lock accepts a znode with foreign data. The barrier, the partitions and the
+    // schedule would each use one of the children of `/app`.
     let cases = USES[1..]
         .iter()
         .map(|call| (*call, "/value"))
@@ -130,6 +138,8 @@ fn arguments_are_checked() {
     }
     let backwards = service.schedule("/a", Schedule::new(|after| after - SECOND), async |_, _| ());
     assert!(matches!(sim.wait(backwards), Err(Error::InvalidArgument { .. })));
+    // A plan has the index of an owner for each partition. The first lacks a partition, and the
+    // second names a member that does not exist.
     for plan in [vec![0], vec![0, 1]] {
         let partitioning = Partitioning::new(2).strategy(move |_| plan.clone());
         let result = sim.wait(service.partitions("/b", partitioning, async |_, _| ()));

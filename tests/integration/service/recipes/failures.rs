@@ -1,4 +1,8 @@
 //! Jobs that fail, hang, or have to leave their instance.
+//!
+//! Without a `FailurePolicy`, a job's error ends its call; with one, the job is restarted. A
+//! *drain* is an operator's request that the instance with a given name hand over its jobs. The
+//! tests run in a `Sim`, on its machines `local` and `peer`.
 
 use std::future::pending;
 
@@ -10,6 +14,7 @@ use quorate::{
 use super::{Log, SETTLE};
 use crate::service::fixture::{Access, SECOND, Sim, on_member_and_remote};
 
+/// Returns a policy that restarts a failed job, and logs each failure.
 fn policy(failures: &Log<JobFailure>) -> FailurePolicy {
     let failures = failures.clone();
     FailurePolicy::restart(move |failure| failures.push(failure.clone()))
@@ -61,6 +66,7 @@ fn a_drain_moves_the_leadership_of_the_instance_with_that_name() {
         let next = sim.wait(other.join_election("/leader", "")).unwrap();
         sim.run_for(SETTLE);
         assert!(!next.is_leader());
+        // This is the marker that `quorate drain old` writes.
         sim.wait(other.put("/quorate/drained/old", "")).unwrap();
         sim.wait(next.elected()).unwrap();
     });

@@ -1,4 +1,9 @@
-//! The barrier and the schedule.
+//! The barrier and the schedule, two recipes that coordinate a fleet of instances.
+//!
+//! A barrier lets its callers pass in numbered rounds of a given size. A schedule runs its job on
+//! one instance, its leader, once for each *due time*. By default it repeats a run that was
+//! interrupted; with `at_most_once` it does not. Most tests run in a `Sim`, on its machines `local`
+//! and `peer`.
 
 use std::{
     future::pending,
@@ -65,6 +70,8 @@ fn run(
 #[test]
 fn a_new_leader_continues_where_the_old_one_was_interrupted() {
     let every = || Schedule::every(SECOND);
+    // `expected` has the due times in seconds from the first. The run at 2 s hangs until its leader
+    // is partitioned.
     for (schedule, expected) in
         [(every(), [0, 1, 2, 2, 3, 4]), (every().at_most_once(), [0, 1, 2, 3, 4, 5])]
     {
@@ -95,8 +102,10 @@ fn overdue_times_can_be_skipped_and_a_record_in_the_future_is_an_error() {
         drop(first);
         let second = run(&mut sim, &service, schedule.clone(), &log, 0);
         sim.run_until(|| log.entries().len() >= 2);
+        // The first run has hung for about 10 s, and only times of the last 2 s may still be run.
         assert!((7..=9).contains(&(log.entries()[1] - log.entries()[0])), "{log:?}");
         drop(second);
+        // `last` holds the last due time in milliseconds.
         sim.wait(service.put("/report/last", u64::MAX.to_be_bytes().to_vec())).unwrap();
         let third = run(&mut sim, &service, schedule, &log, 0);
         assert!(matches!(sim.join(third), Err(Error::Conflict { .. })));

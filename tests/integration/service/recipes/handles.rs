@@ -1,4 +1,8 @@
 //! Elections and locks that are held through a handle instead of a closure.
+//!
+//! `join_election` returns a candidate, and `Lock::acquire` a held lock. Each tenure is a *term*,
+//! whose token exceeds those of all earlier terms. The tests run in a `Sim`, with the first holder
+//! on `sim.local` and its rival on `sim.peer`.
 
 use quorate::{Error, Service};
 

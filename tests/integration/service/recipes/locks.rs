@@ -1,4 +1,8 @@
 //! Try-lock, the read-write lock, the semaphore and the lookup of a leader.
+//!
+//! The tests run in a `Sim`. `contend` adds a contender with a one-letter name, which holds its
+//! lock until its task is dropped. `granted` returns the sorted names that have acquired since its
+//! last call. `permits` takes a path, the semaphore's limit and the number of permits to acquire.
 
 use std::{future::pending, time::Duration};
 
@@ -183,6 +187,8 @@ fn a_first_acquisition_that_is_cancelled_leaves_no_container() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
         sim.wait(service.put("/all", "")).unwrap();
+        // Each step cancels the calls half a millisecond later, to hit every stage of an
+        // acquisition.
         for step in 0..40 {
             let closed = sim.service(sim.local);
             sim.wait(closed.ready()).unwrap();
@@ -196,6 +202,7 @@ fn a_first_acquisition_that_is_cancelled_leaves_no_container() {
         }
         let tree = sim.wait(service.follow_tree("/all")).unwrap();
         sim.run_for(8 * SECOND);
+        // Only `/all` itself is left.
         assert_eq!(tree.latest().len(), 1, "{:?}", tree.latest());
     });
 }

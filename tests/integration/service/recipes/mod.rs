@@ -1,4 +1,8 @@
 //! Tests of the recipes. The model test and the swarm check their safety under random schedules.
+//!
+//! Most run in a `Sim` of three voters on virtual time, with services on its machines `local` and
+//! `peer`. Dropping a task cancels its call, and so releases its lock. A `Log` is a shared list in
+//! which jobs record what they have done.
 
 mod conflicts;
 mod failures;

@@ -1,4 +1,9 @@
 //! Recipes with many callers, and beside callers that are slow or have stopped.
+//!
+//! An `update` reads a value and writes it back if it is unchanged. One that keeps losing that race
+//! queues for a *turn*, for which other updates wait, so that a slow caller is not starved. The
+//! tests run in the simulator, with three machines. A `Polled` future advances only when the test
+//! polls it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -87,6 +92,7 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
     };
     let builder = Cluster::builder().round_trips(|_, _| SECOND / 4);
     builder.application(application).build().unwrap().run_for(20 * SECOND).unwrap();
+    // Calls arrive every 167 ms on each machine, so these 30 indexes span 5 s.
     let served = jobs.entries().into_iter().filter(|index| (20..50).contains(index)).count();
     assert!(served >= 5, "{served} of the calls that arrived in 5 s of overload");
 }
@@ -104,6 +110,8 @@ fn callers_that_retry_after_any_timeout_all_get_their_turn() {
                 let service = Service::new(client);
                 let lock = permits.map_or(service.lock("/a"), |n| service.semaphore("/a", n));
                 let lock = lock.timeout(Duration::from_millis(timeout_ms));
+                // Each of the three machines has six callers, and each retries until it has run
+                // once.
                 let work = async |_| while lock.run(|_| async { log.push(()) }).await.is_err() {};
                 join_all((0..6).map(work)).await;
             })
@@ -188,6 +196,7 @@ fn queued_updates_time_out_together_without_a_quorum() {
     sim.wait(counter.add(1)).unwrap();
     sim.lose_quorum();
     let tasks: Vec<_> = (0..20).map(|_| sim.spawn(counter.add(1))).collect();
+    // This covers one request timeout of 10 s, but not two in a row.
     sim.run_for(13 * SECOND);
     assert!(tasks.iter().all(Task::is_finished));
 }

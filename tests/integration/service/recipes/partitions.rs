@@ -1,4 +1,9 @@
-//! Partition assignment.
+//! Partition assignment: the members of a group share numbered partitions, and run a job for each
+//! that they own.
+//!
+//! The oldest member is the *planner*, which writes the `plan` of owners. A job gets *notice*
+//! (`Term::stopping`) before its partition moves, so that it can save a checkpoint. Most tests run
+//! in a `Sim`, with a group of 12 partitions at `/ingest`.
 
 use std::{
     future::pending,
@@ -33,6 +38,7 @@ fn join(
     sim.spawn(service.partitions("/ingest", Partitioning::new(12).address(name), job))
 }
 
+/// Returns the numbers of partitions that `a`, `b` and `c` own.
 fn shares(assignment: &Assignment) -> [usize; 3] {
     ["a", "b", "c"].map(|name| assignment.iter().filter(|(_, owner)| *owner == name).count())
 }
@@ -46,6 +52,7 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
         let checkpoints = sim.wait(b.follow_tree("/checkpoints")).unwrap();
         let by_a = || checkpoints.latest().values().filter(|name| *name == "a").count();
         let starts = Log::new();
+        // Waits for these shares, and checks that `moves` jobs have started since the last call.
         let expect = |sim: &mut Sim, expected: [usize; 3], moves: usize| {
             sim.run_until(|| shares(&routes.latest()) == expected);
             sim.run_for(SETTLE);
@@ -158,6 +165,7 @@ fn a_stalled_planner_does_not_stop_the_others_from_taking_over() {
     on_member_and_remote(|mut sim| {
         let (service, starts) = (sim.service(sim.local), Log::new());
         let routes = sim.wait(service.follow_partitions("/ingest")).unwrap();
+        // The first member claims all partitions, and is then never polled again.
         let mut stalled = service.partitions("/ingest", 12, |_, _| pending::<()>());
         sim.wait(async {
             tokio::select! {
@@ -168,6 +176,7 @@ fn a_stalled_planner_does_not_stop_the_others_from_taking_over() {
         });
         let _other = join(&mut sim, &service, "b", &starts);
         let plan = sim.wait(service.follow("/ingest/plan")).unwrap();
+        // A second line in the plan shows that the other member has planned for two.
         sim.run_until(|| plan.latest().unwrap().contains(&b'\n'));
         assert_eq!(shares(&routes.latest()), [0; 3], "it keeps what it has claimed");
     });

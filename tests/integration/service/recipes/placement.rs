@@ -1,4 +1,9 @@
 //! Partitions in a fleet whose instances fail, share several groups, and shut down.
+//!
+//! A *group* is the set of callers of `partitions` at one path, and an instance's *share* is the
+//! set of partitions that it owns. Its *identity* survives a restart, so the group can tell an
+//! instance that keeps crashing from a new one. A job gets *notice* (`Term::stopping`) before its
+//! partition moves. Most tests run in a `Sim`.
 
 use std::{
     collections::BTreeSet,
@@ -156,6 +161,7 @@ fn a_failed_partition_is_restarted_alone_with_backoff() {
         assert!(service.partition_term("/ingest", 1).is_none());
         sim.run_for(SECOND);
         assert!(service.partition_term("/ingest", 1).is_some() && !call.is_finished());
+        // Three first starts, and three restarts of partition 1.
         assert_eq!(starts.entries().len(), 3 + 3);
         let reports: Vec<_> = failures.entries().iter().map(ToString::to_string).collect();
         let expected = [
@@ -241,11 +247,13 @@ fn a_key_moves_only_to_a_new_partition() {
             moved += 1;
         }
     }
+    // The fifth partition should take about a fifth of the keys.
     assert!((150..250).contains(&moved), "{moved} keys have moved");
 }
 
 #[test]
 fn a_balanced_plan_moves_no_partition_that_can_stay() {
+    // The second list has each partition's current owner, as an index into the first.
     let group = Group::new(vec!["a".into(), "b".into()], vec![Some(1), None, Some(1), Some(0)]);
     assert_eq!(group.balance(), [1, 0, 1, 0]);
 }

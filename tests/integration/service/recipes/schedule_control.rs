@@ -1,4 +1,8 @@
 //! The times of a schedule, and the commands of an operator.
+//!
+//! A *due time* is a time for which the job is to run. One that is not run, for example because the
+//! schedule is paused, is a *loss*, which `on_loss` reports. `schedule_control` is the API behind
+//! `quorate schedule`.
 
 use std::time::UNIX_EPOCH;
 
@@ -25,6 +29,7 @@ fn the_times_of_a_pause_are_reported_and_can_be_run_on_request() {
         let control = sim.service(sim.peer).schedule_control("/job");
         sim.wait(control.pause()).unwrap();
         sim.run_for(SETTLE);
+        // The first due time within the pause.
         let skipped = runs.take().pop().unwrap() + SECOND;
         sim.run_for(3 * SECOND);
         assert!(runs.is_empty());

@@ -1,4 +1,9 @@
 //! The terms of scheduled runs, shutdowns during them, and changes of their times.
+//!
+//! One instance leads the schedule at `/report`, and runs its job for each *due time*. Each run has
+//! its own *term*, with a fence and a token. By default an interrupted run is repeated; with
+//! `at_most_once` it is not. A shutdown gives a run *notice* (`Term::is_stopping`). The tests run
+//! in a `Sim`, where dropping a task ends its call at once.
 
 use std::{
     future::{pending, ready},
@@ -29,6 +34,7 @@ fn run(
     sim.spawn(service.schedule("/report", schedule, job))
 }
 
+/// Returns an at-least-once schedule and an at-most-once schedule.
 fn both_modes(interval: Duration) -> [Schedule; 2] {
     [Schedule::every(interval), Schedule::every(interval).at_most_once()]
 }
@@ -67,6 +73,7 @@ fn tokens_do_not_fall_when_an_old_release_takes_over() {
         sim.run_for(3 * SECOND);
         let old_log = log.clone();
         let old = sim.spawn(second.lead("/report/leader", move |term| {
+            // The epoch marks the entry of the old release in the log.
             old_log.push((SystemTime::UNIX_EPOCH, term));
             ready(())
         }));
@@ -83,6 +90,8 @@ fn tokens_do_not_fall_when_an_old_release_takes_over() {
 #[test]
 fn a_shutdown_lets_a_run_finish_and_repeats_it_only_if_it_gave_up() {
     let [at_least_once, at_most_once] = both_modes(2 * SECOND);
+    // Each case has a schedule, whether the job gives up on notice, and the first two runs: their
+    // due times in seconds from the first, and whether they finished their work.
     let cases = [
         (at_least_once.clone(), false, vec![(0, true), (2, true)]),
         (at_most_once.clone(), false, vec![(0, true), (2, true)]),
@@ -128,6 +137,7 @@ fn a_shutdown_during_the_record_leaves_the_time_to_the_next_leader() {
     let _call = run(&mut sim, &leaving, schedule.clone(), &log);
     sim.run_until(|| log.entries().len() == 1);
     let due = log.take()[0].0 + 2 * SECOND;
+    // 20 ms after the due time, the write that records the run is still being committed.
     sim.run_until(|| leaving.system_time() >= due + SECOND / 50);
     sim.wait(leaving.close()).unwrap();
     assert!(log.entries().is_empty(), "a run has begun during the shutdown");
@@ -148,6 +158,7 @@ fn a_run_that_ignores_its_notice_does_not_hold_up_the_shutdown() {
     };
     let call = sim.spawn(service.schedule("/report", Schedule::every(SECOND), job));
     sim.run_until(|| terms.entries().len() == 1);
+    // The notice lasts for 5 s.
     let closed = service.close();
     sim.run_for(4 * SECOND);
     let term: &Term = &terms.entries()[0];
@@ -178,6 +189,7 @@ fn new_times_apply_from_the_change_and_overdue_old_ones_are_still_run() {
     sim.run_for(5 * SECOND);
     let _new = run(&mut sim, &service, Schedule::every(SECOND), &log);
     sim.run_for(2 * SECOND);
+    // 6, 8 and 10 are overdue times of the second interval, and the third applies after them.
     assert_eq!(seconds(&log), [6, 8, 10, 11, 12]);
 }
 
@@ -197,6 +209,7 @@ fn a_second_failover_keeps_the_time_of_a_change() {
     drop(stuck);
     let _new = run(&mut sim, &service, Schedule::every(SECOND), &log);
     sim.run_for(SECOND + SECOND / 4);
+    // The interval changed just after 5 s, so the new times start at 6 s.
     assert_eq!(seconds_since_first(&log), [0, 4, 6, 7, 8, 9]);
 }
 

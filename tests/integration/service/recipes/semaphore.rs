@@ -1,4 +1,9 @@
 //! The semaphore under contention, and beside contenders that rely on its mutex.
+//!
+//! In the layouts of Curator and kazoo, waiters queue at a lock, the *mutex*, and only its holder
+//! may create a permit's znode. The tests run in a `Sim`. `contend` adds a contender with a
+//! one-letter name, which holds its permits until its task is dropped. `granted` returns the sorted
+//! names that have acquired since its last call.
 
 use std::{cell::RefCell, future::pending, rc::Rc, time::Duration};
 
@@ -13,6 +18,7 @@ use crate::service::fixture::{Access, SECOND, Sim, concurrently, on_member_and_r
 
 const LAYOUTS: [Layout; 2] = [Layout::Curator, Layout::Kazoo];
 
+/// Returns a request for `count` permits of the semaphore `/s`, which has `limit` of them.
 fn permits(layout: Layout, service: &Service, limit: u32, count: u32) -> Lock {
     service.with_layout(layout).permits("/s", limit, count)
 }
@@ -95,6 +101,7 @@ fn waiters_of_several_services_are_served_in_order() {
             tasks.push(contend(&mut sim, permits(layout, service, 2, 1), name, &log));
         }
         assert_eq!(granted(&mut sim, &log), "ab");
+        // `d` gives up its place.
         drop(tasks.remove(3));
         for next in ["c", "e", "f"] {
             drop(tasks.remove(0));
@@ -142,6 +149,8 @@ fn a_permit_or_contender_that_an_acl_hides_is_not_passed() {
             let join =
                 |sim: &mut Sim, name| contend(sim, permits(layout, &service, 2, 1), name, &log);
             let mut tasks: Vec<_> = ('a'..='e').map(|name| join(&mut sim, name)).collect();
+            // This znode is a further permit, or a contender for the mutex behind `e`. `z` must
+            // wait until it is gone.
             let hidden = Op::Create {
                 path: Path::sequential_prefix(prefix).unwrap(),
                 data: "".into(),

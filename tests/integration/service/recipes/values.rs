@@ -1,4 +1,7 @@
 //! Updates, counters, ids and typed values.
+//!
+//! The tests run in a `Sim`, with the service on `sim.local`; `sim.peer` is the Raft leader. `ids`
+//! takes a path and the number of ids that it reserves at a time.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +38,8 @@ fn conditional_writes_report_whether_they_applied_and_outlast_a_container() {
         assert_eq!(sim.wait(service.try_update("/a/b", |_| Err::<Bytes, _>("no"))), Ok(Err("no")));
         assert_eq!(sim.read("/a/b"), value("1"));
 
+        // The lock creates `/count` as a container. The counter's value must keep it from being
+        // deleted.
         sim.wait(service.with_lock("/count/lock", |_| service.counter("/count").add(-3)))
             .unwrap()
             .unwrap();
@@ -53,6 +58,7 @@ fn ids_are_reserved_in_blocks_and_need_no_quorum_within_one() {
         let tasks: Vec<_> = (0..4).map(|_| sim.spawn(ids.next())).collect();
         let taken: BTreeSet<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
         assert!(taken.into_iter().eq(100..104));
+        // Four ids have taken two blocks of three, which end at 105.
         assert_eq!(sim.wait(others.next()), Ok(106));
         sim.lose_quorum();
         assert_eq!((sim.wait(ids.next()), sim.wait(ids.next())), (Ok(104), Ok(105)));
@@ -71,6 +77,7 @@ fn a_value_that_does_not_decode_is_reported_and_replaces_nothing() {
         assert_eq!(sim.wait(followed.changed()), Ok(None));
         sim.wait(service.put_json("/a/n", &7)).unwrap();
         assert_eq!(sim.wait(service.get_json::<u8>("/a")), Ok(None), "a parent has no value");
+        // 700 does not fit into a `u8`.
         sim.wait(service.put_json("/a/n", &700)).unwrap();
 
         assert_eq!(followed.latest(), Some(7));
