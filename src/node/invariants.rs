@@ -46,8 +46,9 @@ impl Node {
     /// Checks that the entry at `index` is the next one to apply.
     pub(super) fn check_next_entry(&self, index: u64) -> Result<(), String> {
         let applied = self.log.applied;
-        // After a divergence, the state is replaced by a copy from a peer, which can be ahead of
-        // the log. An entry that the copy covers does not advance the applied index.
+        // After this member's state has diverged from that of the others, it is replaced by a copy
+        // from a peer, which can be ahead of the log. An entry that the copy covers does not
+        // advance the applied index.
         let is_next =
             if self.integrity.covers(index) { index <= applied } else { index == applied + 1 };
         ensure!(is_next, "entry {index} would be applied to the state at index {applied}");
@@ -66,6 +67,7 @@ impl Node {
             format!("{VIOLATED}: {violation}; restart the member, and please report this as a bug");
         // The first violation is kept, because later ones may only follow from it.
         self.violation.get_or_insert(violation);
+        // This is the write that has been prepared, but not passed to the caller yet.
         self.disk.held = None;
         self.drain.messages.clear();
         self.end(Ended::Consensus { why });

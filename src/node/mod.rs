@@ -305,11 +305,13 @@ impl Node {
         // that blocks the node.
         self.disk.update_blocked(now.mono, self.clock.tick);
         let missed_ticks = self.clock.missed_ticks(now, self.config.tick_interval);
+        // A long pause or a slow write may explain the next election in the status.
         self.note_delays(missed_ticks);
         self.disk.check(self.clock.tick)?;
         // Timeouts are measured in ticks, so an early tick would shorten all of them. A host
         // schedules its ticks itself.
         let is_early = !self.is_hosted && self.tick_schedule.is_early(now.mono);
+        // Input has arrived since the last drain, or a write has not been passed to the caller.
         if self.drain.is_due || self.disk.held.is_some() {
             // An early call would not have counted anyway, so refusing it loses no time.
             if !is_early {
@@ -332,6 +334,7 @@ impl Node {
         let is_pause = now.mono.saturating_sub(previous) > self.config.turn_time_max();
         self.consensus.missed_ticks(missed_ticks, is_pause);
         self.clock.advance(now);
+        // On the leader, this lets the elapsed time count against leases.
         self.count_time(now.mono);
         debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
         self.clock.last_index = self.consensus.last_index();
@@ -415,6 +418,7 @@ impl Node {
         if !self.is_stopped_or_quarantined() {
             self.drain.is_due = true;
             self.note_likely_cause(peer, Cause::Disconnected);
+            // If `peer` leads, Raft forgets it as the leader, and campaigns early.
             self.consensus.suspect(peer);
             self.heard.note_closed(peer);
             self.update_tie();
@@ -487,7 +491,8 @@ impl Node {
         self.check_no_conflict()?;
         let flow = self.flow_of(&read.caller);
         self.reads.check_room(flow, &self.config.limits)?;
-        // The position names the writes of the session that the read must follow.
+        // The position names the writes of the session that the read must follow. `charge` counts
+        // the read against the session's rate limit.
         let position = match read.caller {
             Caller::Plain(_) => requests::reads::SessionPosition::default(),
             Caller::Session(session) => {
@@ -671,7 +676,8 @@ impl Node {
     }
 
     /// Returns the time to allow for the messages of a leadership transfer: three round trips, each
-    /// estimated by the last read round and limited to an election timeout.
+    /// estimated by the last read round (a request for the commit index) and limited to an election
+    /// timeout.
     #[cfg(feature = "driver")]
     pub(crate) fn transfer_time(&self) -> std::time::Duration {
         let ticks = self.reads.rounds.round_ticks().min(self.config.election_ticks.into());
@@ -836,8 +842,8 @@ impl Node {
         Message::new(to, bytes)
     }
 
-    /// Queues a frame for the next drain. A server that loses its store rejoins under a new member
-    /// id, and a frame for one of this server's own earlier ids is dropped.
+    /// Queues a frame for the next drain. If the transport names servers by number, a frame for an
+    /// earlier member id of this same server is dropped.
     fn send(&mut self, to: NodeId, body: Body) {
         let message = self.frame(to, body);
         if let Some(address) = self.addressing.route(to) {

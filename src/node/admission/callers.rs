@@ -7,8 +7,9 @@
 //! have *reached* the cluster: a member of it has answered a probe at an address from the server's
 //! own configuration.
 //!
-//! A probe names the sender's cluster by its lineage, which is `Lineage::NONE` if the sender is
-//! empty.
+//! A *probe* is a frame that names the sender's cluster by its lineage, and asks for that of the
+//! receiver. The lineage is `Lineage::NONE` if the sender is *empty*: it has no data of a cluster.
+//! A `Hello` lists its sender's *pins*, the stores that it has recorded for its peers.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -93,6 +94,7 @@ impl Admission {
         }
         let is_new = reached_clusters.insert(lineage);
         if is_new && self.joins_by_itself(cx) {
+            // Earlier probes of this cluster were answered without applying to it.
             self.answer_probes_again(cx, lineage, out);
         }
     }
@@ -125,8 +127,8 @@ impl Admission {
         let from = frame.from;
         let store = frame.incarnation.store;
         let hello = frame.body.hello();
-        // A caller of such a release answers no probe, so the server could never join its cluster
-        // unless the call counts.
+        // A caller of a release before `PROBES_SINCE` answers no probe, so the server could never
+        // join its cluster unless the call counts.
         if hello.is_some_and(|hello| hello.release < PROBES_SINCE) {
             self.note_reached(cx, store, Lineage::NONE, out);
         }
@@ -134,7 +136,8 @@ impl Admission {
         // Only the frames of an existing cluster are refused. Empty founders greet and reject each
         // other as well, and must be able to bootstrap.
         let is_from_unknown_cluster = match &frame.body {
-            // A cluster that knows this store has added it, or was bootstrapped with it.
+            // `founded` means that the sender has completed a bootstrap or joins a cluster. A
+            // cluster that knows this store has added it, or was bootstrapped with it.
             Body::Hello(hello) => hello.founded && !self.is_named_in(hello),
             Body::Refused { reason, .. } => {
                 // One empty founder rejects another for these two reasons.
@@ -148,8 +151,9 @@ impl Admission {
             return Ok(());
         }
 
-        // The caller is not followed, but its call still counts against a bootstrap. It forbids one
-        // for good if the caller's log records a store for this member's id.
+        // The frame is refused, but still counts against a bootstrap. If the caller's log records a
+        // store for this member's id (`receiver`), that forbids a bootstrap for good. Any other
+        // call only delays it.
         if hello.is_some_and(|hello| hello.receiver.is_some()) {
             self.note_caller(cx, from, store, None);
             self.note_existing_cluster(cx, from, store);

@@ -77,13 +77,14 @@ impl Admission {
         awaits_voters: bool,
         out: &mut Vec<Action>,
     ) {
-        // This includes the first tick, so that the responses can arrive before a sole voter elects
-        // itself.
+        // The remainder 1 makes the first tick due, so that the responses can arrive before a sole
+        // voter elects itself. A founder that awaits its bootstrap has no cluster to compare.
         let is_due = cx.tick % cx.election_timeouts(1) == 1;
         if !is_due || self.identity.awaits_bootstrap() {
             return;
         }
         self.log_different_voters(cx);
+        // A learner that expects a promotion asks the leader whether it will get one.
         self.ask_for_promotion_plan(cx, out);
         if cx.is_leader || cx.is_sole_voter() {
             self.probe_absent_peers(cx, awaits_voters, out);
@@ -100,13 +101,15 @@ impl Admission {
         }
 
         for peer in peers {
-            // In a restored cluster, a learner that has lost its disk again must learn that it has
-            // to join.
+            // An outsider is an id that has never been a member. While a restored cluster awaits
+            // its voters, its learners are probed too: one that has lost its disk again would wait
+            // to bootstrap, and learns from the probe that it must join.
             if cx.is_outsider(peer) || (awaits_voters && cx.is_learner(peer)) {
                 self.send_probe(cx, peer, out);
             } else if replaces_ids && cx.membership.removed.contains(&peer) {
-                // An empty joiner sends nothing, and must learn that it needs a new id. Its
-                // response shows that no other cluster has the address, and is rejected.
+                // A server that waits to join under a removed id sends nothing by itself, so it is
+                // probed. `reject_if_removed` answers its response with a removal notice, unless
+                // the response shows that the address now belongs to another cluster.
                 self.send_probe(cx, peer, out);
                 if !cx.members_answer_probes() {
                     // A server of an earlier release would never respond, so it is told at once.
@@ -126,7 +129,8 @@ impl Admission {
         out: &mut Vec<Action>,
     ) {
         // An applicant under a new id is not in the configuration. It counts if the transport names
-        // servers by number and has one with its number, or if the transport dials the new id.
+        // servers by number and that number belongs to a member or a configured server
+        // (`is_expected_server`), or if the transport has an address for the new id.
         let is_expected_server = self.note_answer_at_address(cx, from, out);
         let is_dialed_server = cx.config.id_modulus.is_some() && cx.peers.contains_key(&from);
         let is_applicant = probe.is_joining && (is_expected_server || is_dialed_server);
@@ -177,6 +181,7 @@ impl Admission {
             is_response: true,
             is_restored: cx.ancestry.is_restored(),
             is_joining: cx.is_joining(),
+            // This member is empty and will never bootstrap, which delays other empty founders.
             only_joins: self.only_joins(cx),
             lacks_leader: cx.leader.is_none(),
             keeps_learner: false,
@@ -187,7 +192,9 @@ impl Admission {
     fn probe_for(&self, cx: &Context<'_>, to: NodeId) -> PeerProbe {
         PeerProbe {
             is_response: false,
+            // An empty member asks to be added, unless `to` is of a cluster that it may not join.
             is_joining: self.applies_to(cx, to),
+            // This member leads, and will not promote the learner `to` by itself.
             keeps_learner: self.will_not_promote(cx, to),
             ..self.presence(cx)
         }
@@ -195,7 +202,8 @@ impl Admission {
 
     /// Returns the conflict because of which this member refuses clients.
     ///
-    /// Only a sole voter does so. If two larger clusters did, one stray process could stop both.
+    /// Only a sole voter refuses them. If larger clusters did too, one stray process could stop a
+    /// whole cluster.
     pub(in crate::node) fn conflict(&self, cx: &Context<'_>) -> Option<Conflict> {
         let conflict = match &self.configured.reported_conflict {
             Some(reported) => reported.clone(),
@@ -233,10 +241,13 @@ impl Admission {
         if !self.identity.awaits_bootstrap() {
             return None;
         }
-        // An observer is not among the configured members, but a backup can be restored on it.
+        // A backup can also be restored on a permanent learner, which is not among the configured
+        // members. `reached_members` adds the probes of such servers.
         let configured = self.configured.probes.iter().map(|(id, probe)| (*id, *probe));
         for (id, probe) in configured.chain(self.reached_members(cx)) {
-            // If this founder restores a backup too, it does not join a cluster that has no leader.
+            // `is_joinable`: the configuration leads to the peer's cluster.
+            // `is_superseded_by_restore`: this founder restores a backup too, and the peer's
+            // cluster has no leader, so it may be the one that this restore replaces.
             if probe.is_restored
                 && self.is_joinable(cx, probe.lineage)
                 && !cx.is_superseded_by_restore(probe)

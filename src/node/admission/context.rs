@@ -137,7 +137,7 @@ impl Context<'_> {
     pub(in crate::node) fn elects_itself(&self) -> bool {
         !self.is_leader
             && self.is_sole_voter()
-            // 0 means that the number is unknown.
+            // `configured_voters` is 0 if the configuration does not give the number of voters.
             && self.config.configured_voters <= 1
             && !self.configured_members().into_iter().any(|id| self.is_outsider(id))
     }
@@ -161,7 +161,9 @@ impl Context<'_> {
     /// Returns `true` if this cluster has started from a backup, and the sender of `probe` belongs
     /// to another cluster that has no leader.
     ///
-    /// That need not be the cluster of the backup, which an earlier restore may have replaced.
+    /// Such a cluster may be the remainder of the one that the restore replaces, so it must not
+    /// stop the restore. Its lineage need not be that of the backup, because an earlier restore may
+    /// have replaced the backup's cluster.
     pub(super) fn is_superseded_by_restore(&self, probe: PeerProbe) -> bool {
         probe.lacks_leader
             && self.ancestry.is_restored()

@@ -8,7 +8,9 @@
 //! A process is *empty* if it has no data of a cluster. Its probes then have `Lineage::NONE`. It
 //! has *met* a cluster once a process with data has contacted it, and can only join from then on. A
 //! *presence* is a probe that a transport exchanges by itself, with every address of a member's
-//! name. The *owner* of a node is the `Member` that runs it.
+//! name. The *owner* of a node is the `Member` that runs it. A *pin* is the store that a member has
+//! recorded for a peer. A numbered *server* keeps its number when it takes a new member id, and
+//! *heals* if it does so by itself after losing its store.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
@@ -94,6 +96,7 @@ impl Bootstrap {
         Self {
             decision: check.decide(Duration::ZERO),
             check,
+            // `owner_permits` is the result of the owner's own check, or `None` without one.
             is_suspended: config.owner_permits == Some(false),
             answered_non_founders: BTreeSet::new(),
             pending: BTreeSet::new(),
@@ -180,7 +183,7 @@ impl Admission {
         let from = frame.from;
         let store = frame.incarnation.store;
         let is_empty_founder = is_from_empty_founder(frame);
-        // Numbered servers restore a backup on one of them.
+        // With numbered servers, a backup is restored on only one of them.
         if is_empty_founder && cx.addressing.is_numbered() && self.identity.is_of_backup() {
             // The other servers are empty, and will join this one.
             return StepError::Refused { from, why: "this server is restoring a backup" };
@@ -280,7 +283,7 @@ impl Admission {
         let Err(wait) = &self.bootstrap.decision else { return None };
         match wait {
             // In these two cases, `Identity::waiting` names the founders that are silent, which is
-            // more useful.
+            // more useful. `lacks_greeting` holds if another founder has sent no `Hello` yet.
             Wait::SilentFounders(_) => None,
             Wait::Listening(_) | Wait::Pending(_) if self.identity.lacks_greeting() => None,
             Wait::Listening(_) => Some(Waiting::Calls),
@@ -344,8 +347,9 @@ impl Admission {
         }
         check.contacted(&Name::Member(from), report, now);
 
-        // The mark matters only to a store that could bootstrap later: that of a founder, or of a
-        // healing server, the only kind of joiner that can become a founder again.
+        // The durable mark that a cluster was met matters only to a store that could bootstrap
+        // later: that of a founder, or of a healing server, the only kind of joiner that can become
+        // a founder again.
         if check.has_met_cluster() && (cx.config.founders.is_some() || cx.config.heals) {
             self.identity.set_met_cluster();
         }
@@ -369,8 +373,9 @@ impl Admission {
         self.log_new_objection(cx.config, previous_wait.as_ref());
 
         if !cx.config.found_at_once {
-            // A founder may have agreed long before this one has listened, and then met a cluster.
-            // Its agreement therefore counts only while it keeps sending.
+            // Another founder may have confirmed long before this one has finished listening, and
+            // have met a cluster since. Its confirmation therefore counts only while it keeps
+            // sending. `found_at_once` skips the listening, and so leaves no such gap.
             for founder in self.identity.awaited_founders() {
                 if !cx.is_responsive(founder) {
                     self.identity.withdraw_confirmation(founder);
@@ -501,9 +506,10 @@ impl Admission {
     pub(in crate::node) fn names_to_probe(&self, cx: &Context<'_>) -> (BTreeSet<NodeId>, Duration) {
         let mut names = cx.configured_members();
         let interval = super::bootstrap_check::search_interval(names.len());
-        // This member's own name may lead to other processes too.
+        // This member's own name is probed too, because it may also lead to other processes.
         names.insert(cx.config.id);
         if cx.config.found_at_once {
+            // This option turns off the search for an existing cluster.
             return (BTreeSet::new(), interval);
         }
 
@@ -513,9 +519,9 @@ impl Admission {
             return (names, FOUNDER_PROBE_INTERVAL);
         }
 
-        // A connection outlives a change of its name, so an empty founder that has taken the name
-        // over would otherwise never hear of this cluster. One member is enough to tell it, so
-        // followers leave that to their leader.
+        // A connection keeps leading to the old process when a name moves, so an empty founder that
+        // has taken over a member's name would otherwise never hear of this cluster. One member is
+        // enough to tell it, so followers leave that to their leader.
         if self.has_state(cx) && (cx.leader.is_none() || cx.is_leader) {
             (names, interval)
         } else {

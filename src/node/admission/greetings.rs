@@ -34,8 +34,8 @@ impl Admission {
         }
 
         if !self.identity.awaits_bootstrap() {
-            // The sender is a member of this cluster, so an earlier probe of it is no conflict any
-            // more.
+            // The sender is a member of this cluster, so an earlier probe that showed another
+            // lineage no longer counts as a conflict.
             self.configured.forget(from);
         }
         out.push(Action::RecordAnnouncement {
@@ -47,9 +47,9 @@ impl Admission {
         if hello.reply {
             // The response asks for no reply, or the exchange would never end.
             self.send_hello(cx, from, false, Some(sender.boot.nonce), out);
-            // A leader that has not pinned this boot may have rejected its requests. One that has
-            // pinned it asks only because it receives nothing, perhaps behind a large command, and
-            // repeated requests would prolong that.
+            // A leader that has not pinned this boot may have rejected this member's requests, so
+            // they are resent. A leader that has pinned it asks for a `Hello` only because nothing
+            // arrives, perhaps behind a large command, and resent requests would prolong that wait.
             let own = Pin { node: cx.config.id, incarnation: self.identity.own };
             if cx.followed_leader == Some(from) && !hello.pins.contains(&own) {
                 out.push(Action::ResendToLeader);
@@ -94,6 +94,7 @@ impl Admission {
             release: cx.config.release,
             disk_full: cx.is_disk_full,
             member_since_ms,
+            // During a bootstrap, confirms that `to` has pinned the same stores as this founder.
             agrees: self.identity.agrees(to),
             answers,
             ..self.identity.greeting(reply)
@@ -168,8 +169,8 @@ fn possible_newcomers(cx: &Context<'_>) -> Vec<NodeId> {
 /// Returns `true` if this member and `peer` are learners that need no connection to each other
 /// (docs/design/instances.md, "Connections").
 ///
-/// Only a `Member`, which chooses the voters of its node, saves these connections. A `Hello` would
-/// make it open one.
+/// Only a `Member`, which sets `owner_chooses_voters`, leaves out these connections. A `Hello`
+/// would make it open one.
 fn needs_no_connection(cx: &Context<'_>, peer: NodeId) -> bool {
     // During an upgrade, every member must learn the releases of all others, from their greetings.
     let is_upgrade_pending = cx.rules < cx.config.release.rules();

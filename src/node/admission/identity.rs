@@ -262,13 +262,14 @@ impl Identity {
         if record.founded {
             self.stage = BootstrapStage::NotNeeded;
         }
-        // Founders of 0.1.0 did not record the time. Keep their 0, which marks it as unknown, so
-        // that it is not set to the current time.
+        // Founders of 0.1.0 did not record the time. Their 0 is kept as an unknown time, because
+        // `None` would later be replaced with the current time.
         if record.member_since_ms > 0 || (record.founder && record.founded) {
             self.member_since_ms = Some(record.member_since_ms);
         }
 
-        // The member's own pin names the boot that has written the record.
+        // The member's own pin names the boot that has written the record. That boot is added to
+        // the earlier ones.
         self.opening.before = earlier_boots;
         if let Some(previous) = pins.iter().find(|pin| pin.node == self.id) {
             self.opening.before.push(previous.incarnation.boot);
@@ -484,8 +485,8 @@ impl Identity {
             // The log records the sender's store, which takes precedence over the pin.
             Some(_) => {}
             None => {
-                // A joining member knows no peers yet, and learns their stores from its first
-                // snapshot.
+                // A joining member knows no peers yet, so it accepts any sender. It learns their
+                // stores from its first snapshot.
                 let is_joining = membership.members.is_empty();
                 let is_expected = is_joining || membership.members.contains_key(&from);
                 if !is_expected && !self.accepts_unlisted(from, sender.store, hello) {
@@ -530,7 +531,7 @@ impl Identity {
         }
     }
 
-    /// Returns whether a sender passes the check of stores although the log does not list it.
+    /// Returns whether a sender is accepted although this member's log does not list it.
     ///
     /// The leader may have joined after the end of this member's log. A sender passes if a member
     /// has reported it, or if the sender's log lists this store as that of a member.
@@ -593,7 +594,8 @@ impl Identity {
     /// Processes the pins in a peer's `Hello`: newer boots of other members, and its confirmation
     /// of the bootstrap.
     pub(crate) fn record_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
-        // A peer that asks in response to a frame of this boot has not accepted the boot yet.
+        // `reply` asks for a `Hello`, and `answers` names the frame that has caused the request. A
+        // peer that asks in response to a frame has not accepted this boot yet.
         let needs_another_hello = hello.reply && hello.answers.is_some();
         if !needs_another_hello {
             self.greeted_by.insert(from);

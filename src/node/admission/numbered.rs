@@ -70,7 +70,8 @@ impl Admission {
         out: &mut Vec<Action>,
     ) {
         if cx.is_joining() && !self.strangers.has_probe_of(from) {
-            // An empty member also needs to know which cluster the sender belongs to.
+            // A request also asks for the sender's lineage, which an empty member needs in order to
+            // choose its cluster.
             self.send_probe(cx, from, out);
         } else {
             self.send_probe_response(cx, from, out);
@@ -121,8 +122,9 @@ impl Admission {
             return;
         }
         // The address of a server that has left may belong to another cluster by now, whose member
-        // must not stop for this notice. If the server is still a member under another id, another
-        // lineage at its address is a second cluster, which must stop.
+        // must not stop for this notice. But if the server is still a member under another id, an
+        // unrelated lineage at its address means that it has founded a second cluster, and it must
+        // stop.
         let is_server_member =
             cx.membership.members.keys().any(|other| cx.is_same_server(*other, id));
         if is_server_member || !cx.is_unrelated(lineage) || Mutant::RemovesNeighbor.active() {
@@ -153,8 +155,9 @@ impl Admission {
 
         let is_restored = !cx.ancestry.predecessors.is_empty();
         for (&id, _) in cx.membership.members.iter().filter(|(_, member)| !member.voter) {
-            // A learner under its first id was added by an operator, who also promotes it. But in a
-            // restored cluster, the other servers join by themselves under their first ids.
+            // `is_replacement` holds for any id but a server's first. A learner under its first id
+            // was added by an operator, who also promotes it. But in a restored cluster, the other
+            // servers join by themselves under their first ids.
             let has_joined_by_itself = is_restored || is_replacement(id, modulus);
             let should_vote =
                 has_joined_by_itself && cx.is_configured(id) && !cx.was_added_as_observer(id);

@@ -127,9 +127,9 @@ impl Admission {
 
     /// Returns `true` if this member must stop when that store of `from` rejects it.
     ///
-    /// A restored cluster and a neighbor may have this cluster's name and ids, and a rejection does
-    /// not name its lineage. This therefore probes an unknown sender, and returns `false` until the
-    /// response has arrived. The sender repeats its rejection.
+    /// A restored cluster, or that of another environment, may have this cluster's name and ids,
+    /// and a rejection does not name its lineage. This method therefore probes an unknown sender,
+    /// and returns `false` until the response has arrived. The sender repeats its rejection.
     pub(super) fn verify_rejecter(
         &mut self,
         cx: &Context<'_>,
@@ -147,11 +147,13 @@ impl Admission {
         }
 
         // An empty member or a sole founder may be starting a second cluster, and has no peer that
-        // would know better.
+        // would know better. It may therefore *yield*: stop for the rejection of a cluster with
+        // another lineage.
         let may_yield = !self.has_state(cx) || self.is_sole_founder_and_voter(cx);
         // A leader stops sending to a member that it has removed, so a member that still has a
-        // leader has not been removed. The sender may belong to a copy of the cluster. This also
-        // covers a restart, until the log has shown which rules are in force.
+        // leader has not been removed. The sender may belong to a copy of the cluster. A member
+        // that has just started counts as having a leader too, because until its log is applied,
+        // `members_answer_probes` below may be wrong.
         if !may_yield && self.has_recent_leader(cx) && !self.identity.knows_of(from, store) {
             return false;
         }
@@ -168,8 +170,9 @@ impl Admission {
             self.probe_once_per_tick(cx, from, out);
         }
         let Some(probe) = self.strangers.latest_probe(from, store) else { return false };
-        // Only a member that may yield stops for another lineage: for a cluster that its own
-        // restore has not superseded, and to which its configuration leads.
+        // Only a member that may yield stops for another lineage: for a cluster to which its
+        // configuration leads. A restored member also ignores another cluster that has no leader
+        // (`is_superseded_by_restore`), which may be the one that it replaces.
         cx.shares_lineage(probe)
             || (may_yield
                 && !cx.is_superseded_by_restore(probe)
@@ -201,8 +204,9 @@ impl Admission {
                 self.may_join_cluster_of(cx, peer, store)
                     && !self.follows_other_than(cx, probe.lineage)
             }
-            // The peer is empty, or its lineage is unknown. An empty founder takes any other answer
-            // for that of a rival founder, and waits.
+            // The peer is empty, or its lineage is unknown. If the peer is an empty founder and
+            // this member did not apply, the peer would take it for a founder with another list,
+            // and delay its bootstrap.
             _ => true,
         }
     }
@@ -314,12 +318,14 @@ impl Admission {
     ) -> Result<(), StepError> {
         let from = frame.from;
         let store = frame.incarnation.store;
+        // This holds if a member has reported the sender, or the sender's log lists this store.
         let would_be_pinned = self.identity.accepts_unlisted(from, store, frame.body.hello());
 
         // A copy of this cluster has its lineage, and may have added members of its own. A real
         // member gets into this log through the leader, so while there is one, the sender's claim
         // to know this store is not enough.
         if would_be_pinned && self.has_recent_leader(cx) && !self.identity.knows_of(from, store) {
+            // Without a leader, only the other members' pins can introduce the sender.
             if cx.leader.is_none() {
                 self.request_pins(cx, out);
             }
@@ -327,7 +333,8 @@ impl Admission {
         }
 
         let Some(probe) = self.strangers.latest_probe(from, store) else {
-            // Under older rules, the leader may be of a release that does not answer probes.
+            // The sender must name its lineage first. That cannot be demanded under older rules,
+            // where the leader may be of a release that does not answer probes.
             if would_be_pinned && self.has_state(cx) && cx.members_answer_probes() {
                 self.probe_once_per_tick(cx, from, out);
                 return Err(StepError::Refused { from, why: "it has not named its cluster yet" });

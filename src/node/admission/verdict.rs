@@ -116,8 +116,8 @@ impl Admission {
             return Ok(Verdict::Consumed);
         }
 
-        // This comes first, so that an empty server does not stop for the rejection of a cluster
-        // that its configuration does not lead to.
+        // This precedes the handling of a rejection, so that an empty server does not stop for the
+        // rejection of a cluster that its configuration does not lead to.
         self.check_caller(cx, frame, out)?;
         if let Body::Refused { reason, known, promise, answers } = frame.body {
             // A rejection that names another boot concerns another process with this id, such as a
@@ -156,13 +156,15 @@ impl Admission {
         probe: PeerProbe,
         out: &mut Vec<Action>,
     ) {
-        // The response below depends on the first three of these.
+        // These three calls record the sender's cluster and report it to the bootstrap check. They
+        // come first, because they decide what the response says.
         self.note_answer_or_call(cx, from, sender.store, probe, out);
         self.record_probe(cx, from, sender.store, probe);
         self.report_probe(cx, None, from, sender.store, probe);
         if !probe.is_response {
             self.send_probe_response(cx, from, out);
         }
+        // The leader's probe also says whether it will promote this learner.
         self.note_promotion_plan(cx, from, probe);
         self.note_configured_peer(cx, from, probe, out);
         self.reject_if_removed(cx, from, sender, probe.lineage, out);
@@ -228,7 +230,8 @@ impl Admission {
             // A `Hello` that names this boot counts even if it asks for a reply. Two members that
             // have both restarted send only those, and would otherwise never accept each other.
             let names_this_boot = hello.answers == Some(self.identity.own.boot.nonce);
-            // An earlier release names no boot, so any `Hello` that is not a request must do.
+            // An earlier release names no boot, so any of its `Hello`s that asks for no reply
+            // counts as an answer.
             let is_old_answer = hello.release < ANSWERED_BOOT_SINCE && !hello.reply;
             let is_answer = names_this_boot || is_old_answer;
             // An empty member has no cluster to protect from a copy.
@@ -246,9 +249,10 @@ impl Admission {
 
     /// Returns `true` if this server has just started, and its transport has no address for `peer`.
     ///
-    /// The transport starts with the ids in the configuration, and the supervisor adds the others.
-    /// Until then, frames for `peer` return on the connection of a caller, which may be a copy. The
-    /// time is limited, because the address may be in entries that only `peer` can send.
+    /// The transport starts with the ids in the configuration, and the `Supervisor` of
+    /// `driver::numbered` adds the others. Until then, frames for `peer` return on the connection
+    /// of a caller, which may be a copy. The time is limited, because the address may be in entries
+    /// that only `peer` can send.
     fn is_about_to_dial(&self, cx: &Context<'_>, peer: NodeId) -> bool {
         // Only `quorate serve` heals on a transport that names member ids.
         let dials_member_ids = cx.config.heals && !cx.addressing.is_numbered();
@@ -279,9 +283,9 @@ impl Admission {
 
         // A new pin normally blocks the node until it is durable. With slow disks, that pause on
         // every member would cost the leader its term. The pin is therefore written in the
-        // background, and the sender's Raft messages are dropped until then. That is not done if
-        // they are needed now, for an election or from the leader, or if another change blocks the
-        // node anyway.
+        // background, and the sender's Raft messages are dropped until then. The node does block if
+        // those messages are needed now, because there is no leader or the sender leads, or if
+        // another change blocks it anyway.
         let has_other_leader = cx.leader.is_some_and(|leader| leader != from);
         if has_restarted && has_other_leader && !had_barrier {
             self.identity.record_in_background(from);

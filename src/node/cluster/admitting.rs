@@ -7,7 +7,9 @@
 //! The *owner* of a node is the `Member` that runs it. A *conflict* is a configured peer that
 //! belongs to another cluster with the same name. A *presence* is a member's description of itself,
 //! which a transport exchanges with every address of a peer's name, and *findings* are the results
-//! of that.
+//! of that exchange. A numbered *server* is a process that keeps its number when it takes a new
+//! member id. The *permit* here is the permission to bootstrap a cluster, and not the permit to
+//! serve.
 
 use std::collections::BTreeSet;
 #[cfg(feature = "driver")]

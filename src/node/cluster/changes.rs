@@ -1,9 +1,9 @@
 //! Membership changes, which can be requested on any member.
 //!
 //! Only the leader proposes a change. Any other member forwards the request, and responds when it
-//! applies the entry or receives the leader's rejection. As with a plain command, the leader
-//! deduplicates the frame, and the change is sent to another leader only once it is certain that
-//! the first will never propose it (docs/design/requests.md, "Commands outside a session"). A
+//! applies the entry or receives the leader's rejection. As with a command outside a session, the
+//! leader deduplicates the frame, and the change is sent to another leader only once it is certain
+//! that the first will never propose it (docs/design/requests.md, "Commands outside a session"). A
 //! change that is already in effect is rejected.
 //!
 //! The *context* of a change is an id that travels with it into the log entry or the rejection, so
@@ -296,7 +296,8 @@ impl Node {
                 if self.membership.members.contains_key(&id)
                     && self.membership.store(id).is_none() =>
             {
-                // Its store is not known yet, so it cannot have caught up.
+                // The log has not recorded the learner's store yet, so the learner cannot have
+                // caught up. It is reported as lacking the whole log.
                 let behind = self.consensus.last_index();
                 let why = MembershipError::NotCaughtUp { node: id, behind };
                 Err(Some(RequestError::Membership(why)))
@@ -318,9 +319,10 @@ impl Node {
     /// retry later.
     fn check_quorum_after(&mut self, change: MembershipChange) -> Result<(), Option<RequestError>> {
         if let Some(silent) = self.voters_missing_for_quorum(change) {
-            // A retry must wait for new responses.
+            // This resets `has_confirmed_quorum`, so that a retry waits for new responses.
             self.heard.quorum_check = None;
-            // A new leader may not have heard from every live member yet.
+            // A new leader may not have heard from every live member yet. It gets the time for
+            // which a member may lag and still count as keeping up.
             let is_new_leader = self.leadership.as_ref().is_some_and(|leadership| {
                 self.clock.tick - leadership.since_tick <= u64::from(self.consensus.lag_ticks_max())
             });
@@ -329,6 +331,7 @@ impl Node {
             }
             return Err(Some(RequestError::NoMajorityLeft { silent }));
         }
+        // A voter may have crashed just now, so a quorum must also respond after the request.
         if !self.has_confirmed_quorum(change) {
             return Err(None);
         }
@@ -339,6 +342,7 @@ impl Node {
 /// Converts a Raft rejection to a request error, or to `None` if the change should be retried.
 fn to_request_error(error: ChangeError) -> Option<RequestError> {
     Some(RequestError::Membership(match error {
+        // Raft takes no proposal now, or a step of a tie-break must commit first.
         ChangeError::Propose(_) | ChangeError::TieBreak => return None,
         ChangeError::AlreadyMember(id) => MembershipError::AlreadyMember(id),
         ChangeError::NotALearner(id) => MembershipError::NotALearner(id),

@@ -52,7 +52,8 @@ impl Node {
     /// Warns when a write has stalled. A write that waits for space was already reported by
     /// [`set_disk`](Self::set_disk). Call this once per tick.
     pub(in crate::node) fn warn_of_stalled_write(&self) {
-        // The equality makes it one warning per write.
+        // `waited` is the age of the oldest write, in ticks. The equality gives one warning per
+        // write.
         let is_due = self.disk.waited(self.clock.tick) == self.disk.stall_ticks();
         if is_due && !self.disk.is_out_of_space() {
             slog::warn!(
@@ -110,8 +111,8 @@ impl Node {
             return;
         }
         let status = self.status();
-        // Members with full disks are excluded. So is one that lags (is not `synced`), because no
-        // write is accepted while it catches up.
+        // Members with full disks are excluded. So is one that lags (is not `synced`), because the
+        // leader accepts no writes until the target has caught up.
         let next = status.next_leader(&status.full_disks);
         if let Some(to) = next.filter(|id| status.synced.contains(id)) {
             slog::info!(self.config.logger, "transferring leadership to a member with free space";

@@ -85,11 +85,12 @@ impl Node {
         {
             return;
         }
+        // Raft then neither campaigns against this peer nor counts it as lost.
         self.consensus.note_alive(peer);
         if self.following.leader == Some(peer) {
             // The leader's heartbeats wait behind the frame, so this member cannot answer them. It
-            // requests a read index instead, which shows the leader that this member still follows
-            // it.
+            // begins a read round instead, a request for the commit index, which shows the leader
+            // that this member still follows it.
             self.drain.is_due = true;
             self.reads.rounds.repeat();
         }
@@ -192,8 +193,8 @@ impl Node {
         };
         let confirmed = voters.iter().filter(|&&voter| has_responded(voter)).count();
         // Of two voters, each can go on alone if the other, its partner, is lost
-        // (docs/design/tie-break.md). A promotion in the log forbids that, so it is proposed only
-        // if the partner is likely to acknowledge it.
+        // (docs/design/tie-break.md). A promotion in the log forbids going on alone, so it is
+        // proposed only if the partner is likely to acknowledge the entry.
         let lacks_partner = matches!(change, MembershipChange::Promote(_))
             && self.consensus.partner().is_some_and(|partner| !has_responded(partner.member));
         let has_quorum = confirmed * 2 > voters.len() && !lacks_partner;

@@ -27,7 +27,7 @@ impl Status {
         }
 
         // The criteria are in descending order of importance. Only the leader knows which voters
-        // are synced. Any other member knows only of itself that it is running.
+        // are synced. Any other member prefers itself, the only voter that it knows to be running.
         candidates.into_iter().max_by_key(|id| {
             let is_connected = self.peers.get(id).is_none_or(|peer| peer.connected);
             (self.synced.contains(id), !self.full_disks.contains(id), *id == self.id, is_connected)

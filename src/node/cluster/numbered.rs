@@ -99,11 +99,12 @@ impl Node {
 
 #[cfg(feature = "driver")]
 impl Node {
-    /// Returns the ids that have recently answered at their addresses.
+    /// Returns the ids that have recently answered at their addresses with a probe, a frame that
+    /// describes its sender.
     ///
     /// A probe does not show that its sender has the store of a member, and any frame may be a late
     /// copy. A member must therefore also have acknowledged the latest change of the membership,
-    /// which it cannot have done if that has added its successor.
+    /// which a replaced id cannot have done if that change has added its successor.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
         let cx = self.admission_context();
         let mut ids = self.admission.recent_answers(&cx);
@@ -162,7 +163,8 @@ impl Restored {
         if record.founder {
             return None;
         }
-        // The record lists the store of each known member, including this one.
+        // The pins in the store's local record name the store of each known member, including this
+        // one.
         let pins = Pin::decode_all(record.pins).ok()?;
         pins.into_iter().find(|pin| pin.incarnation.store == self.store).map(|pin| pin.node)
     }

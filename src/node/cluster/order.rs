@@ -147,9 +147,9 @@ impl Node {
     fn early_position(&self, frame: &Frame) -> Option<u64> {
         let term = self.consensus.term();
         if let Body::Raft(message) = &frame.body {
-            // `index` is that of the entry before the append. Until the log has an entry of this
-            // term, the leader is still searching for the end of the log, and needs the rejection
-            // at once.
+            // `index` is that of the entry before the append. Until this member's log has an entry
+            // of this term, the leader is still searching for the end of that log, and needs the
+            // rejection at once.
             let is_early = is_append(message)
                 && message.index > self.consensus.last_index()
                 && message.term == term

@@ -56,8 +56,8 @@ pub(crate) struct OwnerReport {
 impl Node {
     /// Applies the fields in which `report` differs from the previous one.
     ///
-    /// Setting a field again is not free of effects: it can withdraw the permit to bootstrap until
-    /// the next tick, or cause a drain.
+    /// Unchanged fields are skipped, because setting one again can withdraw the permission to
+    /// bootstrap until the next tick, or cause a needless drain.
     #[cfg(feature = "tcp")]
     pub(crate) fn apply_owner_report(&mut self, report: OwnerReport) {
         let previous = std::mem::replace(&mut self.owner.report, report.clone());

@@ -123,6 +123,7 @@ impl Node {
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
         let recipient = self
             .run_admission(|admission, cx, out| admission.check_address(cx, peer, &frame, out))?;
+        // This ends a series of rejections that would be reported as a mistake of the transport.
         self.note_delivered(peer);
         if recipient == Recipient::OtherId {
             return Ok(());
@@ -169,7 +170,8 @@ impl Node {
     fn handle_peer_restart(&mut self, peer: NodeId) {
         // Messages sent to its previous boot may have been lost.
         self.consensus.unreachable(peer);
-        // A leader that restarts comes back as a follower.
+        // A leader that restarts comes back as a follower. If `peer` was the leader, this records
+        // the cause for the status, and lets Raft campaign without waiting for its timeout.
         self.note_likely_cause(peer, Cause::Restarted);
         self.consensus.suspect(peer);
         // The digests that it has reported describe the state of its previous boot.
@@ -198,6 +200,7 @@ impl Node {
             }
         }
 
+        // A message of a leadership transfer explains the next election in the status.
         self.note_raft_message(&message);
         // The message shows which term, vote and entries are durable on its sender. That is
         // recorded to detect a later rollback of its store, even if Raft ignores the message.
@@ -269,7 +272,7 @@ impl Node {
             Body::ReadIndex { context, is_deferrable, promise } => {
                 if self.leadership.is_some() {
                     self.consensus.note_alive(from);
-                    // Unlike the promise in a Raft message, this one lets the leader extend its
+                    // The voter promises not to begin a recovery, which lets the leader extend its
                     // permit to serve (see `replication::promises`).
                     if let Some(promise) = promise {
                         self.handle_promise(from, promise);
@@ -314,7 +317,8 @@ impl Node {
         if let Some(message) = message {
             self.send(from, Body::Raft(message));
         } else if let Some(outgoing) = self.transfers.outgoing.get_mut(&from) {
-            // This member cannot complete the transfer, so it stops retaining the log for it.
+            // Raft has no snapshot message for `from`, so this member cannot complete the transfer,
+            // and stops retaining the log for it.
             outgoing.is_awaited_by_raft = false;
         }
         self.consensus.report_snapshot(from, is_delivered);
@@ -365,6 +369,7 @@ impl Node {
         }
 
         if let Some(leadership) = &mut self.leadership {
+            // The leader paces its proposals only for followers that have clients, as this one has.
             leadership.forwarded(from, self.clock.now.mono);
             for keep_alive in keep_alives {
                 leadership.hold_keep_alive(keep_alive);
@@ -417,7 +422,8 @@ impl ForwardedCommands {
                     part = start..end;
                 }
                 Ok(_) => part.end = end,
-                // Skip this command, which would have no effect, but keep the others.
+                // This command has an invalid field, so every member would skip it. It is left out,
+                // and the others are kept.
                 Err(CommandError::Field(_)) => {
                     parts.push(commands.slice(part));
                     part = end..end;

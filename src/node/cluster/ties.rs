@@ -94,8 +94,9 @@ impl Node {
         }
 
         let Some(follower) = self.consensus.other_voter() else { return };
-        // With a confirmation of another offer in its log, this member cannot claim the present
-        // one. If the follower never acknowledged that entry, it could claim neither.
+        // Proposing a confirmation makes this member give up the offer that is confirmed now. If
+        // the follower then never acknowledged the entry, this member could claim neither offer, so
+        // the follower must be keeping up.
         if self.ties.tie.is_some() || !self.keeps_up(follower) {
             return;
         }
@@ -147,7 +148,8 @@ impl Node {
     /// Returns whether this member cannot expect to commit together with `partner`.
     fn is_lost(&self, partner: Partner) -> bool {
         let running = self.process_of(partner.member).map(|process| process.boot_nonce);
-        // The confirmation names no process of a partner that has just been promoted.
+        // `partner.boot_nonce` is the partner's process in the confirmation, and is `None` if the
+        // partner has just been promoted.
         let has_restarted = partner.boot_nonce.is_some()
             && partner.boot_nonce != running
             && self.is_offer_in_record(partner);
@@ -155,15 +157,16 @@ impl Node {
         let silence_ticks = u64::from(self.config.election_ticks) * SILENT_ELECTIONS;
         let is_silent = self.consensus.leader().is_none()
             && !self.heard.within(partner.member, self.clock.tick, silence_ticks);
-        // A partner with a full disk still answers heartbeats, and only a stall shows its loss.
+        // A partner with a full disk still answers heartbeats, so only `is_stalled`, a long time
+        // without a commit, shows its loss.
         has_restarted || self.heard.has_closed(partner.member) || is_silent || self.is_stalled()
     }
 
     /// Returns whether the record may still have the offer that was confirmed with `partner`.
     ///
-    /// If not, a restarted partner counts like any other, or the two voters would wait for each
-    /// other forever. No process can win that offer now, and the record has the commit of an
-    /// earlier winner.
+    /// If not, a restarted partner is accepted like any other voter, or the two would wait for each
+    /// other forever. That is safe: no process can win that offer now, and if one has won it
+    /// earlier, the record has its commit, without which no member leads.
     fn is_offer_in_record(&self, partner: Partner) -> bool {
         match self.ties.recorded_offer {
             RecordedOffer::Unknown => true,

@@ -35,6 +35,7 @@ impl Node {
         let election_ticks = u64::from(self.config.election_ticks);
 
         let resend = self.resend_timing();
+        // The shortest TTL limits the time for which commands may queue ahead of a keep-alive.
         self.pending.set_queue_time(self.namespace.queue_time());
         self.pending.tick(&self.clock, resend, timeout_ticks, zxid, &mut self.drain.outputs);
         self.time_out_reads(timeout_ticks, zxid);
@@ -45,9 +46,11 @@ impl Node {
         // for one request timeout.
         self.drain.garbage.add(self.namespace.expire_overflow(self.clock.tick, timeout_ticks));
         self.scans.tick(self.clock.now.mono);
+        // The caller of the node frees `garbage`, because dropping a view of the tree can be slow.
         self.drain.garbage.add(self.scans.take_dropped());
 
-        // The store of a member may have become known since the last tick.
+        // The leader records the id of each member's store in the log, and may have learned one
+        // since the last tick.
         self.pin_members();
         if self.consensus.leader().is_some() {
             self.following.leader_known_tick = self.clock.tick;
@@ -66,12 +69,14 @@ impl Node {
             return None;
         }
         let election_ticks = u64::from(self.config.election_ticks);
-        // A forwarded write takes as many round trips as a read round, plus a commit. The limit
-        // keeps one slow round from delaying a resend for long.
+        // A read round asks the leader for its commit index. A forwarded write takes as many round
+        // trips, plus a commit, so it gets twice the time of the last round. The limit keeps one
+        // slow round from delaying a resend for long.
         let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election_ticks);
         Some(ResendTiming {
             first_ticks: election_ticks,
             answer_ticks,
+            // The start of the last answered round. Commands sent before it are no longer queued.
             confirmed_tick: self.reads.rounds.confirmed_tick(),
             tick_interval: self.config.tick_interval,
         })
@@ -119,11 +124,12 @@ impl Node {
     }
 
     /// Handles one committed command. `is_covered` is set if the state, which was copied from a
-    /// peer, already includes the command's entry. Returns whether the command counts as a change
-    /// for the comparison of digests.
+    /// peer, already includes the command's entry. Returns whether the command counts as a change,
+    /// after which the members should compare their states again.
     pub(super) fn process_command(&mut self, command: &Command, is_covered: bool) -> bool {
         if let Some(leadership) = &mut self.leadership {
             if matches!(command, Command::ReapNode { .. }) {
+                // The reaper, which removes expired znodes, waits until its last batch is applied.
                 leadership.reaper.record_reap();
             }
         }
@@ -155,7 +161,8 @@ impl Node {
         if let Command::SessionTxn { session, .. } | Command::CloseSession { session, .. } =
             *command
         {
-            // A deferred read that the session has submitted earlier must not see this write.
+            // An earlier read of the session, which was deferred for lack of budget, must not see
+            // this write.
             if self.reads.resume_before_write(session) {
                 self.answer_reads_before(Some(session));
             }
@@ -171,7 +178,8 @@ impl Node {
             }
         });
         let zxid = self.namespace.zxid();
-        // After a divergence, these digests show which transaction has caused it.
+        // A mark is a cheap hash of the state. If the members' states diverge, their marks show
+        // which transaction has caused it.
         if zxid != before {
             self.integrity.digests.push_mark(zxid, self.namespace.mark());
         }
@@ -268,11 +276,13 @@ impl Node {
             _ => {}
         }
 
+        // `last_ticket_before_snapshot` is set from the installation of a snapshot until the
+        // watches have caught up with it.
         if self.pending.last_ticket_before_snapshot.is_some()
             && self.namespace.cached_reply(session, seq).is_some()
         {
-            // The watches are still catching up with an installed snapshot. The command is answered
-            // from the cached reply afterwards, so that the reply follows the earlier events.
+            // The command is answered from the cached reply afterwards, so that the reply follows
+            // the earlier events.
             return;
         }
 
@@ -321,7 +331,8 @@ impl Node {
         }
 
         // A repeated open that did not renew the session guarantees no additional time. It has
-        // renewed the session if the deadline is the one that a renewal in this entry gives.
+        // renewed the session if the deadline is the one that a renewal in this entry gives: the
+        // replicated clock, plus a safety margin of one tick (`with_margin`), plus the TTL.
         let base_us = self.namespace.parameters().with_margin(self.namespace.clock_us());
         let was_renewed = state.deadline_us == base_us.saturating_add(ttl_us);
         let until =
@@ -378,6 +389,8 @@ impl Node {
             self.admission.forget(&BTreeSet::from([id]));
             self.integrity.digests.forget(id);
             self.heard.forget(id);
+            // Drop the transfers to the removed member: a snapshot for it to catch up, and a copy
+            // of the state that replaces its diverged one.
             self.drain.garbage.add(self.transfers.outgoing.remove(&id));
             self.drain.garbage.add(self.transfers.to_quarantined.remove(&id));
         }

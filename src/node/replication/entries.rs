@@ -75,8 +75,9 @@ impl Unapplied {
 impl Node {
     /// Applies the committed entries, as far as the budget allows.
     pub(in crate::node) fn apply_committed(&mut self) {
-        // While Raft installs a snapshot, it already has that snapshot's membership, to which the
-        // changes in older entries must not be applied.
+        // Nothing is applied after a violated invariant. While Raft installs a snapshot, it already
+        // has that snapshot's membership, to which the changes in older entries must not be
+        // applied.
         if self.unapplied.is_empty() || self.violation.is_some() || self.consensus.is_installing() {
             return;
         }
@@ -158,8 +159,8 @@ impl Node {
         if index <= self.unapplied.restored_through {
             return true;
         }
-        // The caller of a bare node gets its own copy of each event, and applying waits until the
-        // queued lists have been copied.
+        // Without a `Host`, a list of events that several watches share is copied for each of them.
+        // Applying waits until the queued lists have been copied.
         let is_backed_up = !self.is_hosted && self.watches.sharing.has_queued();
         // After a snapshot, the events of its changes must precede the responses to later commands.
         if is_backed_up || self.watches.is_resuming() {
@@ -212,8 +213,9 @@ impl Node {
         }
         cost::count(Unit::Byte, entry.data.len());
         let is_covered = self.integrity.covers(entry.index);
-        // A covered entry proves nothing about the pending commands, because the copied state may
-        // include them.
+        // The first entry of a term shows that pending commands sent to earlier leaders will never
+        // be applied, so they can be resent. A covered entry does not show that, because the copied
+        // state may include them.
         if entry.term > self.log.term && !is_covered {
             self.log.term = entry.term;
             self.pending.earlier_terms_ended(entry.term);
@@ -297,6 +299,7 @@ impl Node {
     /// Stops the node because it cannot decode `entry`. Skipping the entry would make this member
     /// diverge from those that can.
     fn end_at_undecodable_entry(&mut self, entry: &LogEntry, error: CommandError) {
+        // The entry may name the release that is needed to apply it.
         let needs = Entry::needs(entry.data.clone());
         self.end(Ended::Command { index: entry.index, error, needs });
     }

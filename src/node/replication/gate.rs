@@ -53,8 +53,8 @@ pub(super) struct Permit {
 
 impl Node {
     /// Closes the gate if the log may have an unapplied cluster wait from an earlier leader. That
-    /// leader may have applied it and written it to the record, so it binds this new leader
-    /// already.
+    /// leader may have applied the wait and written it to the record, so the wait already binds
+    /// this new leader. A cluster without an anchor has no cluster wait.
     pub(in crate::node) fn find_unapplied_cluster_wait(&mut self) {
         if !self.namespace.ancestry().is_anchored || Mutant::IgnoresUnappliedSetting.active() {
             return;
@@ -94,9 +94,11 @@ impl Node {
         if self.log.applied < gate.wait_change_index || self.is_suspended() {
             return false;
         }
+        // Without automatic recovery, there is no cluster wait, and no permit is needed.
         let Some(cluster_wait) = self.namespace.recovery() else { return true };
         let Some(permit) = &gate.permit else { return false };
-        // The permit's length was derived from its own cluster wait, which also limits the TTLs.
+        // A permit is valid only under the cluster wait for which it was granted, because that wait
+        // determines both its length and the longest TTL.
         if permit.cluster_wait != cluster_wait && !Mutant::PermitOutlivesSetting.active() {
             return false;
         }
@@ -104,8 +106,8 @@ impl Node {
     }
 
     /// Returns the time by which all input of this leader's present drain has arrived. A host keeps
-    /// `counted_until` within one tick of that. The time of the last tick would not do, because it
-    /// may precede a pause of the process.
+    /// `counted_until`, the time up to which leases have aged, within one tick of that. The time of
+    /// the last tick would not do, because it may precede a pause of the process.
     pub(super) fn latest_input_time(&self) -> Duration {
         self.clock.counted_until.saturating_add(self.config.tick_interval)
     }
@@ -126,8 +128,9 @@ impl Node {
             self.gate_closed_for().is_some_and(|time| time >= USUAL_RENEWAL_MAX)
         } else {
             // A follower cannot see the gate, and infers it from a stale record. But it may be the
-            // only member that cannot read the record, in which case its leader still confirms its
-            // reads. A lag of no entries means that the leader does not.
+            // only member that cannot read the record, so it also requires that its leader has
+            // stopped confirming reads. `lag` shows that: the tree is not confirmed as recent,
+            // although no entry is known to be missing.
             self.owner.is_record_stale
                 && self.following.leader.is_some()
                 && self.lag().is_some_and(|lag| lag.entries == 0)

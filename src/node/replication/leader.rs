@@ -12,7 +12,9 @@
 //! A *deadline* is the time on that clock at which a session, a lease, a TTL znode or an empty
 //! container expires. To *pin* a member is to record the id of its store in the log. Under
 //! automatic recovery, the *gate* keeps a leader from serving unless it has recently renewed the
-//! anchor's record.
+//! anchor's record. The *pace* holds back the commands of clients while a slow follower catches up,
+//! but not the *urgent* ones, such as keep-alives. A *read round* confirms the leadership for a
+//! batch of linearizable reads.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -138,7 +140,7 @@ impl Leadership {
     fn take_clock_entry(&mut self, now: Now, config: &Config) -> Option<Bytes> {
         let advance_us_max = as_micros(config.election_timeout());
         // More time accumulates only while nothing can be proposed. No lease can be renewed then,
-        // so the excess is dropped.
+        // so the time is capped at one entry's share plus the longest slow turn (`turn_time_max`).
         self.unproposed_us =
             self.unproposed_us.min(advance_us_max + as_micros(config.turn_time_max()));
         // Half a tick of tolerance keeps the jitter of ticks from causing an additional entry.
@@ -332,9 +334,10 @@ impl Node {
         if self.leadership.is_none() {
             return;
         }
-        // This precedes the gate, because a suspended leader must still prepare its successor.
+        // This precedes the gate, because a sole voter that has stopped serving must still pin the
+        // learner that is to succeed it (see `suspension`).
         self.pin_successor();
-        // Without a permit, another cluster may have replaced this one.
+        // Behind a closed gate, another cluster may have replaced this one.
         let is_open = self.update_gate();
         if !is_open && !Mutant::ReadsPassGate.active() {
             return;
@@ -383,6 +386,7 @@ impl Node {
         let Some(leadership) = &mut self.leadership else { return };
         let others = self.membership.members.keys().filter(|id| **id != self.config.id);
         let followers = others.filter_map(|&id| Some((id, streamed_index(&self.consensus, id)?)));
+        // `queue_time` is the time for which entries may queue ahead of a renewal.
         leadership.pace.update(followers, self.clock.now.mono, self.namespace.queue_time());
     }
 
@@ -453,8 +457,8 @@ impl Node {
         let mut room = self.disk.room_for_entries();
 
         if self.namespace.has_deadlines() && (is_clock_due || leadership.has_proposals(now)) {
-            // The entries that only carry time precede the commands, so that a lease is not charged
-            // for time before its request.
+            // The entries that only carry time precede the commands, so that time from before a
+            // request does not shorten the lease that it grants.
             while let Some(entry) = leadership.take_clock_entry(now, &self.config) {
                 room = room.saturating_sub(entry.len());
                 // The time of a refused entry is lost.
@@ -489,7 +493,8 @@ impl Node {
     /// warnings about such followers.
     pub(in crate::node) fn tick_pace(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
-        // A follower that is being probed or sent a snapshot has no window.
+        // Only a follower to which entries are streamed can hold up commands. One whose log Raft is
+        // still searching, or that gets a snapshot, cannot.
         leadership.pace.retain(|id| streamed_index(&self.consensus, id).is_some());
         let now = self.clock.now.mono;
         let paced_batches = &leadership.buffer[leadership.urgent_count..];

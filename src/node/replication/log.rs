@@ -115,18 +115,20 @@ impl Node {
     /// Drops the in-memory entries that no member needs, and those beyond the size limit. `added`
     /// is the number of entries that were just applied.
     pub(in crate::node) fn compact_tail(&mut self, added: usize) {
+        // `needed_after` is the index after which the slowest member lacks entries.
         self.update_needed_after();
         // A long tail is released in steps, because freeing it would delay requests.
         let step_end = self.consensus.first_index() + (added + RELEASED_ENTRIES_MAX) as u64;
         // A member that receives a snapshot needs the entries that follow it.
         let snapshots = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
         let keep_after = snapshots.fold(self.consensus.needed_after().min(step_end), u64::min);
-        // A short tail stays even if no member needs it now.
+        // A short tail, of `tail_bytes`, stays even if no member needs it now.
         let last_unneeded = self.log.tail.compact(self.config.retention.tail_bytes, keep_after);
 
         if let Some(to) = self.compact_excess().or(last_unneeded) {
             self.consensus.compact(to);
-            // The log no longer continues from these snapshots.
+            // The log no longer has the entries that follow these snapshots, so sending them is
+            // useless.
             let outdated = remove_matching(&mut self.transfers.outgoing, |sent| sent.id.index < to);
             self.drain.garbage.add(outdated);
         }

@@ -1,10 +1,10 @@
 //! The pace at which a leader proposes the commands of clients (docs/design/flow-control.md, "The
 //! slowest member").
 //!
-//! A member learns of its renewals from the log, so a follower that falls behind loses its leases.
-//! The leader therefore keeps a window of unacknowledged entries for each follower that serves
-//! clients, and stops proposing while such a window is full. That carries the follower through a
-//! burst.
+//! A member learns from the log that the leases of its clients are renewed, so a follower that
+//! falls behind loses its leases. The leader therefore keeps a window of unacknowledged entries for
+//! each follower that serves clients, and stops proposing while such a window is full. That carries
+//! the follower through a burst.
 //!
 //! Under a lasting load that only a quorum can take, the writes would time out instead. A follower
 //! may therefore hold up a backlog of writes only for a limited time, which its [`Holdup`] counts.
@@ -97,8 +97,9 @@ impl Pace {
         let start = self.bytes;
         self.bytes += bytes;
         self.entries.push_back(Proposed { index, start, end: self.bytes, at: now });
-        // Without a backlog, a write waits for at most two large entries: the last one, and one
-        // that is ahead of the write in the buffer. Each gets half of the limit of a holdup.
+        // Without a backlog, a write waits for at most two large entries: the last one proposed,
+        // and one that is ahead of the write in the buffer. Each may take half of the time for
+        // which a follower may hold up writes.
         let wait_max = config.tick_interval.saturating_mul(holdup_ticks_max(config)) / 2;
         // Waiting twice the entry's time at 10 Mbit/s gives a minimum rate of 5 Mbit/s.
         let wait = wait_max.min(2 * LinkSpeed::ISOLATING.time(bytes));
@@ -162,8 +163,8 @@ impl Pace {
         config: &Config,
     ) {
         if !self.has_quorum_with_room(voters, config.id) {
-            // The writes would wait for a quorum anyway, and they had better wait in the leader's
-            // buffer, where renewals pass them.
+            // The writes would wait for a quorum anyway, so no follower is charged. They stay in
+            // the leader's buffer, where renewals can pass them.
             return;
         }
         let slow: Vec<NodeId> = self.full_windows().collect();
@@ -252,6 +253,7 @@ impl Follower {
             // Entries before the first recorded one have been forgotten, and are not counted.
             let start = self.acknowledged.max(entries[0].start);
             let end = entries[entries.len() - 1].end;
+            // The round trip and the acknowledged bytes determine the size of the window.
             self.throughput.observe(now.saturating_sub(newest.at), end - start);
             self.throughput.record(now, newest.end.saturating_sub(start));
             self.acknowledged = newest.end;
@@ -271,15 +273,16 @@ impl Follower {
         };
         self.acknowledged = next.start;
 
-        // This is the time in which a working follower acknowledges its next entry. The default
-        // queue time is used, because the short TTL of some session must not make the leader give
-        // up on a follower sooner.
+        // This is the time in which a working follower acknowledges its next entry: a round trip
+        // plus the queue time (`horizon`), plus the entry's time at 10 Mbit/s. The default queue
+        // time is used, because the short TTL of some session must not make the leader give up on a
+        // follower sooner.
         let ack_timeout = self.throughput.horizon(QueueTime::default())
             + LinkSpeed::ISOLATING.time(next.end - next.start);
         let is_moving = now.saturating_sub(self.acknowledged_at.max(next.at)) <= ack_timeout;
         // If this is `false`, the follower lacks entries that are older than all of `entries`.
         let is_recorded = acknowledged_count > 0 || next.index <= matched + 1 + UNRECORDED_MAX;
-        // The entry may have queued behind a full window before its own time began.
+        // The factor 2 allows for a full window ahead of the entry.
         self.is_close = is_recorded && now.saturating_sub(next.at) <= 2 * ack_timeout;
 
         // A follower that has stopped must not hold up the others. One that is catching up begins

@@ -51,8 +51,8 @@ pub(crate) struct PermitRequest {
     pub(crate) number: u64,
     /// The lengths that the `Member` has asked for, even if the rules in force do not allow them.
     pub(crate) needs: PermitNeeds,
-    /// The time at which the last confirmed read round began. A quorum has followed this leader
-    /// since then, so it had not been deposed before.
+    /// The time at which the last confirmed read round began. A quorum has answered that round, so
+    /// this leader had not been deposed by that time.
     pub(crate) confirmed_at: Option<Duration>,
     /// The cluster wait, or `None` without automatic recovery.
     pub(crate) cluster_wait: Option<ClusterWait>,
@@ -128,8 +128,8 @@ impl Node {
             && request.cluster_wait == self.namespace.recovery();
         let Some(leadership) = &mut self.leadership else { return };
         let gate = &mut leadership.gate;
-        // A later request may replace this renewal with one that does not cover this permit, and so
-        // may a cluster wait that is not applied yet.
+        // No permit is granted if there has been a later request, or a new cluster wait is not
+        // applied yet. Either may give the record a wait that does not cover this permit.
         if !is_current
             || request.number != gate.requests
             || self.log.applied < gate.wait_change_index
@@ -146,8 +146,8 @@ impl Node {
             if Mutant::PermitIsWholeWait.active() {
                 until += cluster_wait.wait.ttl_max();
             }
-            // A renewal never shortens a permit of the same cluster wait. `plan_renewal` has
-            // covered it.
+            // A renewal never shortens a permit of the same cluster wait. `plan_renewal` has chosen
+            // a record's wait that covers the previous permit too.
             let previous = gate.permit.take().filter(|permit| permit.cluster_wait == cluster_wait);
             if let Some(previous) = &previous {
                 until = until.max(previous.until);
@@ -191,7 +191,7 @@ impl Node {
         let voters = self.membership.voters();
         let extended_until = now.saturating_add(needs.extended_time);
         // After the loss of a sole voter, no listed voter would be left, so every recovery would
-        // take the longer wait.
+        // take the longer wait. A sole voter is therefore not listed.
         let is_extendable = voters.len() > 1 && extended_until > covered_until;
         let (record_wait, listed, extendable_until) = match unextended_wait {
             Some(wait) if is_extendable => {
@@ -209,6 +209,7 @@ impl Node {
             confirmed_at: gate.confirmed_at,
             cluster_wait,
             zxid: self.namespace.zxid(),
+            // This is the number of earlier clusters whose tree this one continues.
             started_empty: self.inherited_lineages() == Some(0),
             record_wait,
             listed,

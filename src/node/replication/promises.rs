@@ -9,9 +9,10 @@
 //! a *promise* by restarting its own wait. While all of them do so, the permit can be extended
 //! without the anchor.
 //!
-//! The leader asks for promises, and tells how long its permit lasts, in its responses to read
-//! rounds. Each promise travels with the voter's next round. Members begin rounds regularly even
-//! without reads, so this needs no frame of its own.
+//! The leader asks for promises, and tells how long its permit lasts, in its responses to *read
+//! rounds*, the requests of followers for its commit index. Each promise travels with the voter's
+//! next round. Members begin rounds regularly even without reads, so this needs no frame of its
+//! own.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -85,8 +86,9 @@ impl Node {
         else {
             return;
         };
-        // Each leader's renewals cover its own permit. A leader in between may not have known of
-        // this one, and may have written a shorter wait.
+        // Each leader's renewals cover its own permit. Only the leader of the next term inherits
+        // it: a leader in between may not have known of the permit, and may have written a shorter
+        // wait.
         let is_successor = known.term.checked_add(1) == Some(self.consensus.term());
         if !is_successor || known.cluster_wait_zxid != cluster_wait.zxid {
             return;
@@ -181,6 +183,7 @@ impl Node {
             }
         }
         let asked_at = if Mutant::MajorityExtends.active() { newest } else { oldest };
+        // A promise is worth as much time as a renewal of the record.
         let mut until = asked_at.saturating_add(permit.cluster_wait.wait.permit_time());
         if !Mutant::ExtensionNeverEnds.active() {
             until = until.min(extension.end);
@@ -214,7 +217,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a round is needed for a promise, as it is with long election timeouts.
+    /// Returns whether a round must begin early to carry a promise. That happens only with long
+    /// election timeouts, with which the regular rounds are rare.
     pub(in crate::node) fn is_promise_overdue(&self) -> bool {
         self.promises.latest.is_some_and(|(promise, made_at)| {
             promise.term == self.consensus.term()

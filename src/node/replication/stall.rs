@@ -24,8 +24,8 @@ impl Node {
     pub(in crate::node) fn tick_commit_progress(&mut self) {
         let commit = self.consensus.commit();
         let has_risen = commit != self.commit_progress.index;
-        // An entry that does not fit on the disk never enters the log, so a log that is all
-        // committed does not show that nothing is waiting.
+        // An entry that does not fit on the disk never enters the log, so it can be waiting
+        // although the whole log is committed.
         let is_idle = self.consensus.leader().is_some()
             && commit == self.consensus.last_index()
             && !self.lacks_log_room();
@@ -39,8 +39,9 @@ impl Node {
     /// there is something to commit or no leader.
     pub(in crate::node) fn is_stalled(&self) -> bool {
         let CommitProgress { index, tick, .. } = self.commit_progress;
+        // This is the longest time that a healthy member takes to acknowledge an entry.
         let ticks_max = u64::from(self.consensus.lag_ticks_max());
-        // A member that waits for its disk does not tick, and keeps the last leader that it knew.
+        // The ticks stop while a write blocks the node, so the time of that write is checked too.
         let is_blocked = self.disk.blocked_for() >= self.ticks_to_duration(ticks_max);
         is_blocked || (self.consensus.commit() == index && self.clock.tick - tick >= ticks_max)
     }

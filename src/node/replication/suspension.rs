@@ -89,7 +89,8 @@ impl Node {
         match self.owner.suspension {
             Suspension::Off => false,
             Suspension::Alone => true,
-            // Two other voters could elect each other.
+            // Only one partner is allowed, because two other voters could form a quorum without
+            // this node.
             Suspension::WithPartner => !self.is_only_voter(),
         }
     }
@@ -98,7 +99,7 @@ impl Node {
     /// proposal waits at the gate, so this one has an entry of its own, which does not advance the
     /// replicated clock.
     pub(super) fn pin_successor(&mut self) {
-        // An entry that is not applied yet may be the previous proposal.
+        // An entry that is not applied yet may be this same proposal from an earlier drain.
         let has_applied_all = self.log.applied >= self.consensus.last_index();
         if self.owner.suspension != Suspension::WithPartner || !has_applied_all {
             return;

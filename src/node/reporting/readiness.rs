@@ -179,8 +179,8 @@ impl Node {
         let commit = self.consensus.commit();
         let has_advanced = mem::replace(&mut self.freshness.commit, commit) < commit;
         if has_advanced && self.consensus.committed_in_term() {
-            // On the leader, a commit replaces a read round: it shows that a quorum has followed
-            // this leader since the previous tick.
+            // On a leader that has committed in its own term, a commit replaces a read round: it
+            // shows that a quorum has followed this leader since the previous tick.
             self.freshness.confirmed(commit, previous);
         }
         self.detect_stall(commit, has_advanced);
@@ -261,7 +261,8 @@ impl Facts<'_> {
                 Err(NotReady::AwaitingPromotion)
             }
             None => Ok(()),
-            // The member lacks no known entry, but has no evidence that it is current or can write.
+            // The member is not known to lack an entry, but has no evidence that it is current or
+            // can write.
             Some(Lag { entries: 0, limit, stalled_bytes }) => {
                 Err(NotReady::Unconfirmed { limit, stalled_bytes })
             }

@@ -1,8 +1,9 @@
 //! The status of a node, and the reasons why it can stop.
 //!
 //! A *boot* is one opening of a member's store. A *server* is a process with a fixed number, which
-//! gets a new member id whenever it loses its store. The *anchor* is a record outside the cluster,
-//! which breaks a tie between two voters and allows an automatic recovery.
+//! gets a new member id whenever it loses its store. An *observer* is a server that is meant to
+//! stay a learner. The *anchor* is a store outside the cluster, whose record breaks a tie between
+//! two voters and allows an automatic recovery.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -146,7 +147,8 @@ pub struct Status {
     pub(crate) awaits_promotion: bool,
     /// The applicants whose servers have been removed.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
-    /// The voter that has permission to stop, according to the local tree.
+    /// The voter that has permission to stop, according to the local tree. Voters take it one at a
+    /// time, so that the cluster keeps its quorum.
     pub(crate) stopping: Option<NodeId>,
     /// Whether this is an empty founder whose peers have a cluster that it has not founded.
     pub(crate) is_late_founder: bool,
@@ -537,6 +539,7 @@ impl Node {
             refused_frames: self.admission.refused_frames(),
             rejected_messages: counters.map(|(why, &count)| (why.to_string(), count)).collect_map(),
             pending: self.pending.len() + self.reads.len(),
+            // A tracked claim of a lock or an election counts as a watch.
             watches: self.watches.len() + self.claims.len(),
             sessions: self.namespace.sessions(),
             znodes,
@@ -600,8 +603,8 @@ impl Node {
             Some(Waiting::CatchUp) if self.has_no_leader_to_catch_up_with() => {
                 Some(Waiting::CutTail)
             }
-            // A peer that has restored a backup causes these conditions too, but needs another
-            // remedy.
+            // These two mean that the founders disagree. A peer that has restored a backup causes
+            // that too, but the remedy is then to join it.
             Some(waiting @ (Waiting::OtherBootstrap(_) | Waiting::Unlisted(_))) => {
                 self.waits_to_join_restored().or(Some(waiting))
             }
@@ -654,7 +657,8 @@ impl Node {
     /// Returns `true` if a write has taken so long that it counts as stalled.
     pub(in crate::node) fn disk_hangs(&self) -> bool {
         let stall_ticks = self.disk.stall_ticks();
-        // The node's ticks stop while a barrier blocks it, so the caller's time is checked too.
+        // `waited` counts ticks, which stop while a write blocks the node. `blocked_for` uses the
+        // caller's clock.
         self.disk.blocked_for() >= self.ticks_to_duration(stall_ticks)
             || self.disk.waited(self.clock.tick) >= stall_ticks
     }

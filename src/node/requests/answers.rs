@@ -45,8 +45,8 @@ impl Node {
                 // The page must be complete before the write is applied.
                 usize::MAX
             } else {
-                // The parts grow with the number of deferred reads, so that many scans do not each
-                // take many drains.
+                // A scan reads its page in parts. They grow with the number of reads that wait for
+                // budget, so that many scans do not each take many drains.
                 SCAN_PART_ZNODES * (1 + self.reads.deferred_len())
             };
             let result = self.execute_read(view, &mut pending, visits_max);
@@ -61,7 +61,7 @@ impl Node {
                 }
             }
         }
-        // Dropping the view of a finished scan can be slow.
+        // Dropping the view of a finished scan can be slow, so the caller of the node does it.
         self.drain.garbage.add(self.scans.take_dropped());
     }
 
@@ -77,6 +77,7 @@ impl Node {
             Caller::Plain(identities) => identities,
             Caller::Session(id) => self.namespace.identities(*id, pending.position.epoch)?,
         };
+        // The view then enforces the ACLs for these identities.
         view.show_to(identities.clone());
 
         let outcome = match &pending.read.op {

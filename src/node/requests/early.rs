@@ -133,7 +133,7 @@ impl Node {
     pub(in crate::node) fn may_submit_early_request(&self) -> bool {
         // Commands with tickets up to `last_ticket_before_snapshot` are resolved as if the
         // installed snapshot might include them. An early request has such a ticket, so it waits
-        // until that is done.
+        // until they are resolved and the field is cleared.
         self.early.waiting.front().is_some_and(|first| self.is_decidable(&first.request))
             && self.pending.last_ticket_before_snapshot.is_none()
             && !self.is_stopped_or_quarantined()
@@ -146,8 +146,8 @@ impl Node {
         let lacks_rules = release < Release::NEWEST_RULES
             && sessionless_release(request).is_some_and(|needed| release < needed);
         if lacks_rules || (self.defers_limit_checks() && self.is_refused_by_state(request)) {
-            // Only a current state may refuse the request. A cluster without a lineage is new, and
-            // the entry that gives it one also raises its rules.
+            // Only a state that has caught up (`lag` is `None`) may refuse the request. A cluster
+            // without a lineage is new, and the entry that gives it one also raises its rules.
             return self.namespace.lineage() != Lineage::NONE && self.lag().is_none();
         }
         true
@@ -164,8 +164,8 @@ impl Node {
     }
 
     /// Returns whether refusals by the applied state must wait, because this member has not caught
-    /// up since it started. A bare node always refuses at once, because no `Output` can carry a
-    /// later refusal.
+    /// up since it started. A node without a `Host` always refuses at once, because no `Output` can
+    /// carry a later refusal.
     fn defers_limit_checks(&self) -> bool {
         self.is_hosted && !self.freshness.has_been_current()
     }

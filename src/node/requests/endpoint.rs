@@ -34,7 +34,7 @@ impl Endpoint for Node {
     }
 
     fn check_backlog(&self, _: SessionId) -> Result<(), SubmitError> {
-        // A node refuses at once, so nothing waits for its rate limit.
+        // A node refuses an excess request at once, so a session has no waiting requests to check.
         Ok(())
     }
 
@@ -73,8 +73,9 @@ impl Endpoint for Node {
 
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
         // If this node replaces one that had a newer tree, a watch from the current state must not
-        // start behind the state that the handles have already seen. The follower of a path, which
-        // asks for `content`, checks that for itself.
+        // start behind the state that the handles have already seen. `check_read_floor` fails until
+        // then. A caller that asks for `content`, such as the follower of a path, makes that check
+        // itself.
         #[cfg(feature = "driver")]
         if !content && watch.from.is_none() {
             self.check_read_floor()?;

@@ -59,7 +59,7 @@ impl Node {
         self.following.has_resigned = self.leadership.is_some() && term == self.following.term;
         self.following.leader = leader;
         self.following.term = term;
-        // The previous leader will not answer the rounds in flight.
+        // The previous leader will not answer the rounds in flight, so a new round begins.
         self.reads.rounds.repeat();
 
         // A member that leads again in a new term starts with a new `Leadership`.
@@ -75,6 +75,7 @@ impl Node {
             // The ids of the members' stores must be proposed before any other command.
             self.pin_members();
         } else {
+            // Only a leader answers the rounds of other members.
             self.reads.rounds.drop_remote();
         }
 
@@ -131,7 +132,8 @@ impl Node {
         }
     }
 
-    /// Sends the due retransmissions, the keep-alives, and the commands that the window admits.
+    /// Sends the due retransmissions, the keep-alives, and the commands that fit into the window,
+    /// this member's limit on commands in flight.
     fn forward_outbox(&mut self, leader: NodeId) {
         let term = self.following.term;
         for (number, commands) in self.pending.take_retransmits(term) {
@@ -168,9 +170,9 @@ impl Node {
         }
     }
 
-    /// Asks the leader to allow short sessions, if this member is configured for a fast takeover.
-    /// The request is repeated at each heartbeat until it has been applied
-    /// (docs/design/sessions.md, "Short sessions").
+    /// Asks the leader to allow sessions with TTLs below the usual minimum, if this member is
+    /// configured for a fast takeover. The request is repeated at each heartbeat until it has been
+    /// applied (docs/design/sessions.md, "Short sessions").
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
         // Members of releases before 0.5 could not apply the command.
         let is_due = self.config.fast_takeover.is_some()
@@ -208,7 +210,8 @@ impl Node {
         Ok(())
     }
 
-    /// Resends pending requests, which the leader rejected because it did not know this boot yet.
+    /// Resends pending requests, which the leader has rejected because it had not yet verified this
+    /// member since its restart.
     pub(in crate::node) fn resend_to_leader(&mut self) {
         self.pending.resend_all();
         self.repeat_change();

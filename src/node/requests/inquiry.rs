@@ -53,7 +53,7 @@ impl Node {
     pub(crate) fn encode_status(&self, explanation: Option<&str>) -> Bytes {
         let mut status = self.status();
         // The owner updates its explanation only periodically, and an outdated one must not make a
-        // ready member unready.
+        // ready member unready. `tie` is set while the other of two voters is lost.
         let cannot_serve = status.waiting.is_some()
             || status.leader.is_none()
             || status.is_stalled

@@ -34,7 +34,8 @@ pub(crate) struct KeepAlives {
     /// `renewals` that has one. Checked by `check_invariants`.
     resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
     /// The time within which a keep-alive commits, unless it is lost. The leader holds it for up to
-    /// one renewal interval, and an election timeout allows for the commit.
+    /// one renewal interval, the time between its entries with keep-alives, and an election timeout
+    /// allows for the commit.
     commit_timeout: Duration,
     /// Whether the cluster allows TTLs below its usual minimum, for a fast takeover. Until then, a
     /// request for one is left out of the log, because an earlier release would not apply it.
@@ -238,8 +239,8 @@ impl KeepAlives {
             renewals.ttl_us = session_ttl_us()?;
         }
 
-        // A keep-alive with a higher number may never commit, so no guarantee may count from its
-        // submission.
+        // The loop stops at this keep-alive's number. A later one may never commit, so no guarantee
+        // may count from the time of that one.
         let mut submitted_at = None;
         while let Some(&(number, at)) = renewals.uncommitted.front() {
             if number > keep_alive.number && !Mutant::NewestAcknowledged.active() {

@@ -10,7 +10,8 @@
 //!
 //! A session is *attached* to the member that serves it, and each new attachment has a higher
 //! *epoch*. A *flow* is the requests of one session, or the sessionless ones of one sender, and
-//! each flow gets a fair share of the capacity.
+//! each flow gets a fair share of the capacity. The *window* limits the commands that have been
+//! sent and not yet applied.
 
 #[cfg(feature = "driver")]
 mod openings;
@@ -334,10 +335,12 @@ impl PendingCommands {
 
         self.tick = clock.tick;
         self.window.tick(clock.now.mono);
-        // The window may admit a waiting flow just because time has passed.
+        // The window may admit a waiting (parked) flow just because time has passed, so all of them
+        // are tried again.
         self.outbox.unpark();
 
-        // Reserve twice the last latency for the answer, but at most half of the timeout.
+        // A command is sent only while enough of its timeout is left for the answer: twice the last
+        // latency, but at most half of the timeout.
         let answer_ticks = (2 * self.latency_ticks).min(timeout_ticks / 2);
         self.unsent_ticks_max = Some(timeout_ticks - answer_ticks);
 
@@ -483,9 +486,10 @@ impl PendingCommands {
         self.last_ticket_before_snapshot = Some(self.last_ticket);
     }
 
-    /// Fails the requests to attach a session that an installed snapshot may include, because the
-    /// session has their epoch. A copy would be refused as if another client had attached it. Call
-    /// this before [`answer_installed`](Self::answer_installed), which resends the others.
+    /// Fails each sent request to attach a session whose epoch the installed snapshot already has,
+    /// because the snapshot may include that request. A resent copy would be refused as if another
+    /// client had attached it. Call this before [`answer_installed`](Self::answer_installed), which
+    /// resends the others.
     pub(crate) fn fail_installed_attaches(
         &mut self,
         epoch_of: impl Fn(SessionId) -> Option<u64>,

@@ -205,7 +205,8 @@ impl Node {
         }
 
         // On the leader, the round also confirms the rounds that followers have requested. The
-        // replies tell them whether commits have stalled, and how long the leader may serve.
+        // replies tell them whether commits have stalled, and how long the leader's permit to serve
+        // lasts.
         let term = self.consensus.term();
         let stalled_bytes = self.stalled_bytes();
         for (follower, context) in confirmed.remote {
@@ -241,8 +242,9 @@ impl Reads {
         check_count(self.count, limits, || {
             let count = match flow {
                 Flow::Session(session) => self.of_session(session),
-                // Sessionless reads are counted by flow only while they are deferred. Those that
-                // are not deferred leave within a round trip.
+                // Sessionless reads are counted by flow only while they are deferred. The others
+                // leave within a round trip. If none is deferred, all reads count against this
+                // flow.
                 _ if self.has_deferred() => self.deferred.len_of(flow),
                 _ => self.count,
             };
@@ -372,7 +374,8 @@ impl Reads {
             if is_urgent || !self.must_defer(&pending, has_budget) {
                 return Some(pending);
             }
-            // Each read has the same cost, so the flows take turns.
+            // Each read has the same cost, so the flows take turns. Without `separate_flows`, the
+            // queue would serve the reads in the order of their arrival.
             self.deferred.push(pending.flow, 1, pending);
             self.deferred.separate_flows();
         }
@@ -502,7 +505,8 @@ impl Reads {
     fn start(&mut self, pending: PendingRead) {
         match pending.read.consistency {
             Consistency::Local => self.ready.push_back(pending),
-            // The mutant spares barriers, or a watch that waits on one would retry in a busy loop.
+            // The deliberate bug exempts `Barrier`, a read that only waits, or a watch that waits
+            // on one would retry in a busy loop.
             Consistency::AtLeast(_)
                 if Mutant::SeenIgnored.active() && pending.read.op != ReadOp::Barrier =>
             {

@@ -133,7 +133,7 @@ impl ReadRounds {
     }
 
     /// Begins a round if one is due. `needs_confirmation` says whether the member itself is waiting
-    /// for one, for example to become or stay ready.
+    /// for one, for example to show that its tree is recent enough for readiness.
     pub(in crate::node) fn begin(
         &mut self,
         clock: &Clock,
@@ -147,10 +147,12 @@ impl ReadRounds {
         }
 
         let idle_ticks = clock.tick - self.last_tick;
+        // Something waits for a round whose request or response has probably been lost.
         let is_retry = idle_ticks >= self.repeat_ticks()
             && (needs_confirmation || self.in_flight.iter().any(Round::has_waiters));
         let is_deferrable = self.forming.is_empty() && !self.is_due && !is_retry;
-        // A member without reads still begins a round now and then, to check that it is ready.
+        // A member without reads still begins a round now and then, to show that its tree is
+        // recent.
         if is_deferrable && idle_ticks < IDLE_ELECTIONS * self.election_ticks {
             return None;
         }

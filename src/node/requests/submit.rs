@@ -61,6 +61,7 @@ impl Node {
         }
         // The ticket is used up only if the request is accepted.
         let ticket = self.pending.next_ticket();
+        // A member that has not caught up holds a request that its old rules or limits may refuse.
         if self.is_early_request(&request) {
             self.hold_early_request(ticket, request)?;
         } else {
@@ -166,8 +167,9 @@ impl Node {
         Ok(())
     }
 
-    /// Adapts a transaction of the session `writer`, so that its deletions spare the reserved
-    /// subtree and it follows the rules in force, and checks it.
+    /// Adapts and checks a transaction of the session `writer`. Its deletions then spare the
+    /// members' znodes in the reserved subtree `/quorate`, and it loses the options that the rules
+    /// in force do not know.
     fn prepare_txn(&self, txn: Txn, writer: Option<SessionId>) -> Result<Txn, SubmitError> {
         let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
         self.check_txn(&txn, writer)?;
@@ -246,8 +248,9 @@ impl Node {
         let queue = self.pending.session(session).filter(|queue| queue.epoch == epoch);
         let queue = queue.ok_or(SubmitError::NotAttached { session, epoch })?;
 
-        // If the caller of a bare node has taken all replies and acknowledged none, a retry can
-        // never succeed. That is reported as a mistake instead of as a temporary overload.
+        // The cluster caches at most `window` unacknowledged replies of a session. If a caller
+        // without a `Host` has taken that many and acknowledged none, a retry can never succeed.
+        // That is reported as a mistake instead of as a temporary overload.
         let window = self.namespace.parameters().window_count_max;
         let has_all_replies = !self.is_hosted && self.drain.outputs.is_empty();
         if has_all_replies && queue.lacks_acknowledgement(&seq, window) {
@@ -263,6 +266,7 @@ impl Node {
         self.pending.check_room(Flow::Session(session), command.len(), &self.config.limits)?;
         if has_session_limits {
             queue.check_room(command.len(), &self.config.limits)?;
+            // This counts against the session's rate limit.
             self.pending.charge(session, &self.config);
         }
         self.pending.push_seq(ticket, &seq, command, work);
@@ -304,8 +308,8 @@ impl Node {
         self.check_txn_locally(txn, writer)?;
         if let Some(path) = txn.foreign_creation(writer) {
             // The transaction creates a znode among the records that the reserved subtree has for
-            // another session. Earlier releases allow this. Unless an ACL protects the records, any
-            // client can delete them, so a refusal would protect nothing.
+            // another session. Earlier releases allow this. It is refused only if an ACL protects
+            // the records, because otherwise any client can delete them anyway.
             if self.namespace.protects_session_records() {
                 return Err(SubmitError::Reserved { path: path.to_owned() });
             }

@@ -253,7 +253,7 @@ impl Watches {
                 fired.push(id);
             }
             // A lagging watch leaves the index, so that a watch that nobody reads does not slow
-            // down each later write.
+            // down each later write. `advance` enters it again.
             !cursor.lags
         });
         if ids.is_empty() {
@@ -365,7 +365,8 @@ impl Watches {
         if events <= FEW_WATCHES {
             return Duration::ZERO;
         }
-        // An event also wakes its reader, so it counts as a change, which costs more.
+        // An event also wakes its reader, so it is estimated like a change of the tree, which costs
+        // more than building an event.
         Unit::Change.time(events as u64)
     }
 

@@ -58,7 +58,8 @@ impl TickSchedule {
 
     /// Records a tick that counts.
     pub(in crate::node) fn count(&mut self, now: Duration, tick_interval: Duration) {
-        // Programs of earlier releases may always pass the same time, and rely on their ticks.
+        // Programs written for earlier releases may always pass the same time, and rely on each
+        // call counting as a tick.
         if !self.has_moved {
             return;
         }
@@ -107,7 +108,8 @@ impl Node {
     /// it drains that input, so that no lease begins earlier than its request.
     #[cfg(feature = "driver")]
     pub(crate) fn input_arrived_by(&mut self, time: Duration) {
-        // Every deadline has a margin of one tick, so a smaller lag is harmless.
+        // The deadline of every lease has a margin of one tick, so `counted_until` may lag by that
+        // much.
         if time > self.clock.counted_until.saturating_add(self.config.tick_interval) {
             self.count_time(time);
         }
@@ -135,7 +137,8 @@ impl Node {
         self.clock.counted_until += passed;
 
         // The caller of a bare node does not report when its input has arrived. A renewal may have
-        // arrived at the very end of a long gap, so counting all of the gap would end it early.
+        // arrived at the very end of a long gap, so counting all of the gap would end that lease
+        // early.
         let knows_arrival = self.is_hosted && !Mutant::CountsOneTick.active();
         let counted_max =
             if knows_arrival { self.config.turn_time_max() } else { self.config.tick_interval };

@@ -143,7 +143,7 @@ impl Disk {
     /// Consumes a token, and returns the effects of its write. Fails unless that is the oldest
     /// write in flight.
     pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
-        // The token of another node is dropped unspent, which stops that node.
+        // The token of another node is dropped without `spend`, which stops that node.
         if (token.node, token.boot) != self.owner {
             self.blocked = None;
             return Err(Misuse::ForeignToken);
@@ -234,7 +234,7 @@ impl Disk {
     /// stall on a disk that is always slow. A disk whose commits all take an election timeout gets
     /// no such allowance, because its member should not lead.
     pub(in crate::node) fn stall_ticks(&self) -> u64 {
-        // A commit seems short if the clock stood still meanwhile, so the median is used as the
+        // A commit seems short if the node's ticks stopped meanwhile, so the median is used as the
         // usual time, and not the minimum.
         let mut commits = Vec::from(self.commit_ticks.clone());
         commits.sort_unstable();
@@ -267,7 +267,7 @@ impl Disk {
             return usize::MAX;
         };
         let in_flight_bytes: usize = self.in_flight.iter().map(|write| write.bytes).sum();
-        // Halved, because even a short entry occupies a whole sector.
+        // Only half of the room counts, because the log pads entries to whole sectors.
         let room = room.saturating_sub(RESERVED_LOG_BYTES) / 2;
         usize::try_from(room).unwrap_or(usize::MAX).saturating_sub(in_flight_bytes)
     }

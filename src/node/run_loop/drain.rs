@@ -7,8 +7,10 @@
 //!
 //! A *drain* is the series of calls of [`Node::ready`] until it returns `None`. A *barrier* is a
 //! write, such as a vote, that blocks the node until it is durable. A write is *held* if the batch
-//! has outputs, and is returned by the next call. A batch goes *ahead* if its messages and its
-//! write are passed to the caller before the committed entries are applied.
+//! has outputs, and is returned by the next call. The *local record* is the part of the store that
+//! is not replicated, and has the identities of this member and its peers. An *early* request waits
+//! until this member knows the cluster's rules and limits. A batch goes *ahead* if its messages and
+//! its write are passed to the caller before the committed entries are applied.
 //!
 //! A *quarantined* member has a state that differs from that of most voters, and neither votes nor
 //! serves until that state is replaced.
@@ -116,8 +118,10 @@ impl Node {
             return;
         }
         self.answer_from_snapshot();
+        // If this voter has won a tie-break, it goes on without the other one.
         self.break_tie();
         self.handle_leader_change();
+        // The leader periodically has the members compare their states.
         self.propose_comparison();
         // Of two voters, one can go on alone only after this confirmation of the tie-break has been
         // applied, so it precedes all other proposals.
@@ -129,6 +133,7 @@ impl Node {
 
     /// Serves watches, reads and the local snapshot from the state that has been applied.
     fn serve_applied_state(&mut self) {
+        // Readiness depends on how recent the applied state is.
         self.freshness.applied(self.log.applied);
         // After a snapshot was installed, a read must not show a change before the watches have
         // delivered its event.
@@ -290,9 +295,10 @@ impl Node {
             return;
         }
 
-        // With an anchor, every orderly stop ends with the member's removal or the replacement of
-        // its cluster (`Succeeded`), so these are not logged as errors. If they have another cause,
-        // the `Member` reports it. Neither is a stop after which the host rejoins by itself.
+        // Two kinds of stop are not logged as errors. With an anchor, every orderly stop ends with
+        // the member's removal or the replacement of its cluster (`Succeeded`), and the `Member`
+        // reports any other cause of those. And a host replaces an empty node whose id was rejected
+        // with one that has a new id (`rejoins_after`).
         let is_routine = self.namespace.ancestry().is_anchored
             && matches!(ended, Ended::Removed { .. } | Ended::Succeeded);
         if !is_routine && !self.rejoins_after(&ended) {
@@ -388,6 +394,8 @@ impl Node {
         if self.violation.is_some() {
             return None;
         }
+        // Each is a request for the commit index that a quorum has confirmed, for linearizable
+        // reads.
         for (context, index) in batch.reads {
             self.confirm_round(context, index);
         }
@@ -430,8 +438,8 @@ impl Node {
         let mut write = mem::take(&mut self.disk.next);
         let staged = self.transfers.incoming.is_some()
             && write.snapshot.iter().any(|step| matches!(step, SnapshotWrite::Finish { .. }));
-        // A message can depend on any other write outside the log, so those are barriers. The log
-        // still has the entries that the member's own snapshot covers.
+        // `write` has no Raft state yet. A message can depend on any of its contents, so it is a
+        // barrier. The exception is this member's own snapshot, whose entries the log still has.
         let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
         let barrier = !(write.is_empty() || own_snapshot) || self.admission.needs_barrier();
         let record = self.admission.take_record();

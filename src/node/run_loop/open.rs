@@ -176,6 +176,7 @@ impl Node {
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
         }
+        // A sole founder that need not look for an existing cluster bootstraps at once.
         identity.found_alone_if_permitted(&config);
         if identity.repeats_nonce() {
             return Err(OpenError::RepeatedNonce { nonce: own.boot.nonce });
@@ -254,7 +255,9 @@ impl Node {
         // store that was rolled back.
         node.admission.set_start(consensus.term(), consensus.vote(), consensus.last_index());
         node.log_end = LogEnd::of(consensus);
+        // The first drain applies all committed entries, whatever its budget.
         node.unapplied.restored_through = consensus.commit();
+        // A long recovered log makes a snapshot due at once.
         node.log.schedule.recovered(&node.config);
         Ok(node)
     }
@@ -333,7 +336,7 @@ fn founding_namespace(config: &Config, backup: Option<&Backup>) -> Result<Namesp
         Some(backup) => read_backup(config, backup)?,
         None => Namespace::new(config.parameters()),
     };
-    // With an anchor, the initial state also records the cluster's place in the anchor's history.
+    // With an anchor, the initial state also records which clusters this one succeeds.
     let Some(start) = &config.anchored else {
         return Ok(namespace);
     };
@@ -471,6 +474,7 @@ fn read_backup(config: &Config, backup: &Backup) -> Result<Namespace, OpenError>
     if let Some(other) = namespace.parameters().other_interval(&config.parameters()) {
         return Err(OpenError::OtherParameters(other));
     }
+    // A rescue passes the state of a surviving member as the backup.
     let kind = if config.is_rescue { RestoreKind::Rescue } else { RestoreKind::Backup };
     namespace.into_restored(kind).map_err(|why| OpenError::Backup { why: why.into() })
 }

@@ -35,8 +35,8 @@ impl Node {
         self.unapplied.clear();
         self.membership = membership;
         self.admission.forget(&self.membership.removed);
-        // A state that was copied from a peer to end a quarantine may be newer than the snapshot.
-        // That state is kept, unless it has diverged again.
+        // A state that was copied from a peer to end a quarantine may already include the
+        // snapshot's index (`covers`). That state is kept, unless it has diverged again.
         if !self.integrity.covers(meta.index) || self.is_quarantined() {
             self.switch_state(meta.index, namespace);
         }
@@ -45,11 +45,13 @@ impl Node {
         self.integrity.quarantine = None;
         self.admission.set_diverged_at(0);
         self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
+        // No staged snapshot is left for Raft to accept.
         self.consensus.expect_snapshot(None);
         self.consensus.applied(meta.index);
 
         self.resume_after_switch(previous_zxid);
-        // The snapshot may cover the entry of the change, which this member then never applies.
+        // The snapshot may cover the entry of a pending membership change, which this member then
+        // never applies.
         if self.pending.change.as_ref().is_some_and(|change| change.sent.is_some()) {
             self.end_change(Err(RequestError::Unknown(Unknown::SnapshotInstalled)));
         }
@@ -105,7 +107,8 @@ impl Node {
 
     /// Returns whether a snapshot was installed and the watches have caught up.
     pub(in crate::node) fn may_answer_from_snapshot(&self) -> bool {
-        // The events of a transaction must be delivered before its response.
+        // `last_ticket_before_snapshot` is set from an installation until its commands are
+        // answered. The events of a transaction must be delivered before its response.
         self.pending.last_ticket_before_snapshot.is_some()
             && !self.is_stopped_or_quarantined()
             && !self.watches.wants_catch_up()

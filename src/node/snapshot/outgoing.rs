@@ -74,7 +74,8 @@ impl Outgoing {
         if self.pulled_offset.is_some_and(|pulled| offset <= pulled) {
             // A pull for a lower offset was usually just delayed in the network. If it asks for the
             // start, or the transfer has paused, the receiver has started over instead. A receiver
-            // repeats a pull after an election timeout, so half of that tells a pause from a delay.
+            // repeats a pull after an election timeout, so no progress for half of that time counts
+            // as a pause.
             let is_overtaken = self.pulled_offset != Some(offset)
                 && offset > 0
                 && tick - self.progress_tick < self.election_ticks / 2;

@@ -39,8 +39,8 @@ impl Pace {
         let outpacing = log_growth.saturating_mul(LOG_FACTOR).min(OUTPACING_CHUNKS_MAX);
         let chunks = self.chunks_per_tick.max(outpacing).max(log_growth);
 
-        // This tick is expected to have as many writes as the previous one. The additional gap lets
-        // the last chunk fall within the tick.
+        // This tick is expected to have as many writes as the previous one. Dividing by one more
+        // than the chunks lets the last chunk fall within the tick.
         self.stride = (writes - self.writes_at_tick) / (chunks as u64 + 1);
         self.writes_at_tick = writes;
         self.next_write = self.next_write.min(writes + self.stride);

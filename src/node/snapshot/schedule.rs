@@ -141,7 +141,8 @@ impl Schedule {
         // Waiting for twice the size of the state limits the share of snapshots in the disk's
         // writes. The threshold stays below the limit, so that there is time to wait for a slot.
         let by_state = self.snapshot_bytes.saturating_mul(2).min(self.limit_bytes(config) / 4 * 3);
-        // A small state would be rewritten all the time without this minimum.
+        // `retention.snapshot_bytes` is the least growth, without which a small state would be
+        // rewritten all the time.
         self.growth.stored_bytes >= by_state.max(config.retention.snapshot_bytes)
     }
 

@@ -8,8 +8,10 @@
 //! The disk stages one snapshot at a time, so a member either writes its own or receives the
 //! leader's, and the leader's takes precedence. A member may send several snapshots meanwhile.
 //!
-//! Dropping a frozen state can take long, so it goes to `drain.garbage`, which the caller of the
-//! node frees. `disk.next` is the write that the next drain issues.
+//! A *quarantined* member has a state that differs from that of most voters. A *frozen* state is an
+//! immutable copy from which a snapshot is encoded. Dropping one can take long, so it goes to
+//! `drain.garbage`, which the caller of the node frees. `disk.next` is the write that the next
+//! drain issues.
 
 use crate::{
     consensus::Replication,
@@ -41,7 +43,8 @@ impl Node {
             self.tick_outgoing();
         }
         self.tick_incoming();
-        // No entry has been applied here, but a transfer that has ended no longer retains the log.
+        // A transfer that has ended no longer needs the entries in memory. 0 is the number of
+        // entries that were just applied.
         self.compact_tail(0);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
@@ -149,6 +152,7 @@ impl Node {
 
         let rank = self.rank();
         let schedule = &mut self.log.schedule;
+        // Unless the snapshot is urgent, the voters take turns, in time slots by their rank.
         if !schedule.is_urgent(&self.config, rank, self.disk.usage.is_full)
             && !schedule.poll_slot(&self.config, rank, tick, self.clock.now.wall_ms)
         {
@@ -190,8 +194,8 @@ impl Node {
             // Unlike a snapshot from the leader, this one leaves the entries after it in the log.
             self.disk.next.snapshot.push(SnapshotWrite::Install { index, term, reset_log: false });
             self.disk.next.compact_to = Some(index);
-            // This snapshot replaces any diverged one on disk, and becomes durable before the
-            // record that clears the mark of a quarantine.
+            // This snapshot replaces any diverged one on disk, so the stored mark of a divergence
+            // is cleared. The snapshot becomes durable before that change.
             self.admission.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
         }
@@ -406,6 +410,7 @@ impl Node {
         let sender = incoming.from;
         let body = incoming.staged_message();
         let SnapshotId { index, term } = incoming.id;
+        // Raft accepts the leader's snapshot message only for the snapshot that is staged.
         self.consensus.expect_snapshot(Some((index, term)));
         // The leader may have changed during the transfer, and only the current one can finish it.
         self.send(self.consensus.leader().unwrap_or(sender), body);

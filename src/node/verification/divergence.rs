@@ -8,8 +8,8 @@
 //! Its log is intact, and Raft ignores a snapshot that the log already covers, so only the state is
 //! replaced. The member copies the state of a peer, possibly at an index beyond its own log, and
 //! adopts it once a majority of the voters has confirmed its digest. Entries up to that index then
-//! change only the membership. Until a snapshot of the new state is durable, the member's local
-//! record says that the snapshot on disk is unusable.
+//! change only the membership. Until a snapshot of the new state is durable, the member's store has
+//! a durable flag that says that the snapshot on disk is unusable.
 
 use std::{collections::BTreeSet, mem};
 
@@ -71,7 +71,8 @@ impl Node {
         else {
             return;
         };
-        // The leader's digest is not a vote, so a difference from it is only logged.
+        // Only a majority of the voters' reports decides, so a difference from the digest in the
+        // leader's request is only logged.
         if report.version == Digest::VERSION && report.digest != digest {
             slog::info!(
                 self.config.logger,
@@ -384,6 +385,7 @@ impl Node {
             self.config.logger, "replaced the diverged state with a copy from another member";
             "index" => index, "first_bad" => ?mismatch.first_bad
         );
+        // Watches resume after the last transaction that both states include.
         let common_zxid = self.namespace.zxid().min(namespace.zxid());
         self.integrity.replaced = Some(Replaced { mismatch, index });
         self.switch_state(index, namespace);

@@ -10,9 +10,10 @@
 //!
 //! Setting `has_blocking_change` makes the node wait until the change is durable.
 //!
-//! A founder that loses its disk before that point can therefore retry with a new store. Its old
-//! store is never accepted again, because it may have completed the bootstrap with the earlier set
-//! of stores. Two clusters could both gain a quorum only if one store took part in both.
+//! A founder that loses its disk before the bootstrap completes can retry with a new store. Its old
+//! store is never accepted again, because that store may have completed the bootstrap with the
+//! earlier set of stores. Two clusters could both gain a quorum only if one store took part in
+//! both.
 //!
 //! The confirmation protects against an id that was started twice. Two founders may see its two
 //! stores in opposite order, and their earlier messages may be delayed. Without the confirmation,
@@ -81,7 +82,7 @@ impl Identity {
 
         let peer_pins =
             hello.pins.iter().map(|pin| (pin.node, pin.incarnation)).collect_small_map();
-        // The sender has completed the bootstrap, and this store is a part of it.
+        // The sender has completed the bootstrap (`founded`), with this member's store.
         if hello.founded && store_in(&peer_pins, self.id) == Some(self.own.store) {
             self.adopt_pins(&peer_pins);
             return Ok(());
@@ -254,7 +255,7 @@ impl Identity {
         if !self.is_past_bootstrap() {
             let mut missing = self.awaited_founders();
             missing.retain(|id| !self.confirmed.contains(id));
-            // The others cannot confirm while one is silent, so they are not to blame.
+            // No founder can confirm while another is silent, so only the silent ones are named.
             if missing.iter().any(|id| !self.greeted_by.contains(id)) {
                 missing.retain(|id| !self.greeted_by.contains(id));
             }

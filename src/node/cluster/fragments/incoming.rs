@@ -10,7 +10,8 @@
 //! until the transport's queue overflows.
 //!
 //! A `Split` identifies a frame by its id and its sizes. Times are in link ticks, of at least 50
-//! ms.
+//! ms. `RETAINED_TICKS` is the time for which both sides keep an unused frame, and `MISSING_MAX`
+//! the number of pieces that one request can name.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -126,8 +127,8 @@ impl Incoming {
         }
 
         // A sender that waits for requests sends only the last piece. The last piece of a burst can
-        // also arrive first, so the id must be marked as well. A small frame is always sent in a
-        // burst.
+        // also arrive first, so the id must also have the sender's mark for an announcement. A
+        // frame of at most `WINDOW_FIRST` pieces is always sent in a burst.
         let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
@@ -162,8 +163,8 @@ impl Incoming {
         };
         if let Some(round) = ended_round {
             self.check_previous_round(from, round.clone());
-            // Skip the rest of that round, which may only have been overtaken. Only the window
-            // limits the number of pieces.
+            // The missing pieces of the ended round are not requested again yet, because they may
+            // only have been overtaken. Only the window limits the number of pieces.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
             // Release 0.3 does not mark its ids, so this may be a reordered burst of such a sender.
@@ -306,7 +307,8 @@ impl Incoming {
 
         if !pull.round.is_empty() {
             pull.active_tick = self.tick;
-            // A repeated request keeps the time of the first one, which an answer may belong to.
+            // A repeated request keeps the time of the first one, because the next answer may be to
+            // the first.
             if pull.timeouts == 0 || pull.unanswered_since.is_none() {
                 pull.unanswered_since = Some(self.tick);
             }

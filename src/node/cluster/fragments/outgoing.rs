@@ -5,7 +5,8 @@
 //! recently lost much of a burst. Directly after such a loss, large frames are *pulled* instead:
 //! only their last piece is sent, and the receiver requests the others at its own pace.
 //!
-//! Times are in link ticks, of at least 50 ms.
+//! A `Split` identifies a frame by its id and its sizes. `WINDOW_FIRST` is the number of pieces
+//! that a receiver requests at first. Times are in link ticks, of at least 50 ms.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -126,8 +127,8 @@ impl Outgoing {
         let Some(mut sent) = at.and_then(|at| self.frames.remove(at)) else { return };
         out.extend(indexes.iter().filter_map(|index| sent.piece(*index)));
 
-        // Only a burst shows what the transport can take. One request does not, because reordering
-        // can cause it, and neither does the loss of a few pieces.
+        // Only the losses of a burst show congestion. The first request does not count as proof,
+        // because reordering can cause it, and neither does the loss of a few pieces.
         if let Some(requested) = &mut sent.requested_pieces {
             let is_first = *requested == 0;
             *requested = requested.saturating_add(indexes.len());

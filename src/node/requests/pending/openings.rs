@@ -30,12 +30,15 @@ impl PendingCommands {
             return None;
         }
 
-        // The new client would use the sequence numbers of these writes, and get their replies.
+        // `after_seq` is the last submitted write. The new client would continue after `last_seq`,
+        // and so reuse the numbers of later writes, and get their replies.
         let has_later_writes = queue.position().after_seq > attachment.last_seq;
-        // After a failover, a remote client takes back any attachment that has its own holder.
+        // After a failover, a remote client takes over any attachment that has its own holder
+        // number. A remote client must therefore never share that number with another client.
         let may_be_taken_back = match queue.opener {
             Some(earlier) => earlier == OpenerKind::Remote || opener == OpenerKind::Remote,
-            // A later epoch shows that another member has opened the session, for any client.
+            // No client has got this attachment here. An epoch after the first shows that the
+            // session was opened on another member before, possibly for a remote client.
             None => attachment.epoch > FIRST_EPOCH,
         };
         if has_later_writes || may_be_taken_back {

@@ -9,7 +9,9 @@
 //! Unsent commands wait in a fair queue, in which each *flow* (a session, or the sessionless
 //! commands of one sender) gets an equal share. The *window* limits the commands in flight. There
 //! is a *backlog* if more is in flight than the window of an idle member admits, so that a late
-//! answer may just be queued. A command is *answered* when this member applies it.
+//! answer may just be queued. A command is *answered* when this member applies it. A flow that must
+//! wait while others go on is *parked*. A *page* is a read that may visit many znodes, such as a
+//! list, and a *read round* is a request for the leader's commit index.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -186,8 +188,8 @@ impl PendingCommands {
         if queue.is_resending_from_oldest() {
             return;
         }
-        // The copies must be admitted by the window again. Otherwise it would admit new commands
-        // behind the gap.
+        // The copies wait for the window again, at the front of their flow. Otherwise the window
+        // would admit new commands, which would report the gap too.
         for seq in queue.mark_lost(&mut self.window).rev() {
             self.outbox.push_front(Flow::Session(session), CommandKey::Session { session, seq });
         }
@@ -407,6 +409,7 @@ impl PendingCommands {
         for &session in &self.with_commands {
             let attempt = self.sessions.get(&session).and_then(SessionQueue::attempt);
             let Some(attempt) = attempt else { continue };
+            // This holds unless a command that was sent later has been answered.
             let may_be_queued = attempt.first_tick >= self.answered_sent_tick;
             if !self.is_resend_due(timing, attempt, may_be_queued) {
                 continue;
@@ -479,8 +482,8 @@ impl ResendTiming {
     /// be answered.
     fn copying_ticks(self, attempt: Attempt) -> u64 {
         // If a read round that began after the last copy has been confirmed, no queue of copies is
-        // left. The round may still have overtaken one copy that the receiver is pulling in parts,
-        // or that has a stream of its own.
+        // left. The round may still have overtaken one copy, if that is sent in pieces or on a
+        // separate stream of the transport.
         let is_confirmed = attempt.tick < self.confirmed_tick;
         let copies = if is_confirmed { attempt.resends.min(1) } else { attempt.resends };
         let copying = window::excess_time(attempt.resent_bytes).saturating_mul(copies);

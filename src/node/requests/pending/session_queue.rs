@@ -218,8 +218,8 @@ impl SessionQueue {
     }
 
     /// Counts the next unsent command as in flight, and returns it. There must be such a command.
-    /// `read_time` is the time for the pages that this member must read before it applies the
-    /// command.
+    /// `read_time` is the time for the lists and scans that the session has requested earlier,
+    /// which this member must read before it applies the command.
     pub(super) fn send(&mut self, window: &mut Window, read_time: Duration, tick: u64) -> Bytes {
         let next = &mut self.pending[self.in_flight];
         let load = next.load();

@@ -99,6 +99,7 @@ impl Window {
             return true;
         }
         let in_flight = self.sent_work - self.released_work;
+        // The lesser of `WORK_MAX` and this member's share of the queue time.
         let work_max = self.queue_time.shared_by(WORK_WINDOWS).limit(WORK_MAX);
         if read_time >= work_max {
             return false;
@@ -144,6 +145,7 @@ impl Window {
 
     /// Releases a command that was applied, and counts it towards the size of the window.
     pub(super) fn answer(&mut self, position: Position) {
+        // The round trip determines for how long answered bytes count towards the window.
         self.throughput.observe(self.now.saturating_sub(position.sent_at), self.in_flight());
         self.throughput.record(self.now, position.bytes);
         self.release(position);
@@ -193,8 +195,8 @@ pub(super) fn excess_time(bytes: usize) -> Duration {
 /// The most work in flight before further commands with work have to wait. The commands of all
 /// members are applied one after another, and three full windows still take less than a second.
 const WORK_MAX: Duration = Duration::from_millis(200);
-/// The number of full windows whose work must together fit into the queue time of a short TTL: one
-/// for each member of a typical cluster.
+/// The number of full windows whose work must together fit into `queue_time`: one for each member
+/// of a typical cluster.
 const WORK_WINDOWS: u32 = 3;
 /// The time for one byte on a link of 100 Mbit/s.
 const BYTE_NANOS: u128 = 80;

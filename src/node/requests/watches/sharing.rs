@@ -178,6 +178,7 @@ impl Transaction<'_> {
         // needs the ACLs to decide which of them may see it.
         if identities.is_super() {
             event.acl = change.acl().cloned();
+            // A change of a parent's children is visible to those who may read the parent.
             let above = self.namespace.acl_above(&self.acls, change);
             event.acl_above = if event.kind.changes_children() { above.cloned() } else { None };
         }
