@@ -96,6 +96,7 @@ impl Candidate {
     /// Starts to campaign. The result completes once it is known whether this instance leads.
     pub(super) fn join(mut request: ClaimRequest, path: Path) -> Completion<Self> {
         let client = request.service.client().clone();
+        // This completes once the instance is drained or cannot write.
         let becomes_unfit = request.service.inner.fitness.lost(&path);
         // The request sets this latch when it finds another candidate ahead of it.
         let queued_behind_other = Latch::new();
@@ -169,9 +170,10 @@ impl Candidate {
 
     /// Leaves the election for good, for all clones. A current term ends at once.
     ///
-    /// The result completes when this instance's place has been deleted. That waits for the
-    /// service's earlier writes, so the next leader sees them, and then for at most the request
-    /// timeout. The deletion continues after that, and if the result is dropped.
+    /// The result completes when this instance's place has been deleted. The deletion follows the
+    /// service's earlier writes, so the next leader sees them. After those, the result waits for at
+    /// most the request timeout. If that passes, or if the result is dropped, the deletion
+    /// continues in the background.
     ///
     /// # Errors
     ///
@@ -208,7 +210,8 @@ impl Shared {
     /// Returns the term if this instance leads, the error if the campaign has ended, and `None`
     /// while it waits.
     fn leadership(&self) -> Option<Result<Term, Error>> {
-        // Looking at a term can call wakers, which must not happen under the lock.
+        // The state is cloned because `is_stopping` can call wakers, which must not happen under
+        // the lock.
         let state = self.state.lock().clone();
         match state {
             // Once a term is stopping, it never leads again, and the campaign gives it up.
@@ -252,9 +255,10 @@ impl Campaign {
     /// Serves one term after another until the campaign ends, and then reports its last release.
     async fn run(mut self) {
         let service = Arc::clone(&self.call.request.service.inner);
-        // Without this wait, `join` could report a place behind a candidate that this service has
-        // just dropped. The task of that candidate was woken first, and so has already recorded its
-        // release. If that release fails, the place really is taken.
+        // Wait until the znodes that this service is deleting at the path are gone. Otherwise
+        // `join` could report a place behind a candidate that the service has just dropped. The
+        // task of that candidate was woken before this one, so its deletion is already recorded. If
+        // the deletion fails, the znode really is ahead, so the error is ignored.
         let _ = service.releases.wait(&self.shared.path).until(self.shared.ended()).await;
 
         while !self.shared.has_ended() {
@@ -264,7 +268,7 @@ impl Campaign {
             }
         }
 
-        // The last place in the queue has been given up by now, whether it had won or still waited.
+        // The campaign's znode is being deleted by now, whether it had won or still waited.
         let released = service.releases.wait(&self.shared.path).await;
         self.shared.released.set(check_released(released));
     }
@@ -272,6 +276,7 @@ impl Campaign {
     /// Waits for the leadership, and keeps it until it gets notice, is lost or is resigned. Fails
     /// with an error that must end the campaign.
     async fn serve_term(&mut self) -> Result<(), Error> {
+        // `until` gives `Err` if the campaign ends first.
         let Ok(acquired) = self.call.acquire().until(self.shared.ended()).await else {
             return Ok(());
         };
@@ -285,8 +290,8 @@ impl Campaign {
             term.stopping().await;
         }
 
-        // `run` waits for this release through the service's record, and passes its result to
-        // `resign`.
+        // This adds the release to `service.releases`, where `run` waits for it, and then passes
+        // its result to `resign`.
         job.track_release();
         // The job has no output, so only its failure can end the call.
         self.call.end::<()>(job, None)?;

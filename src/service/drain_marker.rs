@@ -48,7 +48,7 @@ struct Marker {
     path: Path,
     /// This job's own clone of the follower, so that each job sees every change.
     value: Followed<Option<Bytes>>,
-    /// Whether the log already says that the current marker does not count.
+    /// Whether the log already says that the job ignores the current marker.
     has_warned: bool,
     /// Keeps the follower in the registry, where other jobs find it.
     _shared: Registered<Followed<Option<Bytes>>>,
@@ -88,7 +88,8 @@ impl Markers {
         loop {
             let name = name::of(client);
             let follow = async {
-                // The followers end only when the member stops, which the job then finds out.
+                // The followers end only when the member stops, which the job's own requests then
+                // report.
                 let Err(_stopped) = drain.track(self.open(client, job, &name)).await;
                 (drain.report)(false);
                 // New followers would end at once too, so the loop must not go on.
@@ -121,7 +122,8 @@ impl Markers {
             // predicts a hidden marker.
             let mut paths = vec![drain_markers()];
             paths.extend(locations(&job, &name::of(client)).map(|(_, path)| path));
-            // No follower needs a reload, because `read_authority` already finds a hidden deletion.
+            // `shown_by` would name a follower to reload if its znode is gone. That is unnecessary
+            // here, because `read_authority` finds a deletion that an ACL has hidden.
             paths.into_iter().map(|path| CheckedZnode { path, shown_by: None }).collect()
         };
         let on_denied = |error: &Error| {
@@ -165,6 +167,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
                 changed.await?;
                 continue;
             };
+            // A change and the end of the delay both lead to another check.
             if let Ok(Err(stopped)) = changed.until(self.client.sleep(delay)).await {
                 return Err(stopped);
             }
@@ -183,8 +186,8 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
                 marker.has_warned = false;
                 continue;
             }
-            // No event reports a change of the ACLs on which the authority depends. A shorter delay
-            // from a failed check stays.
+            // No event reports a change of the ACLs on which the authority depends. If the check of
+            // an earlier marker has failed, its shorter delay is kept.
             recheck_delay = recheck_delay.or(Some(RECHECK_INTERVAL));
             match self.drains_job(marker).await {
                 Ok(true) => draining_marker = Some(marker.path.clone()),
@@ -213,7 +216,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
             Ok(Authority::Insufficient) => {
                 "a client that may not change the job can have created it".to_owned()
             }
-            // An authority that cannot be checked does not count.
+            // An ACL denies the reads, so the marker is ignored like one without authority.
             Err(error) if is_denied(&error) => error.to_string(),
             Err(error) => return Err(error),
         };

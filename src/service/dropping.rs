@@ -1,12 +1,13 @@
 //! Records that a thread is dropping a call (docs/design/service.md, "A member that its job owns").
 //!
 //! The job of a call may own the last reference to its `Member`, whose destructor waits for all
-//! jobs. A type that holds code of the application therefore has a [`DropStart`] as its first field
-//! and a [`DropEnd`] as its last. A `Drop` of the type itself would run before its fields are
-//! dropped, and would restrict what its closure may borrow.
+//! jobs, including the one being dropped. To avoid that wait, the thread is marked during the drop.
+//! A type that holds code of the application has a [`DropStart`] as its first field and a
+//! [`DropEnd`] as its last. A `Drop` of the type itself would run before its fields are dropped,
+//! and would restrict what its closure may borrow.
 //!
 //! A *call* here is an `Operation` or a `WhileHeld`. A shutdown that begins on a marked thread
-//! assumes that all async jobs need this thread, and gives up on those that no other thread polls.
+//! wakes all async jobs, and stops waiting for those that no other thread then polls.
 
 use std::cell::Cell;
 

@@ -80,8 +80,8 @@ pub enum FailureCause {
         /// The message of the panic.
         message: String,
     },
-    /// The job of a partition has returned without notice. Its output is discarded, even if it is
-    /// an error.
+    /// The job of a partition has returned although it was not asked to stop. Its output is
+    /// discarded, even if it is an error.
     Returned,
     /// The job has called [`Term::fail`](super::Term::fail).
     #[non_exhaustive]
@@ -150,9 +150,9 @@ impl FailurePolicy {
     /// Sets the delay after the `first` failure, which doubles with each further one up to
     /// `longest`. Default: 100 ms and 30 s. `first` is raised to 1 ms, and `longest` to `first`.
     ///
-    /// This applies to every kind of job. For a schedule the delay holds in the whole cluster, so a
-    /// deployment does not use up the [attempts](Self::run_attempts). Later due times wait for the
-    /// one that is failing, but a pause or a requested run does not.
+    /// This applies to every kind of job. For a schedule, a new leader waits for the rest of the
+    /// delay too, so the restarts of a deployment do not use up the [attempts](Self::run_attempts).
+    /// Later due times wait for the one that is failing, but a pause or a requested run does not.
     ///
     /// ```
     /// use std::time::Duration;
@@ -171,9 +171,9 @@ impl FailurePolicy {
     /// no limit. Other jobs are not affected.
     ///
     /// At the timeout the term ends, and an async job is dropped. The job may be blocked, or have
-    /// work on another thread, so the schedule continues only when the lease that it was promised
-    /// has run out. That takes up to one TTL. While a job blocks its thread, only other instances
-    /// can continue.
+    /// work on another thread, so the schedule continues only after the last deadline that the
+    /// job's term has reported. That takes up to one TTL. While a job blocks its thread, only other
+    /// instances can continue.
     pub fn run_timeout(self, timeout: Duration) -> Self {
         Self { run_timeout: Some(timeout), ..self }
     }
@@ -304,7 +304,8 @@ impl Supervisor {
         let logger = service.client().shared().logger();
         let service = Arc::downgrade(&service.inner);
         let meter = Meter::new(recipe, path);
-        // Create the series now, because an alert misses an increase that is also the first sample.
+        // Create the counter at 0 now, because an alert misses an increase that is also the first
+        // sample.
         meter.add(&FAILURES, None, 0);
         Self { policy, path: path.clone(), meter, logger, service }
     }
@@ -340,7 +341,8 @@ impl Supervisor {
         let metric = if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES };
         self.meter.increment(metric);
 
-        // A schedule records its failures in its own list of runs.
+        // Only a scheduled run has a due time. Its schedule stores the failure in its own list of
+        // runs.
         if due.is_none() {
             if let Some(service) = self.service.upgrade() {
                 let job = match partition {

@@ -29,8 +29,8 @@ use crate::{
 ///
 /// Each fails with [`Error::TermLost`] if the lease runs out or the lock is lost first, and
 /// [`Error::outcome_unknown`] then tells whether it may have been applied. It also fails if an
-/// argument is invalid, the cluster refuses it, or the member's disk is full. If a condition of
-/// the write fails as well, the result reports that instead.
+/// argument is invalid, the cluster refuses it, or the member's disk is full. If the term is lost
+/// and a condition of the write fails too, the result reports the condition.
 ///
 /// A call that reads first, such as [`update`](Self::update), also fails if that read times out,
 /// or with [`Error::Contended`].

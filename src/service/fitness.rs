@@ -171,8 +171,8 @@ impl MarkerFollower {
     fn report(&self, is_drained: bool) {
         let mut state = self.fitness.state.lock();
         let Some(entry) = state.jobs.get_mut(&self.job) else { return };
-        // A follower that has just been cancelled must not leave a result that nothing would
-        // update.
+        // `Unfollowed` means that this task has just been cancelled. It must not leave a result
+        // that nothing would update.
         if entry.marker != MarkerState::Unfollowed {
             entry.marker = if is_drained { MarkerState::Present } else { MarkerState::Absent };
         }
@@ -382,7 +382,8 @@ impl Drop for Monitored {
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut symptoms = Symptoms::default();
 
-    // The first record is written early, so that the writes that a new job causes are soon over.
+    // The record of the session is first written before the first regular check, so that the writes
+    // of a job's start end sooner.
     client.sleep(FIRST_REPORT_DELAY).await;
     if let Some(service) = weak.upgrade() {
         service.reporter.check(&service);
@@ -398,20 +399,22 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             service.fitness.set_disk_full(false);
             return;
         }
-        // The record of the session must still show a job that has just ended, even if it was the
-        // last one.
+        // The monitor ends once no call needs it. After a job has failed or finished, it first
+        // stays until the record of the session shows that.
         if !service.reporter.has_recent_end(client.now()) && service.fitness.retire_unused() {
             return;
         }
 
         service.reporter.check(&service);
+        // Warn of calls that wait for too long, and change to a longer TTL if renewals are late.
         service.waits.check(&service);
         if !Mutant::KeepsWorkUnfit.active() {
             service.check_renewals();
         }
 
-        // A remote client changes members by itself, and a status costs it a request. It asks only
-        // after it has found no member with space.
+        // A status costs a remote client a request, so it asks only if there is a sign of a full
+        // disk. It leaves a full member by itself, so a refused write means that it has found no
+        // member with space.
         let is_suspect = service.fitness.take_disk_suspicion() || symptoms.full_since.is_some();
         drop(service);
         if client.is_remote() && !is_suspect {
@@ -433,7 +436,8 @@ impl Symptoms {
     /// once the disk has had space for a while.
     fn check_disk(&mut self, status: &Status, service: &Inner) {
         let now = service.client.now();
-        // A leader with a full disk hands over, unless no voter has space.
+        // A Raft leader with a full disk hands over if any voter has space. A full leader therefore
+        // means that the whole cluster is full.
         let has_writable_leader =
             status.leader.is_some_and(|leader| !status.full_disks.contains(&leader));
         // If the whole cluster is full, no other instance could do the work either.
@@ -446,7 +450,8 @@ impl Symptoms {
         }
     }
 
-    /// Gives up the session of a member that sends requests but does not apply their results. Its
+    /// Gives up the session of a member that sends requests but does not apply their results. Such
+    /// a member keeps its session alive in the cluster, but sees its own lease as suspended. Its
     /// contenders would otherwise reach the head of their queues without ever learning of it.
     fn check_lag(&mut self, status: &Status, service: &Inner) {
         let is_suspended = service.session.is_suspended();

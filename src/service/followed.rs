@@ -68,7 +68,7 @@ use crate::{
 /// last value, or drops out when the copy is reloaded. While the followed path itself is
 /// unreadable, [`error`](Self::error) and a warning in the log say so. The copy is brought up to
 /// date when the permission returns, and about 10 s after a deletion that was hidden. Such a
-/// deletion can go unnoticed while further znodes below the path are unreadable.
+/// deletion can go unnoticed for as long as other znodes below the path are unreadable too.
 pub struct Followed<T> {
     source: Arc<Source>,
     /// Computes the value from the followed znodes.
@@ -194,8 +194,8 @@ impl Service {
 }
 
 impl Followed<Option<Bytes>> {
-    /// Starts to follow a value for a recipe, which makes its own checks for hidden changes. Its
-    /// first change is the initial load.
+    /// Starts to follow a value for a recipe, which itself checks for changes that an ACL hides.
+    /// The follower's first change is the initial load.
     pub(super) fn value(client: &Client, path: Path) -> Self {
         Self::start(client, path, Scope::Value, only_value)
     }
@@ -253,7 +253,8 @@ impl<T: 'static> Followed<T> {
 impl<T> Followed<T> {
     fn new(client: &Client, cell: FollowedCell, select: fn(&Znodes) -> T) -> Self {
         let cell = Arc::new(cell);
-        // The host adopts the cell in its next turn, and arms its watch.
+        // `followed` has the cells that still need a watch. The host takes them out in its next
+        // turn, and sets their watches.
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
         client.signal().request_turn();
 
@@ -336,7 +337,7 @@ impl<T> Followed<T> {
     /// Returns the value if it is newer than version `seen`, or the error that has ended it.
     fn newer_than(&self, seen: u64) -> Option<Result<T, Error>> {
         let cell = &self.source.cell;
-        // Read first, so that the last change is reported before the end.
+        // The end is read before the version, so that a last change in between is still reported.
         let ended = cell.ended();
         if cell.version() > seen { Some(Ok(self.get())) } else { ended.map(Err) }
     }

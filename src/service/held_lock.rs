@@ -1,7 +1,7 @@
 //! The guard of a lock (docs/design/service.md, "Guards and candidates").
 //!
-//! A [`HeldLock`] is a lock's `JobCall` whose job is the code that holds the guard. The `JobGuard`
-//! inside it owns the claim, and releases that when it is dropped.
+//! A [`HeldLock`] reuses the code that runs a closure under a lock (`job.rs`), with the holder of
+//! the guard as the job. Its `JobGuard` owns the claim, and releases the claim when dropped.
 
 use std::fmt;
 
@@ -44,17 +44,17 @@ use crate::{
 ///
 /// # Shutdowns and drains
 ///
-/// A shutdown, a drain or a failure of the service never releases the lock before the lease that
-/// its term has reported has run out. A [shutdown](super::Service::close) gives the guard notice,
-/// and ends its term 5 s later. If the guard is kept for another 5 s, the session is left to
-/// expire. A guard that lives as long as its process therefore delays every shutdown, so use a
+/// A shutdown, a drain or a failure of the service never releases the lock before the last deadline
+/// that the term has reported. A [shutdown](super::Service::close) gives the guard notice, and ends
+/// its term 5 s later. If the guard is kept for another 5 s, the session is left to expire. A guard
+/// that lives as long as its process therefore delays every shutdown, so use a
 /// [`Candidate`](super::Candidate) for that.
 ///
-/// A drain does not affect a guard, unless the guard was acquired
-/// [within a job](crate::manual::jobs#locks-within-jobs) that moves. An async job is dropped when
-/// its term ends, and a guard that it owns is dropped and released with it. If you hand work to
-/// another task or thread, move the guard there too. The manual lists
-/// [all events](crate::manual::jobs#what-happens-to-a-job).
+/// A drain does not affect a guard, unless the guard was acquired [within a
+/// job](crate::manual::jobs#locks-within-jobs) that the drain moves to another instance, such as
+/// that of a leader. An async job is dropped when its term ends, and a guard that it owns is
+/// dropped and released with it. If you hand work to another task or thread, move the guard there
+/// too. The manual lists [all events](crate::manual::jobs#what-happens-to-a-job).
 ///
 /// [`Lock::acquire`]: super::Lock::acquire
 /// [`Lock::run`]: super::Lock::run
@@ -73,11 +73,12 @@ impl HeldLock {
     pub(super) async fn acquire(request: ClaimRequest) -> Result<Self, Error> {
         let mut call = JobCall::new(request, Kind::Lock);
         let mut job = call.acquire().await?;
-        // The guard may outlive the job that has acquired it, so all jobs around that one must know
-        // of it too.
+        // The guard may outlive the job that has acquired it, so register it with the jobs that
+        // enclose that one too. Each then passes its notice on to the guard, and keeps its own term
+        // until the guard is dropped or has used up its notice.
         job.enter_enclosing_jobs();
         // A shutdown must not release the lock, because the holder may still rely on the lease that
-        // its term has reported. This deliberate bug does so.
+        // its term has reported. This deliberate bug releases it when the shutdown ends all terms.
         if Mutant::ReleasesGuard.active() {
             let closing = call.request.service.inner.terms_ended.clone();
             let term = job.term().clone();
@@ -98,15 +99,16 @@ impl HeldLock {
 
     /// Ends the term, and releases the lock.
     ///
-    /// The release waits for the service's earlier writes, so the next holder sees them, and then
-    /// for at most the request timeout. It continues after that, and if the result is dropped.
+    /// The lock is released after the service's earlier writes have completed, so the next holder
+    /// sees them. From then on, the result waits for at most the request timeout. If that passes,
+    /// or if the result is dropped, the release continues in the background.
     ///
     /// # Errors
     ///
     /// Fails with [`Error::LockLost`] if the term has ended, or if its lease was seen to run out at
     /// any time. Having seen a [notice](Term::stopping) is no error. Fails with
     /// [`Error::JobFailed`] after [`Term::fail`], or with `LockLost` if a notice or a loss was seen
-    /// before that. In all these cases, the lock is released as by a drop.
+    /// before `fail` was called. In all these cases, the lock is released as by a drop.
     ///
     /// Fails with [`Error::NotReleased`] if an ACL denies the release.
     #[doc(alias = "unlock")]
@@ -116,10 +118,12 @@ impl HeldLock {
         // `None` tells `conclude` that the holder was interrupted. A lease can be renewed after it
         // has run out, so an earlier loss counts even if the term is held now.
         let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };
-        // `JobCall::end` would also fail if the holder has seen its notice. A guard has no output
-        // that this could make doubtful.
+        // A closure ends with `JobCall::end`, which also fails if the job has seen its notice,
+        // because its output may be incomplete. A guard has no output, so it skips that check.
         match call.conclude(job, output) {
             Ok(Some(((), releasing))) => {
+                // The caller gets the result of the release, as filtered by `check_released`: only
+                // a refusal by the cluster is an error.
                 let (released, promise) = term.client().decoding(check_released);
                 releasing.report_to(promise);
                 released

@@ -34,7 +34,8 @@ pub(super) async fn recheck<T>(
     mut znodes: impl FnMut() -> Vec<CheckedZnode>,
     on_denied: impl Fn(&Error) + Sync,
 ) -> T {
-    // The sleep of a stopped host ends at once. Its followers report the stop.
+    // The sleep of a stopped host ends at once, so the loop would spin. The caller learns of the
+    // stop from its followers.
     while !client.is_stopped() {
         client.sleep(interval).await;
         check(client, znodes(), &on_denied).await;
@@ -68,8 +69,9 @@ pub(super) async fn check(
 pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
     let path = followed.checked_znode().path;
     let (_, version) = followed.read();
-    // A version above 0 means that the follower is loaded. An earlier wait may have seen that load,
-    // and a hidden znode has no further change, so `changed` could wait forever.
+    // A version above 0 means that the follower is loaded. Look at it at once then: an earlier call
+    // may have marked the load as seen, and a hidden znode has no further change, so `changed`
+    // could wait forever.
     let mut skips_first_wait = version > 0;
     while mem::take(&mut skips_first_wait) || followed.changed().await.is_ok() {
         // A znode that this service may not read appears as absent too, so only a read can confirm

@@ -71,7 +71,8 @@ pub(super) struct Inner {
     /// any.
     running_jobs: Mutex<usize>,
     job_ended: Notify,
-    /// Set if the remaining jobs cannot end, because their thread waits for the shutdown.
+    /// Set if the remaining jobs cannot end, because the thread that should poll them is blocked in
+    /// waiting for the shutdown.
     jobs_abandoned: Latch<()>,
     /// Set when the shutdown has stopped waiting for jobs.
     job_wait_over: Latch<()>,
@@ -154,9 +155,9 @@ impl Inner {
     fn end_ordinary_jobs(&self) {
         for (role, term) in self.reporter.terms() {
             let must_end = match role {
-                // An ordinary lock delays the shutdown itself. One within a run with a long notice
-                // does not, and ends with that run, unless it is a `HeldLock` that has outlived the
-                // run.
+                // `delays_shutdown` is true for every lock except those within a run with a long
+                // notice. Those stay until that run ends. If it has ended already, the lock is a
+                // `HeldLock` that has outlived it, and must end now.
                 Role::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
                 Role::Leadership | Role::Membership | Role::Partition => true,
                 // A run ends after its own notice, and its leader then resigns.
@@ -175,7 +176,8 @@ impl Inner {
 
     /// Starts the task that runs the shutdown. Call this once, after setting `shutdown.begun`.
     fn spawn_shutdown(self: &Arc<Self>, reason: Error) {
-        // Without a job to wait for, new calls fail at once, and not only when the task has run.
+        // `is_empty` means that there is no job to wait for. New calls then fail at once, and not
+        // only when the task has run.
         if self.shutdown.is_empty() {
             self.shutdown.locks_refused.set(reason.clone());
             self.terms_ended.set(reason.clone());
@@ -183,11 +185,13 @@ impl Inner {
 
         let inner = Arc::clone(self);
         let began_at = self.client.now();
+        // The host counts the shutdowns in progress, and notes the time from which no scheduled run
+        // starts.
         self.client.shared().services.begin_shutdown(self.client.shared().clock.wall());
         self.client.spawn(async move {
             let notice = async {
                 inner.shutdown.wait(&inner.client, reason.clone()).await;
-                // Only a run with a long notice has a limit.
+                // `longest_limit` is `Some` only while a run with a long notice is in progress.
                 if inner.shutdown.longest_limit().is_some() {
                     inner.end_ordinary_jobs();
                     inner.shutdown.wait_for_long_runs(&inner.client, began_at).await;
@@ -219,7 +223,8 @@ impl Inner {
         if self.has_no_jobs() {
             return session.close().await;
         }
-        // A job still relies on the deadline that it was given, so the lease must run out.
+        // A job still relies on the deadline that it was given, so the lease must run out. `leave`
+        // stops the keep-alives without closing the session.
         session.leave();
         Ok(())
     }
@@ -227,8 +232,10 @@ impl Inner {
 
 impl Shutdown for Inner {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
-        // A runtime drops a task on any of its threads. The jobs in that task then depend on this
-        // thread, whichever has polled them last. All others are polled again when they are woken.
+        // This shutdown may run in the destructor of a call, on any thread of a runtime. The jobs
+        // of that call cannot end while this thread waits, even if another thread has polled them
+        // last. It is unknown which jobs those are, so all count as polled here until their next
+        // poll.
         if is_dropping_a_call() {
             for (_, term) in self.reporter.terms() {
                 term.assume_polling_thread();
@@ -263,22 +270,25 @@ impl Shutdown for Inner {
         Closing { jobs, jobs_timeout, session }
     }
 
+    /// Returns whether all of the application's jobs were last polled on this thread, and so may be
+    /// unable to end while it blocks. If so, it also wakes them.
     fn jobs_need_this_thread(&self) -> bool {
         let mut terms = Vec::new();
         for (role, term) in self.reporter.terms() {
             if term.was_polled_on_this_thread() {
                 terms.push(term);
             } else if !matches!(role, Role::Scheduler | Role::Membership) {
-                // This job runs on another thread, and can still use its time. A scheduler or a
-                // membership runs no code of the application, and so has no use for it.
+                // This job runs on another thread, so waiting for it is useful. A scheduler or a
+                // membership runs no code of the application, and so does not count.
                 return false;
             }
         }
         if terms.is_empty() {
             return false;
         }
-        // An executor with several threads now polls the jobs elsewhere. The host wakes them,
-        // because the executor could keep a task that this thread wakes in this thread's own queue.
+        // Wake the jobs, so that an executor with several threads polls them elsewhere. The host
+        // does that, because the executor could keep a task that this thread wakes in this thread's
+        // own queue.
         self.client.spawn(async move {
             for term in terms {
                 term.wake_job();

@@ -239,9 +239,9 @@ impl Registration {
 /// has a [fallback](Service::follow_json_or).
 ///
 /// If a new value does not decode, [`latest`](Self::latest) keeps the last one that did, and
-/// [`changed`](Self::changed) and [`error`](Self::error) report the error, which is also logged.
-/// A value that is replaced before it has reached this follower is skipped, and so is one that
-/// eight newer values follow before the next read. Values are decoded by the reader.
+/// [`changed`](Self::changed) and [`error`](Self::error) report the error, which is also logged. A
+/// value that is replaced before it has reached this follower is skipped. Of those that arrive
+/// between two reads, only the newest eight are kept. Values are decoded by the reader.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

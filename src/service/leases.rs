@@ -70,8 +70,8 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
             }
         };
 
-        // The lease lasts for its TTL after its last handle has been dropped. Closing the session
-        // as unused would end it early.
+        // A service closes a session that seems unused. That would end the lease early, which must
+        // last for its TTL even after its last handle has been dropped.
         service.session.keep_open();
         let origin = Origin::Session(Arc::clone(lease.session().cell()));
         return Ok(lease.writing_through(ServiceQueue { service, origin }));

@@ -225,7 +225,7 @@ pub struct Service {
 
 /// # Creating a service
 impl Service {
-    /// The default TTL of the session. Other instances take over this long after a crash.
+    /// The default TTL of the session. With it, other instances take over this long after a crash.
     pub const TTL: Duration = Duration::from_secs(10);
 
     /// Creates a service that uses `client` and its identities. Its session has the default
@@ -238,6 +238,7 @@ impl Service {
     /// # }
     /// ```
     pub fn new(client: Client) -> Self {
+        // This is the TTL of the member's fast takeover, if it has one.
         let short_ttl = *client.shared().fast_takeover.lock();
         let ttl = match short_ttl {
             Some(ttl) => Ttl::Short(ttl),
@@ -362,7 +363,8 @@ impl Service {
         })
     }
 
-    /// Returns whether the calling thread would keep the jobs from ending if it blocked.
+    /// Returns whether the async jobs were last polled on the calling thread, and so may be unable
+    /// to end while it blocks.
     #[cfg(feature = "tcp")]
     pub(crate) fn jobs_need_this_thread(&self) -> bool {
         self.inner.jobs_need_this_thread()

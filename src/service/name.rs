@@ -13,7 +13,7 @@ use crate::{
 /// # The name of the instance
 impl Service {
     /// Sets the name under which `quorate jobs` and `quorate clients` show this instance, and by
-    /// which `quorate drain` selects it. The default is the name of the host.
+    /// which `quorate drain` selects it. The default is the machine's host name.
     ///
     /// The name applies to all services of the same member or remote client. Set it before the
     /// first job starts, so that a drained instance takes on no work.

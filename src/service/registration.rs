@@ -155,8 +155,8 @@ impl Registration {
     /// # Errors
     ///
     /// Fails if the member has stopped, and the znode then stays until its session ends. Also fails
-    /// if an ACL denies the deletion, or after the request timeout. The deletion continues after
-    /// those two, and if the result is dropped.
+    /// if an ACL denies the deletion, or after the request timeout. After a denial or a timeout,
+    /// and if the result is dropped, the deletion continues in the background.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -348,12 +348,14 @@ impl Reconciler {
     async fn delete(&mut self) -> Result<(), Error> {
         let Some(mut znode) = self.znode.take() else { return Ok(()) };
         if !znode.may_exist {
-            // The write has been withdrawn. Only its effect on `may_exist` matters.
+            // Cancelling `maintain` has withdrawn any pending write, but that may have been sent.
+            // Its result updates `may_exist`.
             let _ = znode.finish_write().await;
         }
         // The braces move the whole value, so that its follower is dropped now.
         let Znode { path, session, may_exist, .. } = { znode };
-        // The calls that are cancelled during an outage must not each leave a deletion behind.
+        // No znode was created. Without this check, each registration that is cancelled during an
+        // outage would queue a deletion.
         if !may_exist {
             return Ok(());
         }
@@ -399,12 +401,14 @@ impl Reconciler {
             let number = revision.number;
             match self.write(&service, revision).await {
                 Ok(()) => retrier = None,
-                // The znode was lost, and cannot be created again for now.
+                // This revision was written before, so no call waits for it: the znode was lost,
+                // and cannot be created again for now. Keep trying, with warnings.
                 Err(error) if self.entry.state.lock().is_written(number) => {
                     let retrier = retrier.get_or_insert_with(|| {
                         Retrier::of_registration(&service, &self.entry.parent)
                     });
-                    // An update must not wait for the delay, and its data may be small enough.
+                    // An update ends the delay, because its call waits, and its data may fit into a
+                    // quota that has refused the old data.
                     let updated = self.entry.wait_until(EntryState::has_update);
                     or(retrier.retry(error), updated.map(Ok)).await?;
                     continue;
@@ -446,8 +450,8 @@ impl Reconciler {
         let path = parse_path(format!("{parent}/{name}"))?;
         self.entry.state.lock().add_path(&path);
 
-        // Compare the cells, because after a rollback of the cluster, a new session may have the id
-        // of the old one.
+        // Compare the sessions by pointer, because after the cluster was restored from older data,
+        // a new session may have the id of the old one.
         let earlier = self.znode.take_if(|znode| !Arc::ptr_eq(&znode.session, &session));
         let znode = self.znode.get_or_insert(Znode {
             path,
@@ -478,6 +482,7 @@ impl Reconciler {
         let lost =
             or(or(deleted(client, followed), found_missing(client, &znode.path)), session_lost);
         let updated = self.entry.wait_until(EntryState::has_update);
+        // `Ok` means that the znode or its session was lost before an update came.
         if lost.until(updated).await.is_ok() {
             znode.followed = None;
             self.entry.change(|state| state.session = None);
@@ -578,5 +583,5 @@ impl Znode {
 /// The number of sessions whose znodes a removal waits for. Earlier ones have long expired.
 const PATHS_MAX: usize = 8;
 
-/// The delay after a denied deletion. Each attempt costs an entry in the log, and a warning.
+/// The delay after a denied deletion. Each attempt costs an entry in the Raft log, and a warning.
 const DELETION_INTERVAL: Duration = Duration::from_secs(30);

@@ -33,8 +33,8 @@ struct PathReleases {
     advanced: Notify,
 }
 
-/// The releases of one path, which are numbered in the order of their start. One that has ended is
-/// forgotten at once, even if an earlier one waits for the end of an outage.
+/// The releases of one path, which are numbered in the order of their start. Only the unfinished
+/// ones are stored, so a release that an outage holds up does not make later ones accumulate.
 #[derive(Default)]
 struct Progress {
     /// The numbers of the releases in progress.

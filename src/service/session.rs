@@ -36,8 +36,8 @@ pub(super) enum Ttl {
     Short(Duration),
 }
 
-/// The holder of a service's session. The calls that need a session poll its opening, so there is
-/// no task for that.
+/// The holder of a service's session. No task opens the session: the calls that need one poll the
+/// request themselves.
 pub(super) struct SessionSlot {
     /// The TTL that the application has configured.
     ttl: Ttl,
@@ -48,14 +48,15 @@ pub(super) struct SessionSlot {
     /// Whether the current session must not be closed for being unused.
     stays_open: AtomicBool,
     /// Whether the last session was closed for being unused, and no other has been opened since.
-    /// The next one is then opened even on a full disk, so that the closing has cost nothing.
+    /// The member then admits the next one even if its disk is full, because the service would
+    /// otherwise still have had a session.
     was_closed_unused: AtomicBool,
     /// The task that closes unused sessions.
     idle_check: OnceLock<Task>,
     state: Mutex<SlotState>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
     pub(super) changed: Notify,
-    /// Called with each new session, before it is used.
+    /// Called with the key of each new session, before the session is used.
     observer: OnceLock<Box<dyn Fn(SessionKey) + Send + Sync>>,
 }
 

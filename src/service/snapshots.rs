@@ -17,7 +17,7 @@ use crate::path::Path;
 
 pub(super) type Znodes = Arc<BTreeMap<Path, Bytes>>;
 
-/// The current map of a follower, and the earlier maps that may be reused.
+/// The current map of a `Followed`, and the earlier maps that may be reused.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     current: Znodes,

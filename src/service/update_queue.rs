@@ -125,8 +125,8 @@ impl<'a> QueuedUpdate<'a> {
         // cause.
         let Ok(Ok(session)) = self.service.session().until(timeout).await else { return Ok(()) };
 
-        // The calls of this service share the lock for at least the time that it costs, which is
-        // two writes.
+        // The calls of this service pass the lock on to each other for at least the time that it
+        // costs: one write to acquire it, and one to release it.
         let sharing_time = SHARING_TIME_MIN.max(client.shared().write_latency.allowance(2));
         // The last call to inherit the lock may start just before the sharing ends. The data of the
         // claim tells the waiters the total.
@@ -181,8 +181,8 @@ impl<'a> QueuedUpdate<'a> {
                 Err(_) => return Ok(None),
             };
 
-            // The claim has not been created in time, so the member probably refuses writes. The
-            // update's own write will report that.
+            // `ahead` is `None` until this call has joined the queue and read it. If that takes too
+            // long, the member probably refuses writes. The update's own write will report that.
             if place.ahead().is_none() && client.now() >= joins_by {
                 return Ok(None);
             }

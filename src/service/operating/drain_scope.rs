@@ -119,8 +119,9 @@ fn is_within_job_rights(grant: &Grant, job: &Acl) -> bool {
     if may_contend(&grant.principal, job) {
         return true;
     }
-    // Otherwise, the clients must have each permission that can place or remove a marker on the job
-    // too. That allows an entry that may only delete, if it can also delete the job's claims.
+    // Otherwise, each permission in the grant that can place or remove a marker must also be in the
+    // job's ACL. For example, a grant that allows only deletions passes if its clients can also
+    // delete the job's claims.
     let job_rights = rights_of(&grant.principal, job);
     let marker_rights = [Rights::CREATE, Rights::DELETE, Rights::ADMIN];
     marker_rights.iter().all(|right| !grant.rights.contains(*right) || job_rights.contains(*right))
@@ -149,7 +150,8 @@ pub const SCOPED_MARKER_PREFIX: &str = "quorate-drained-";
 /// The end of such a name. The name of a contender ends with its sequence number, so without this,
 /// the marker of an instance whose name ends with digits could be taken for one.
 const MARKER_SUFFIX: &str = ".marker";
-/// The most ancestors of a job, from the root down, that can be a scope. Each costs a watch.
+/// The most ancestors of a job, from the root down, that can be a scope. Each costs a watch on its
+/// marker.
 const ANCESTORS_MAX: usize = 6;
 
 #[cfg(test)]

@@ -45,9 +45,10 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
     client.run_cancellable(async move {
         match handle.read(ReadOp::Lease(lease), Consistency::Linearizable).await {
             Ok(Answer { outcome: ReadOutcome::Lease(stat), .. }) => {
-                // A session that was shortened keeps the deadline of its earlier TTL. Any other
-                // deadline exceeds the TTL by at most a tick, which the margin of `evict` covers. A
-                // tenth of the TTL tells the two cases apart.
+                // After its TTL was shortened for a fast takeover, a session keeps the deadline of
+                // the earlier TTL, so `remaining` can be far above `ttl`. Any other deadline
+                // exceeds the TTL by at most a tick, which the margin of `evict` covers. A tenth of
+                // the TTL tells the two cases apart.
                 let has_later_deadline = stat.remaining > stat.ttl.saturating_add(stat.ttl / 10);
                 return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
             }
@@ -141,7 +142,8 @@ impl Eviction {
         let data = if own_acl == parent_acl { data } else { Bytes::new() };
         let delete = Op::Delete { path: path.clone(), version: None };
         let txn = match self {
-            // A waiter may act between two events of one transaction, so the creation is first.
+            // The placeholder is created first. A waiter may act between two events of one
+            // transaction, and must not find the place empty.
             Self::Place(..) => {
                 let placeholder_path = parent.join(&placeholder(path.name()))?;
                 Txn::all([create_ephemeral(placeholder_path, data), delete])
@@ -161,7 +163,8 @@ impl Eviction {
 
 impl Drop for Placeholders {
     fn drop(&mut self) {
-        // `evict` has already closed the session if it has succeeded.
+        // After a success, `evict` has closed the session. Otherwise `leave` stops its keep-alives,
+        // so that it expires.
         if !self.0.cell().is_lost() {
             self.0.clone().leave();
         }

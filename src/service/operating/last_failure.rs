@@ -3,8 +3,8 @@
 //!
 //! A failed job releases its claim, so its election would look vacant to an operator. The failure
 //! is therefore stored beside it, in a znode with a TTL that outlives the session. `recipe` is the
-//! path of the election or group. The znode is only informative, and is left out if it could do
-//! harm.
+//! path of the election or group. The znode is only informative, and is left out if it could leak
+//! the error or use up a quota.
 
 use std::{iter, str, time::Duration};
 
@@ -40,7 +40,8 @@ pub enum FailedJob {
 }
 
 impl LastFailure {
-    /// The time for which the znode outlasts the restart. A job that runs this long has recovered.
+    /// The time for which the znode stays after the job's restart. A job that runs this long has
+    /// recovered.
     pub const RETENTION: Duration = STABLE_AFTER;
 
     /// Describes a failure on the instance that `client` belongs to.
@@ -178,7 +179,8 @@ impl FailedJob {
         let Some(room) = rooms.into_iter().min() else { return Ok(true) };
         let mut needed = SPARE_ZNODES;
         if self != Self::Leader {
-            // All partitions can fail at once, and then each needs a claim and a failure.
+            // All partitions can fail at once, and then each needs two znodes: its claim and its
+            // last failure.
             let owners = recipe.join(Part::Owners.name())?;
             let (data, _) = client.get(&owners, Consistency::Local).await?;
             needed += 2 * u64::from(partition_count(&data).unwrap_or(0));

@@ -31,7 +31,7 @@ pub enum Recipe {
 pub enum Part {
     /// The election of a schedule.
     Leader,
-    /// The last recorded time of a schedule.
+    /// The time up to which a schedule has nothing left to run.
     Last,
     /// The members of a group.
     Members,
@@ -72,7 +72,7 @@ pub enum QueueKind {
 pub struct SchedulePaths {
     /// The last recorded due time, as 8 bytes in big-endian order.
     pub last: Path,
-    /// The rest of the schedule's record, beyond the time in `last`.
+    /// The upcoming due times, and the state with which the schedule corrects a wrong clock.
     pub notes: Path,
     /// The election.
     pub election: Path,
@@ -204,7 +204,8 @@ pub(in crate::service) fn is_placeholder_name(name: &str) -> bool {
 }
 
 /// Returns the name of the znode that stands in for a contender or a permit. It has the same
-/// number, and sorts later. A listing in several pages thus shows at least one of the two.
+/// sequence number as `name`, and sorts later. A listing in several pages that misses the deleted
+/// znode thus finds the placeholder.
 pub(super) fn placeholder(name: &str) -> String {
     let prefixed = format!("{PLACEHOLDER}{name}");
     // `~` sorts after all other printable ASCII. If the name starts with an even later character,

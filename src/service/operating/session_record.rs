@@ -25,7 +25,8 @@ use crate::{
 /// the lines that it does not know.
 ///
 /// It names no path, because more clients may be allowed to read it than the recipes. A claim is
-/// identified by the czxid of its znode. Each age is that at the record's mtime.
+/// identified by the czxid of its znode. Each age is measured at the time of the write, which is
+/// the znode's mtime.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SessionRecord {
     /// The name of the instance.
@@ -42,7 +43,8 @@ pub struct SessionRecord {
     /// their znodes were created.
     pub held: BTreeMap<Zxid, Duration>,
     /// The [checksums](RecentFailure::checksum_of) of the recipes at which the service has waited.
-    /// For these, `held` also has every other claim that has lasted for a second.
+    /// At these recipes, `held` lists every claim that has lasted for a second, even one that was
+    /// granted at once.
     pub contended: BTreeSet<u32>,
     /// The times since the jobs of leaders returned, by their claims. The calls of these jobs have
     /// ended.
@@ -114,7 +116,8 @@ impl SessionRecord {
 
     pub(in crate::service) fn encode(&self) -> Bytes {
         let Self { name, host, pid, version, .. } = self;
-        // In milliseconds, and rounded up, because an eviction may wait for this long.
+        // In milliseconds, and rounded up, because `quorate evict` may rely on this value to
+        // outwait the session's lease.
         let ttl = self.ttl.as_micros().div_ceil(1_000);
         let mut text =
             format!("{HEADER}name {name}\nhost {host}\npid {pid}\nversion {version}\nttl {ttl}\n");

@@ -196,7 +196,8 @@ impl Participant {
     /// if the barrier must be read again.
     async fn arrive(&mut self, inner: &Arc<Inner>, round: Round) -> Result<Option<u64>, Error> {
         let attempt = Attempt::new(&self.service, Bytes::new()).await?;
-        // The name stays, so that a znode of an earlier session is not counted beside the new one.
+        // A repeated arrival reuses the name, so that the znode of an earlier session cannot be
+        // counted beside the new one.
         let znode = match &self.arrival {
             Some(arrival) => arrival.znode.clone(),
             None => self.waiting.join(&attempt.unique_name())?,
@@ -206,6 +207,8 @@ impl Participant {
         let arrival = Arrival { znode: znode.clone(), session, round, watcher: None };
         let earlier_arrival = self.arrival.replace(arrival);
 
+        // `adoption` is the claim on the new znode. It reports the znode's deletion, and deletes
+        // the znode when dropped.
         match inner.client.run(attempt.write_and_adopt(txn)).await {
             Ok((results, adoption)) => self.wait_as_counted(&results, adoption).await,
             // The round has ended without this arrival, or the earlier znode still exists.
@@ -268,6 +271,7 @@ impl Participant {
         };
         // Without the watch, a read reveals the end of the round.
         let watcher = self.service.inner.client.watch_with(watch).await.ok();
+        // A watcher's view would keep an old version of the whole tree in memory.
         arrival.watcher = watcher.map(Watcher::without_view);
 
         // The znode is deleted at the end of the round, or with its session.
@@ -293,8 +297,9 @@ impl Participant {
             check(&self.waiting, Check::Exists(true)),
             check(znode, Check::Exists(false)),
         ];
-        // A first arrival may count in any round. Otherwise each round would fail all arrivals in
-        // flight, and a burst of calls would take quadratic time.
+        // A repeated arrival must stay in the round that was read, because the end of that round
+        // may already have counted the earlier one. A first arrival may count in any round, or each
+        // round would fail all arrivals in flight, and a burst of calls would take quadratic time.
         if self.arrival.is_some() {
             checks.push(check(path, Check::Version(round.version)));
         }
@@ -347,8 +352,8 @@ impl Drop for Participant {
     fn drop(&mut self) {
         if let Some(Arrival { znode, session, .. }) = self.arrival.take() {
             let delete = Op::Delete { path: znode, version: None };
-            // This is repeated while the session lasts. If an ACL denies it, the arrival counts
-            // until the session ends, as it does after a crash.
+            // With this origin, the write is retried for as long as the session lasts. If an ACL
+            // denies it, the arrival counts until the session ends, as it does after a crash.
             drop(self.service.inner.txn(Origin::Claim(session), delete.into()));
         }
     }

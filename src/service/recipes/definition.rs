@@ -134,7 +134,8 @@ impl Definition {
                 // Without a marker, an existing part was not created by this recipe.
                 if !self.is_shared {
                     if let Some((part, before)) = present.first() {
-                        // The whole recipe may have been deleted between the two reads.
+                        // Read the part again, because the whole recipe may have been deleted
+                        // between the reads of the part and of the marker.
                         let after = service.client.exists(part, Consistency::Linearizable).await?;
                         if after.is_none_or(|after| after.czxid != before.czxid) {
                             return Ok(None);
@@ -148,8 +149,8 @@ impl Definition {
                 let path = self.path.clone();
                 let data = self.data();
                 let write_marker = match (self.is_container, stat) {
-                    // A persistent marker gets a write of its own, which also creates its parents.
-                    // The next round creates the parts.
+                    // A persistent znode gets its marker in a write of its own, which also creates
+                    // its parents. `None` makes the caller read again, and then create the parts.
                     (false, _) => {
                         return writer.compare_and_put(path, stat, data).await.map(|_| None);
                     }
@@ -169,8 +170,8 @@ impl Definition {
             }
         }
         for (part, stat) in &present {
-            // An empty container could expire before the caller uses it. Over a slow link, one part
-            // would then expire whenever the caller has created another, for ever.
+            // An empty container could expire before the caller uses it. Over a slow network, one
+            // part could then expire each time that the caller creates another, for ever.
             if self.is_container && stat.children == 0 {
                 ops.extend(restart_grace(part)?);
             }

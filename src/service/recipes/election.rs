@@ -38,7 +38,8 @@ impl Service {
     ///
     /// An instance that cannot write while the cluster can, because its disk is full, stops
     /// campaigning until it recovers. Its job gets [notice](Term::stopping) after 2 s, and loses
-    /// the leadership 5 s later. One that an operator has drained gets its notice at once.
+    /// the leadership 5 s later. On an instance that an operator has drained, the job gets its
+    /// notice at once.
     ///
     /// Work that the job has handed off, such as a spawned task or a request to another system, is
     /// not stopped with it. Such work must check the [`Term`] or be fenced by its token. To ask in
@@ -205,7 +206,8 @@ impl Service {
     #[doc(alias = "getLeader", alias = "observe", alias = "current_leader")]
     pub fn follow_leader(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
         with_path(path, |path| {
-            // The host checks such a follower for changes that an ACL hides.
+            // With `checked`, the host periodically looks for changes that an ACL hides from the
+            // watch.
             Followed::checked(self.client(), path, Scope::EphemeralChildren, leader_value)
         })
     }

@@ -180,7 +180,7 @@ impl Ids {
     }
 
     /// Returns the ids that this cluster may issue. With an anchor, they lie between the first zxid
-    /// of the cluster and that of any successor.
+    /// of this cluster and that of any cluster that replaces it.
     async fn allotment(&self) -> Result<Range<u64>, Error> {
         if !self.lacks_anchor.load(Ordering::Relaxed) {
             // Only a cluster with an anchor has this znode, which is written at its founding.
@@ -188,8 +188,8 @@ impl Ids {
             match self.service.client.exists(&founded, Consistency::Linearizable).await? {
                 Some(stat) => {
                     let first = stat.mzxid.as_u64();
-                    // The next cluster starts at least `RESTORE_JUMP` later. Half of that leaves a
-                    // safe margin.
+                    // The zxids of the next cluster start at least `RESTORE_JUMP` higher. Half of
+                    // that leaves a safe margin.
                     return Ok(first..first.saturating_add(RESTORE_JUMP / 2));
                 }
                 None => self.lacks_anchor.store(true, Ordering::Relaxed),
@@ -202,7 +202,7 @@ impl Ids {
     async fn reserve_within(&self, allotment: &Range<u64>) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
         let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
-        // An empty znode has no marker yet, but may be the path of a lock or an election.
+        // An empty znode has no `MARKER` yet, but may be the path of a lock or an election.
         if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
             check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }

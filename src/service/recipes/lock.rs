@@ -166,13 +166,13 @@ pub struct Lock(pub(super) ClaimRequest);
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.
     ///
-    /// Waiters give up in batches, which keeps an overloaded lock in use. That extends a wait of
-    /// more than zero by the time of up to eight writes.
+    /// Waiters give up in batches, which keeps an overloaded lock in use. A timeout other than zero
+    /// can therefore be exceeded by the time of up to eight writes.
     ///
     /// A free lock is acquired however short the timeout is. If the cluster has not reported
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails
     /// with [`RequestError::TimedOut`](crate::error::RequestError::TimedOut). While writes are slow
-    /// but succeed, it also gets the time of 16 of them, and at most 24 s.
+    /// but succeed, the call gets the time of 16 writes on top of that, but at most 24 s.
     ///
     /// For a hard deadline, also put a longer timer around [`acquire`](Self::acquire).
     pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -252,8 +252,8 @@ impl fmt::Debug for Lock {
 }
 
 impl Attempt {
-    /// Waits for the releases of this service's earlier calls at `path`, if this call has a timeout
-    /// that their znodes could use up.
+    /// If this call has a timeout, waits until the znodes of this service's ended calls at `path`
+    /// are deleted. They could otherwise make it give up on a free lock.
     pub(super) async fn await_releases(&self, path: &Path) {
         if self.timeout.is_some() {
             // After an error the znode may remain, and then the lock really is not free.
@@ -299,8 +299,9 @@ impl Recipe for QueueRecipe {
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
             attempt.await_releases(&self.path).await;
-            // A reader always joins. Readers do not hold each other up, and a listing for each
-            // would make a burst of them slow.
+            // A call with a very short timeout first lists the queue, and fails without joining if
+            // the lock is taken. A reader skips that: readers do not hold each other up, and a
+            // listing for each would make a burst of them slow.
             if self.role != Role::Reader {
                 attempt.give_up_early(&self.path, self.is_taken(attempt)).await?;
             }
@@ -332,6 +333,7 @@ impl Recipe for QueueRecipe {
                 return Ok(claim.into_inner());
             }
 
+            // The call now waits for other holders, so its timeout can end it.
             attempt.set_blocked(true);
             Ok((&mut *contender).await?.into())
         })

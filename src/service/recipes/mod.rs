@@ -148,9 +148,9 @@ impl ClaimRequest {
         }
     }
 
-    /// Counts the call as a waiter until the result is dropped. This is for a call that stays out
-    /// of the queue. An election whose candidates all do so would otherwise look like one whose job
-    /// has finished.
+    /// Counts the call in the metric of waiters until the result is dropped. This is for a call
+    /// that stays out of the queue, as during a drain. An election whose candidates all do so would
+    /// otherwise look like one whose job has finished.
     pub(super) fn count_as_waiter(&self) -> Option<Counted> {
         let recipe = self.recipe.as_ref().ok()?;
         Some(Meter::new(recipe.label()?, recipe.path()).count(&WAITERS))
@@ -162,7 +162,7 @@ impl ClaimRequest {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
         let _waiter = self.count_as_waiter();
-        // While this record exists, the service warns if the wait takes too long.
+        // While `_wait` exists, the service warns if the wait takes too long.
         let _wait = Retrier::new(&self.service, self.reported_role(&*recipe), recipe.path()).wait();
         service.fitness.regained(&self.job_path()?).until(service.terms_ended.wait()).await
     }
@@ -192,7 +192,8 @@ impl ClaimRequest {
                         let path = recipe.path();
                         let Some(guard) = JobGuard::new(&self.service, path, claim, role, waited)?
                         else {
-                            // The claim is no longer held, so no job may start under it.
+                            // The lease has already run out, so no job may start. The claim is
+                            // dropped, and the call contends again.
                             continue;
                         };
                         if let Some(meter) = &meter {
@@ -280,8 +281,8 @@ impl Claim {
     }
 
     /// Makes the loss of any znode end the claim, and not only the loss of its fence. A member of a
-    /// group of partitions does not call this: one of its znodes only marks its probation, and is
-    /// deleted while it stays a member.
+    /// group of partitions does not call this: one of its znodes only marks a recent failure, and
+    /// is deleted while it stays a member.
     fn require_all(&self) {
         for other in &self.others {
             other.ownership().bind_to(self.fence.ownership());
@@ -361,8 +362,8 @@ impl Attempt {
     /// Ends a call with a very short timeout before it joins the queue, if `is_taken` shows that
     /// it would have to wait and its timeout is over.
     ///
-    /// Such callers must not queue, because each would find the znodes of the others ahead of it,
-    /// and give up on a lock that nobody holds.
+    /// Callers with such a timeout must not queue behind a holder, because each would find the
+    /// znodes of the others ahead of it, and give up on a lock that nobody holds.
     async fn give_up_early(
         &self,
         path: &Path,

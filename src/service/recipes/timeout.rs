@@ -1,8 +1,9 @@
 //! The timeout of a wait for other holders.
 //!
 //! In an overloaded queue, the first waiter is always about to time out. If each left on time, the
-//! next would have left too before it saw that, and nobody would get the free lock. A caller
-//! therefore either gives up before it joins the queue, or leaves it in a batch with the others.
+//! next waiter would time out too before it learned that it is first, and nobody would get the free
+//! lock. A caller therefore either gives up before it joins the queue, or leaves it in a batch with
+//! the others.
 //!
 //! A caller is *blocked* while it is known to wait for other holders. Until then it waits for the
 //! cluster, and its timeout does not end the call.
@@ -71,7 +72,8 @@ impl Timeout {
     pub(super) async fn expired(&self, service: &Service, path: &Path) -> Error {
         let client = service.client();
         client.sleep(self.duration).await;
-        // A free lock is acquired even if its requests take longer than the timeout.
+        // The timeout is over, but a free lock is acquired even if its requests take longer. So
+        // wait until the caller is blocked at a batch, or the requests time out, which gives `Err`.
         let batch = self.blocked_at_batch(service).until(requests_time_out(client)).await;
         if client.is_stopped() {
             // A sleep also ends when the host stops. The call leaves no write whose outcome

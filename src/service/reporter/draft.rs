@@ -27,7 +27,8 @@ pub(super) struct Draft {
     pub(super) name: String,
     /// The longest TTL that the session has had.
     pub(super) ttl: Duration,
-    /// The times at which claims were granted, if the age of their znodes may not show that.
+    /// The times at which claims were granted, if that may be much later than the creation of their
+    /// znodes, which is the start of the wait.
     pub(super) held_since: BTreeMap<Zxid, Duration>,
     /// The starts of the scheduled runs in progress, by the claims of their leaders.
     pub(super) running_since: BTreeMap<Zxid, Duration>,
@@ -58,7 +59,8 @@ impl Draft {
     /// Returns whether this differs from the `stored` draft by enough to be worth a write.
     ///
     /// An entry for a claim or a failure that is over misleads no reader, so its removal does not
-    /// count. That of a run or a stall would look as if it still went on.
+    /// count. The end of a run or a stall does count, because its entry would claim that it still
+    /// goes on.
     pub(super) fn is_worth_writing(&self, stored: &Self) -> bool {
         self.held_since.keys().any(|claim| !stored.held_since.contains_key(claim))
             || self.finished_at.keys().any(|claim| !stored.finished_at.contains_key(claim))

@@ -121,6 +121,7 @@ impl RunningJob {
         let why = if service.shutdown.begun.get().is_some() {
             "the service is shutting down"
         } else {
+            // `obstacle` names a drain or a full disk.
             service.fitness.obstacle(self.term.path()).unwrap_or("the job has ended")
         };
         info!(self.term.logger(), "gave up a leadership";
@@ -137,8 +138,8 @@ impl RunningJob {
 
     /// Returns the loss of the claim, the first time that it is seen.
     fn check_claim(&mut self, service: &Inner) -> Option<Change> {
-        // The leader of a schedule reports the claim that its runs share. In a shutdown, claims end
-        // on purpose.
+        // A run shares the claim of its schedule's leader, whose job reports the loss. In a
+        // shutdown, claims end on purpose.
         if self.role == Role::Run || service.terms_ended.get().is_some() {
             return None;
         }
@@ -207,8 +208,9 @@ impl RunningJob {
         }
     }
 
-    /// Returns whether the claim must be listed because its recipe is contended. A reader would
-    /// otherwise take it for one that was just granted, although it is older.
+    /// Returns whether the claim must be listed because a call of this service has waited at its
+    /// recipe. At such a recipe, `quorate jobs` takes an unlisted claim for one that was just
+    /// granted.
     fn is_contended(&self, draft: &Draft, now: Duration) -> bool {
         now.saturating_sub(self.began_at) >= AGE_PRECISION
             && self.recipe_checksum.is_some_and(|checksum| draft.contended.contains(&checksum))
@@ -223,7 +225,8 @@ impl JobEvent {
             Change::Lost(loss) => {
                 let meter = self.role.meter(path);
                 let why = loss.description();
-                // The membership reports what affects all partitions of the group.
+                // Any loss but a deletion affects the whole session, so the job of the membership
+                // warns of it once for all partitions.
                 if self.role == Role::Partition && loss != Loss::Deleted {
                     debug!(logger, "lost a partition"; "path" => %path, "why" => why);
                     return;

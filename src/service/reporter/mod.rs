@@ -226,7 +226,8 @@ impl Reporter {
         draft.failures.clone_from(&failures);
         drop(failures);
 
-        // A session with only a brief job writes nothing.
+        // Finished jobs are listed only if the service has a record already, so that a session with
+        // only a brief job writes nothing.
         if self.publisher.lock().has_tried_to_write() {
             let mut finished = self.finished_at.lock();
             finished.retain(|_, time| now.saturating_sub(*time) < RETENTION);
@@ -234,15 +235,16 @@ impl Reporter {
         }
     }
 
-    /// Adds the recipes at which calls wait to `draft`. A claim there may be much younger than its
-    /// znode, and the record follows a grant too late to say so (docs/design/operating.md, "The age
-    /// of a claim").
+    /// Adds the recipes at which calls wait to `draft`. A claim there may be granted long after its
+    /// znode was created, and the record is rewritten only some time after the grant. Listing the
+    /// recipe in advance tells a reader not to trust the znode's age (docs/design/operating.md,
+    /// "The age of a claim").
     fn describe_waits(&self, service: &Inner, draft: &mut Draft, now: Duration) {
         let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
         let current = paths.iter().map(recipe_checksum).collect_set();
         // A reader shows an unlisted claim at a contended recipe as new, unless the record is
-        // truncated. A call that is not polled never begins its job, so its claim would look new
-        // forever.
+        // truncated. A call that is not polled never begins its job, so its claim is never listed,
+        // and would look new forever. Such a call therefore marks the record as truncated too.
         draft.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
         // Earlier recipes stay, so that the next wait at one of them costs no write.
         let mut contended = self.contended.lock();

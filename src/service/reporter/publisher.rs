@@ -89,6 +89,7 @@ impl Publisher {
     fn check_existence(&mut self, service: &Inner, session: &Session) {
         if let Some(result) = self.lookup.as_mut().and_then(Completion::try_take) {
             self.lookup = None;
+            // The owner of a session's ephemeral znodes is the session's own lease.
             let own = Some(session.id().lease());
             if result.is_ok_and(|stat| stat.is_none_or(|stat| stat.owner != own)) {
                 self.stored = None;
@@ -120,7 +121,8 @@ impl Publisher {
             Ok(_) => self.stored = written,
             // An operator has deleted it.
             Err(error) if error.is_no_node() => self.stored = None,
-            // An earlier attempt had an unknown outcome. The next write sets the data.
+            // The znode exists, probably from an earlier attempt with an unknown outcome. The next
+            // write sets its data.
             Err(error) if matches!(error.op_cause(), Some(OpError::NodeExists { .. })) => {
                 // An empty draft differs from every real one.
                 self.stored = Some(Draft::default())

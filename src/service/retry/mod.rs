@@ -40,7 +40,7 @@ pub(super) struct Retrier {
 struct Job {
     /// The path that the application has passed to the call.
     path: Path,
-    /// Whether this is the job of a lock, which also runs on a drained instance.
+    /// Whether this is the job of a lock. Unlike other jobs, that runs on a drained instance too.
     is_lock: bool,
     /// Whether the requests are for a registration, and not for a job.
     is_registration: bool,
@@ -82,8 +82,8 @@ impl Retrier {
     /// Creates the handler for a job whose claim has this `role` and `path`.
     pub(super) fn new(service: &Service, role: Role, path: &Path) -> Self {
         let is_lock = matches!(role, Role::Lock(_));
-        // A failure policy asks for the call to keep going, and so to wait for room in a quota too.
-        // It does not apply to locks.
+        // With a failure policy the call should keep going, so it also waits out a shortage. A
+        // policy does not apply to locks.
         let has_policy = service.failure_policy.is_some() && !is_lock;
         Self {
             service: Arc::clone(&service.inner),

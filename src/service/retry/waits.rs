@@ -65,6 +65,7 @@ impl Waits {
             if !job.is_lock && service.fitness.is_drained(&job.path) {
                 continue;
             }
+            // `check` returns the time for which the call has been woken without being polled.
             if wakeups.check(now) >= WARN_AFTER {
                 unpolled.push(Arc::clone(job));
                 continue;
@@ -72,7 +73,8 @@ impl Waits {
             // A call that waits for another holder is overdue only while the lease is suspended,
             // because it would then not get the claim even if that holder is gone.
             let Some(since) = awaits_cluster_since.or(suspended_since) else { continue };
-            // An ordinary start of the member is no reason for a warning.
+            // An ordinary start of the member is no reason for a warning, so `counts_from` leaves
+            // out the time allowed for it.
             let delayed_since = service.client.shared().start.counts_from(since);
             if now.saturating_sub(delayed_since) >= WARN_AFTER {
                 overdue.push((Arc::clone(job), since));
@@ -147,6 +149,8 @@ impl Waits {
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
         let obstacle = if job.is_lock { None } else { service.fitness.obstacle(&job.path) };
+        // The causes are tried in this order: the member is still starting, a drain or a full disk,
+        // the latest error, and a suspended lease.
         if let Some(why) = client.shared().start.waits_for() {
             self.warn(client, job, Cause::Transient, &Error::NotStarted { why });
         } else if let Some(obstacle) = obstacle {

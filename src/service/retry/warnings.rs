@@ -23,8 +23,8 @@ struct Recent {
     named: Vec<(Path, Duration)>,
     /// The time at which the log last said that it omits further paths.
     summarized_at: Option<Duration>,
-    /// For the job that has had the fewest warnings among those that found no room: the number of
-    /// its warnings, and the time at which it was omitted.
+    /// Of the jobs that were omitted because `named` was full, this describes the one with the
+    /// fewest warnings: their number, and the time of the omission.
     least_warned: Option<(u32, Duration)>,
 }
 

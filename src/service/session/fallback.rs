@@ -1,9 +1,9 @@
-//! Falls back to a longer TTL if the link is too slow for the configured one
+//! Falls back to a longer TTL if the network is too slow for the configured one
 //! (docs/design/recipes.md, "Late renewals").
 //!
-//! On a slow link, keep-alives still reach the leader in time, but each is confirmed only when the
-//! lease has run out. Such a session never expires, so its contenders would reach the head of their
-//! queues, and neither run a job nor leave. No safety rule depends on this check.
+//! On a slow network, keep-alives still reach the leader in time, but each is confirmed only when
+//! the lease has run out. Such a session never expires, so its contenders would reach the head of
+//! their queues, and neither run a job nor leave. No safety rule depends on this check.
 //!
 //! A renewal is *late* if it arrives after the lease has run out. Each periodic check that finds a
 //! new late renewal counts as a *strike* against the session.
@@ -63,6 +63,7 @@ impl Inner {
             return;
         }
 
+        // `allowance(1)` is twice the measured time of a write.
         let longer = longer_ttl(ttl, self.client.shared().write_latency.allowance(1));
         warn!(self.client.shared().logger(), "renewals keep arriving after the lease has run out, \
             so this instance falls back to a longer TTL: choose one that suits the latency of \
@@ -92,8 +93,9 @@ impl Inner {
         }
 
         self.session.fallback.lock().ttl = None;
-        // The cluster shortens only a session that has its minimum TTL. Any other session keeps the
-        // longer TTL, because replacing it would interrupt the jobs.
+        // The cluster shortens a TTL only for a fast takeover, and only if the session was opened
+        // with the cluster's minimum. Any other session keeps the longer TTL, because replacing it
+        // would interrupt the jobs.
         if matches!(self.session.ttl, Ttl::Short(_)) && granted <= limits.session_ttl_min {
             session.shorten(configured);
             info!(self.client.shared().logger(), "writes are fast again, so this instance returns \

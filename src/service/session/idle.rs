@@ -1,7 +1,8 @@
 //! Closes the session of a service that does not use it (docs/design/service.md, "Unused
 //! sessions").
 //!
-//! While any session is open, every member syncs its log twice a second to advance the clock.
+//! While any session is open, every member syncs its log twice a second, for the entries that
+//! advance the cluster's clock for leases.
 //!
 //! The *record* of a session is the ephemeral znode in which the service describes its jobs to the
 //! operator. It is the only znode that an unused session may own.
@@ -24,7 +25,8 @@ use crate::{
 impl Inner {
     /// Starts the task that closes unused sessions. It ends with the service.
     pub(in crate::service) fn close_unused_sessions(self: &Arc<Self>) {
-        // A new session begins with the cluster's minimum TTL, so its first lock would move late.
+        // A service with a fast takeover keeps its session. A new one would begin with the
+        // cluster's longer minimum TTL, so after a crash its first lock would move late.
         if matches!(self.session.ttl, Ttl::Short(_)) {
             return;
         }
@@ -56,8 +58,8 @@ impl SessionSlot {
         }
     }
 
-    /// Moves a session into the slot whose caller has stopped waiting for it. Such a session is
-    /// renewed like any other, and could otherwise never be closed.
+    /// Completes the opening of a session if the call that asked for it has stopped waiting. Such a
+    /// session is renewed like any other, and could otherwise never be closed.
     fn adopt_unclaimed_session(&self, client: &Client) {
         let is_done =
             matches!(&*self.state.lock(), SlotState::Opening(opening) if opening.is_done());
@@ -66,7 +68,8 @@ impl SessionSlot {
         }
     }
 
-    /// Returns the session if nothing refers to it, and no call has taken it since the last check.
+    /// Returns the session if no other handle, claim or write refers to it, and no call has taken
+    /// it since the last check.
     fn unused_session(&self, state: &SlotState) -> Option<SessionId> {
         let SlotState::Open(session, _) = state else { return None };
         let is_needed = self.was_used.load(Ordering::Relaxed)

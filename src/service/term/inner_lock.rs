@@ -33,7 +33,7 @@ pub(super) struct InnerLocks {
     notice: Notice,
     /// The time at which this job will have had [`JOB_GRACE`] of notice.
     own_notice_ends_at: Duration,
-    /// The same time for the inner lock that was the last to get notice.
+    /// The time at which the inner lock that got its notice last will have had as much.
     inner_notice_ends_at: Duration,
     /// The job within which this one runs, if this is the job of a lock.
     outer: Option<Term>,
@@ -98,7 +98,8 @@ impl Term {
     /// An earlier error could make the job drop its other locks, or return as if it had completed.
     pub(in crate::service) async fn lock_error_after_end(&self) -> Error {
         self.0.ended.wait().await;
-        // An async job is dropped here. If it retried the lock in a loop, it would never yield.
+        // Yield, so that the call sees the end of the term and drops an async job. A job that
+        // retried the lock in a loop would otherwise never yield.
         yield_now().await;
         self.0.shutdown_begun.get().unwrap_or(Error::LockLost)
     }
@@ -106,7 +107,7 @@ impl Term {
     /// Delays the `error` of a lock that a shutdown has refused to this job, until its other locks
     /// have ended. The error could make the job drop them halfway.
     pub(in crate::service) async fn delay_refusal(&self, error: &Error) {
-        // Any other error is returned at once.
+        // Only the error of the shutdown is delayed.
         if self.0.shutdown_begun.get().as_ref() != Some(error) {
             return;
         }
@@ -209,8 +210,9 @@ impl InnerLock {
 
         let mut shutdown = outer.0.shutdown.lock();
         if outer.0.shutdown_begun.get().is_some() {
-            // A leader that never checks for notice is cut off by a shutdown as soon as it holds no
-            // lock. Record that now, or this lock would revive its term.
+            // If a leader's job has never checked for notice, a shutdown ends its term (*cuts it
+            // off*) as soon as it holds no lock. Record that now, or this lock would revive the
+            // term.
             shutdown.check_cut_off();
         }
         let locks = &mut shutdown.locks;

@@ -175,8 +175,8 @@ impl Term {
         matches!(self.state(), LeaseState::Held { .. })
     }
 
-    /// Accepts the notice, if there is one, and returns whether the job should save its progress
-    /// and return. Once true, this stays true.
+    /// Returns whether the job should save its progress and return, and records that the job has
+    /// seen this. Once true, this stays true.
     ///
     /// This is no plain getter. A job that has seen it true counts as interrupted, because it may
     /// have returned with half of its work done: its output is discarded, and an at-least-once run
@@ -202,8 +202,8 @@ impl Term {
         is_stopping
     }
 
-    /// Waits until [`is_stopping`](Self::is_stopping) is true, and then accepts the notice as that
-    /// does. This is cancel safe.
+    /// Waits until [`is_stopping`](Self::is_stopping) is true, and then has the same effect as that
+    /// call. This is cancel safe.
     ///
     /// The guide shows how this [cancels a `CancellationToken`][recipe].
     ///
@@ -325,8 +325,8 @@ impl Term {
         Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
     }
 
-    /// Returns the service, unless the term has ended. A suspended lease or a shutdown does not
-    /// count as the end, because a job may still save its progress then.
+    /// Returns the service, unless the term has ended. A suspended lease or a shutdown in progress
+    /// does not count as the end, because a job may still save its progress then.
     pub(super) fn service(&self) -> Result<Arc<Inner>, Error> {
         let is_lost =
             self.0.ended.get().is_some() || self.0.ownership.lease_state() == LeaseState::Lost;
@@ -367,12 +367,13 @@ impl TermState {
 impl Observable for Arc<TermState> {
     /// Every view of the state passes through here, so none can miss an interruption.
     fn state(&self, _: &Client) -> LeaseState {
-        // Read first, so that no deadline from after the end of the term is reported.
+        // The lease is read before the checks below, so that no deadline from after the end of the
+        // term is reported. `note_lease` records the cause if the lease is not held.
         let lease = self.ownership.lease_state();
         self.note_lease(lease);
 
-        // The last condition is that of a leader that never checks for notice, which a shutdown
-        // ends at once.
+        // The last condition is for a leader whose job has never checked for notice. A shutdown
+        // ends that term as soon as it holds no lock.
         let is_over = self.ended.get().is_some()
             || self.terms_ended.get().is_some()
             || (self.shutdown_begun.get().is_some() && self.shutdown.lock().check_cut_off());

@@ -97,7 +97,7 @@ impl Term {
 
     /// Counts an async job as polled by the calling thread, until its next poll. A shutdown does
     /// this when it runs within the destructor of a call, whose jobs no other thread can poll. A
-    /// job that blocks, or that is being polled, keeps its thread.
+    /// blocking job, or one that is being polled now, is left as it is.
     pub(in crate::service) fn assume_polling_thread(&self) {
         let mut polled_on = self.0.polled_on.lock();
         if polled_on.is_some() && self.poll_in_progress().is_none() {

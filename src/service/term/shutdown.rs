@@ -59,7 +59,8 @@ impl Term {
         self.0.shutdown.lock().guard.is_some()
     }
 
-    /// Records that a shutdown gives this term, and the locks within it, `notice` to end.
+    /// Records whether `notice`, the time that a shutdown gives this term and its locks, is a long
+    /// notice.
     pub(in crate::service) fn set_notice(&self, notice: Duration) {
         self.0.shutdown.lock().has_long_notice = notice > JOB_GRACE;
     }

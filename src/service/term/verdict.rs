@@ -42,8 +42,8 @@ impl Term {
             Err(payload) => payload,
         };
         let mut verdict = self.0.verdict.lock();
-        // A timeout stays the verdict. It has already been reported, and tells the call that it
-        // must not keep the claim.
+        // A panic replaces any verdict but a timeout. The timeout has already been reported, and
+        // the schedule's leader must see it in order to resign.
         if !matches!(*verdict, Verdict::Failed(Failure::Timeout)) {
             *verdict = Verdict::Failed(Failure::Panic(payload));
         }

@@ -188,6 +188,7 @@ impl WriteQueue for Inner {
         pipeline.accept(arrivals, &self.client);
     }
 
+    /// Sends the writes that are ready through `outlet`. Returns the number that have failed.
     fn advance(self: Arc<Self>, outlet: Outlet<'_>) -> usize {
         let mut wakers = Vec::new();
         let mut pipeline = self.writes.pipeline.lock();
@@ -201,17 +202,19 @@ impl WriteQueue for Inner {
         failed
     }
 
+    /// Passes on the result for the write at `position`, which is its number in the queue.
     fn respond(&self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
         let mut pipeline = self.writes.pipeline.lock();
         pipeline.respond(self, position, result, wakers);
-        // The result of a lone write needs no further turn. A callback does need one, so that the
-        // host handles the call that it makes.
+        // If no write and no callback is left, no further turn is needed. A callback runs below,
+        // but needs a turn too, in which the host handles the call that the callback makes.
         if pipeline.has_work() {
             self.wake_writes();
         }
         self.finish_step(&mut pipeline);
     }
 
+    /// Fails all writes, because the host has stopped for good.
     fn end(&self, gone: &NodeGone) {
         let Intake { arrivals, .. } = mem::take(&mut *self.writes.intake.lock());
         let mut pipeline = mem::take(&mut *self.writes.pipeline.lock());

@@ -182,8 +182,8 @@ impl Pipeline {
 
     /// Records whether the host is blocked, and returns whether the writes should wait for it.
     ///
-    /// A host is often blocked for a moment. Like any call, a write is therefore refused only after
-    /// the request timeout.
+    /// A host is often blocked for a moment, so the writes wait for up to the request timeout.
+    /// After that, `send` refuses them with the host's reason.
     fn waits_for_host(&mut self, is_blocked: bool, client: &Client, now: Duration) -> bool {
         if !is_blocked {
             self.blocked_since = None;
@@ -218,8 +218,8 @@ impl Pipeline {
             if !Mutant::LaterTaken.active() {
                 self.is_paused = true;
             }
-            // The write may time out before this result is handled, and must then report the same
-            // outcome.
+            // The write may time out before this result is handled, and must then report an unknown
+            // outcome only if this refusal has one.
             if let Some(write) = self.writes.get_mut(&position) {
                 write.is_in_flight = result.as_ref().is_err_and(Error::outcome_unknown);
             }
@@ -481,7 +481,8 @@ impl Pipeline {
         wakers: &mut Vec<Waker>,
     ) {
         match result {
-            // The write was taken back behind a refused one, which has set the time of the retry.
+            // This write was sent behind a refused one, and was taken back without effect. It stays
+            // queued, and the refused write has set the time of the retry.
             Err(Error::Withheld) => {}
             Err(error) if self.writes[&position].can_retry(&error) => {
                 // Without a delay, the write would be refused again and again in this turn.
@@ -507,7 +508,8 @@ impl Pipeline {
 }
 
 /// Returns whether the attempt has failed without the state machine accepting or rejecting the
-/// transaction itself. The loss of the session counts as such a failure.
+/// transaction itself. `op` is `Some` for a rejection, but the loss of the session counts as a
+/// refusal even then.
 fn is_refusal(result: &Result<Written, Error>) -> bool {
     result.as_ref().is_err_and(|error| error.op().is_none() || error.is_session_lost())
 }

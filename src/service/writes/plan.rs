@@ -2,8 +2,9 @@
 //!
 //! The *rules* are the version of the replicated state machine, and a cluster under older rules
 //! refuses newer operations with `NeedsRelease`. Under the 0.3 rules, `put` and `delete` are one
-//! operation each. A cluster that refuses those gets the older operations, with which a `put` can
-//! take several steps. The same holds for `create` and the 0.5 rules.
+//! operation each. A cluster under earlier rules gets the older operations, with which a `put` can
+//! take several steps. Likewise, `create` is one transaction from the 0.5 rules on, and several
+//! before.
 //!
 //! An *unwritten container* is a znode that exists only as the parent of a lock or an election, and
 //! has never been given data.
@@ -110,7 +111,8 @@ impl Plan {
                 if creation.advance(result) {
                     return true;
                 }
-                // The creator of an ephemeral znode handles an existing one itself.
+                // The result is final, unless a persistent znode was found to exist. For an
+                // ephemeral znode, the caller handles that error itself.
                 if !exists || creation.mode != CreateMode::Persistent {
                     return false;
                 }
@@ -132,7 +134,7 @@ impl Plan {
                 *self = Self::PutIfUnchanged { path: path.clone(), data: data.clone(), mzxid };
             }
             // The znode has changed, so inspect it again. If the failed guard was a term's fence
-            // instead, that step fails too, and ends the write.
+            // instead, the inspection fails too, which ends the write.
             Self::PutIfUnchanged { path, data, .. }
                 if error.and_then(Error::failed_guard).is_some() =>
             {

@@ -44,7 +44,8 @@ impl Drop for WithdrawOnDrop {
         let Some(position) = self.position.upgrade() else { return };
         let Some(service) = self.service.upgrade() else { return };
         let intake = service.writes.intake.lock();
-        // The write may have been resolved just now, and the host would not visit the queue again.
+        // The queue is registered with the host only while it has writes. If it is not, the write
+        // has just got its result, and the host would never take the withdrawal.
         if intake.is_registered {
             service.push(intake, Arrival::Withdrawal(position));
         }

@@ -32,7 +32,8 @@ pub(super) fn run<'a>(
         output.accept();
     };
     let start = move |partition, guard: Arc<JobGuard>| {
-        // An async job always starts, and its guard catches a panic, so there is always an output.
+        // `Err` would mean that the job could not start, and `None` that it has panicked. An async
+        // job always starts, and its guard catches a panic, so neither occurs here.
         job.start(partition, guard.term().clone()).map(|output| Ok(Some(output)))
     };
     match GroupMember::new(service, path, partitioning) {
@@ -52,7 +53,8 @@ pub(super) fn run_blocking<'a>(
     let client = service.client();
     thread::scope(|scope| {
         let start = move |partition, guard: Arc<JobGuard>| {
-            // The output may borrow from the caller, which the result of a promise cannot.
+            // The output may borrow from the caller, which the result of a promise cannot. It
+            // therefore passes through this slot, and the promise only signals the end.
             let output = Arc::new(Mutex::new(None));
             let slot = Arc::clone(&output);
             let (returned, promise) = client.promise();

@@ -2,8 +2,9 @@
 //! `partitions` with one path.
 //!
 //! The state has the terms of the partitions that this service owns, for `partition_term`. It also
-//! has the *load* of each instance, which is the number of its partitions in all groups. With the
-//! loads, a planner avoids giving the larger shares of all groups to the same instances.
+//! has the *load* of each instance, which is the number of its partitions in all groups. A
+//! *planner* writes the *plan* that assigns a group's partitions. If they do not divide evenly, it
+//! uses the loads to give the extra ones to the least busy instances.
 
 use std::collections::BTreeMap;
 

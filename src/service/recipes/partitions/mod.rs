@@ -52,7 +52,8 @@ impl Service {
     /// most one owner, whose [token](Term::token) is greater than that of all earlier ones. At
     /// rest, all partitions are owned and the shares differ by at most one. When an instance joins
     /// or leaves, as few partitions as possible move, and the jobs of the others keep running. If
-    /// the instances share several groups, the larger shares are spread so that none is idle.
+    /// the instances share several groups, the larger shares go to different instances, so that no
+    /// instance is idle.
     ///
     /// An instance that has [failed recently](Partitioning::identity) gets its share later. One
     /// that cannot write while the cluster can, because its disk is full, gives up its share.
@@ -234,7 +235,8 @@ fn grown_count(owners: &Path, old: Option<Bytes>, count: u32) -> Result<Bytes, E
         let allowed = format!("at least the current {current}");
         return Err(Error::invalid("number of partitions", count, allowed));
     }
-    // `is_set` lets instances that still name the old number join.
+    // `is_set` marks the number as raised, which lets instances that still name the old number
+    // join.
     Ok(format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into())
 }
 
@@ -285,11 +287,12 @@ impl Partitioning {
     ///
     /// An instance that has crashed, lost its session or ended this call with a failure in the last
     /// few minutes is on *probation*: it takes no partitions from working owners for two session
-    /// TTLs, or four after repeated failures. After a single failure it can still take over those
-    /// of its predecessor. An instance in a crash loop therefore costs at most its own share.
+    /// TTLs, or four after repeated failures. After a single failure it can still take back the
+    /// partitions that it had before. An instance in a crash loop therefore costs at most its own
+    /// share.
     ///
-    /// Running instances may have the same identity, but then lack this protection. An identity
-    /// never ends a claim.
+    /// Running instances may have the same identity, but then lack this protection. A new instance
+    /// never ends the jobs of another because they share an identity.
     pub fn identity(self, identity: impl Into<Bytes>) -> Self {
         Self { identity: identity.into(), ..self }
     }

@@ -79,6 +79,7 @@ impl Owner {
                 return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
             }
 
+            // Waiting for another owner may take any time, and causes no warning.
             attempt.set_blocked(true);
             // An ACL can hide the deletion from the follower, so look periodically too. A denial
             // needs no report, because the deletion is found even then.
@@ -90,8 +91,8 @@ impl Owner {
     }
 }
 
-/// Waits for a change after the initial load, or until the host stops. A follower may skip a
-/// deletion if another znode, which need not be a claim, takes the place at once.
+/// Waits for a change after the initial load, or until the host stops. `deleted` alone could wait
+/// for ever, because a follower skips a deletion if another znode takes the path at once.
 async fn replaced(followed: Followed<Option<Bytes>>) {
     if followed.changed().await.is_ok() {
         // The next attempt reports a stopped host.
@@ -101,7 +102,7 @@ async fn replaced(followed: Followed<Option<Bytes>>) {
 
 /// The reason why a call of `partitions` ends.
 pub(super) enum Exit<T> {
-    /// A job has returned without notice.
+    /// A job has returned although it was not asked to stop.
     Returned(T),
     Panicked(Payload),
     Failed(Error),
@@ -201,7 +202,7 @@ impl Task<'_> {
         let revocation = async move {
             revoked.wait().await;
             if Mutant::MovesUnderJob.active() {
-                // The deliberate bug needs no result.
+                // This deliberate bug deletes the claim while the job still runs.
                 drop(term.txn(Op::Delete { path: term.fence().path, version: None }.into()));
             }
         };

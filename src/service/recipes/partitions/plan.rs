@@ -88,8 +88,8 @@ impl<'a> Plan<'a> {
 
     /// Returns the members that may own partitions, each with those that it has so far.
     ///
-    /// A member on probation is left out, unless it has or inherits partitions, or no member is
-    /// proven. Even then, only the newest of each identity can still be running.
+    /// A member on probation is included only if it is the newest with its identity, and either has
+    /// partitions, inherits those of its predecessor, or is needed because no member is proven.
     fn eligible<'m>(
         &self,
         members: &'m [Member<'m>],

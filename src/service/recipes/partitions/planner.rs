@@ -5,7 +5,9 @@
 //!
 //! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
 //! them, not a member of the cluster. The *plan* is the znode that assigns the partitions to the
-//! members. The *load* of a member is the number of partitions that its instance has in all groups.
+//! members. A member that has failed recently is on *probation*, which a znode records, and gets no
+//! partitions from others. The *load* of a member is the number of partitions that its instance has
+//! in all groups.
 
 use std::{future::pending, time::Duration};
 
@@ -65,13 +67,15 @@ impl Planner<'_> {
                 return self.service.sleep(RETRY_DELAY).await;
             };
             let count = parse_count(&self.paths.owners, &count_data)?.value;
+            // The planners of this service's other groups read the loads from there.
             self.groups().set_plan(&self.paths.root, &old_plan);
 
             let znodes = self.members.get();
             let members = roster(&znodes);
             let Some(rank) = members.iter().position(|member| member.name == own_znode.name())
             else {
-                // The followed list does not show this member's own znode.
+                // The followed list does not show this member's own znode yet, or no longer, so it
+                // is no basis for a plan.
                 let _wait = self.retrier.wait();
                 self.changed().await?;
                 continue;
@@ -99,8 +103,8 @@ impl Planner<'_> {
                     return pending().await;
                 }
                 loads_changed.await;
-                // An instance joins or leaves all its groups at about the same time, so further
-                // loads are likely to change.
+                // An instance joins or leaves all its groups at about the same time, so wait for
+                // the loads to settle.
                 self.service.client().sleep(SETTLE_DELAY).await;
             };
             // The plan is up to date. Wait until there is a reason to look at it again.

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The znode that an instance keeps while it is in a group, and deletes only if it leaves in order.
-/// An instance that finds its own has therefore failed.
+/// An instance that finds its own when it joins has therefore failed before.
 ///
 /// It is `None` before the instance has joined and after it has left, and if the instance has no
 /// identity.
@@ -186,7 +186,8 @@ pub(super) async fn end_probations(
         for write in writes {
             match write.await {
                 Err(error) if !error.is_no_node() => retrier.retry(error).await?,
-                // A znode that is gone belonged to a member that has left, or is proven.
+                // The write has succeeded, or the znode is gone because its member has left or is
+                // proven.
                 _ => {}
             }
             recheck_after = RECHECK_DELAY;
@@ -203,8 +204,8 @@ pub(super) async fn end_probations(
     }
 }
 
-/// Returns the length of a probation. It outlasts the session of the predecessor, so that an
-/// instance never has two shares.
+/// Returns the length of a probation. It outlasts the session of the predecessor, whose share stays
+/// assigned until then, so that the instance does not get a second share.
 fn probation_length(probation: Probation, session_ttl: Duration) -> Duration {
     // An instance that fails again and again has to run for longer to prove itself.
     let ttls = if probation == Probation::FirstFailure { 2 } else { 4 };
@@ -275,8 +276,8 @@ fn host_name() -> Vec<u8> {
     (crate::platform::system::host_name() + "\n").into_bytes()
 }
 
-/// The time for which a failure is remembered. It outlasts the 5 minutes by which Kubernetes delays
-/// a restart in a crash loop.
+/// The time for which a failure is remembered. It outlasts the up to 5 minutes by which Kubernetes
+/// delays a restart in a crash loop.
 const PRESENCE_TTL: Duration = Duration::from_secs(600);
 /// The time between two rewrites of a presence. The znode survives two that fail.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(180);

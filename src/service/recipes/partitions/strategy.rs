@@ -73,8 +73,9 @@ impl Group {
 pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]) {
     let count = count as usize;
     let smaller_size = count / shares.len();
-    // A larger share saves a move if the member has it already. Among equals it goes to the least
-    // loaded, and then to the newest, which a rolling update stops last.
+    // The larger shares go first to the members that have one already, which saves a move. Among
+    // equals they go to the least loaded member, and then to the newest, which a rolling update
+    // stops last.
     let mut sizes = share_sizes(shares.len(), count, |member| {
         let would_cost_a_move = shares[member].len() <= smaller_size;
         (would_cost_a_move, elsewhere[member], Reverse(member))

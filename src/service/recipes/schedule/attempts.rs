@@ -48,8 +48,9 @@ impl AttemptCount {
 
     /// Parses the znode of the count. Invalid data stands for no attempts.
     ///
-    /// The data leaves out the latest attempt, which is stored as the child `latest`. Taking that
-    /// attempt back is then a deletion, which even a member with a full disk can submit.
+    /// The data leaves out the latest attempt, which is stored as the child `latest`. An attempt
+    /// that a shutdown or a drain interrupts does not count. Taking it back is then a deletion,
+    /// which even a member with a full disk can submit.
     pub(super) fn parse(data: &[u8], has_latest: bool) -> Self {
         let Some(mut count) = Self::parse_data(data) else { return Self::default() };
         if has_latest {
@@ -104,8 +105,8 @@ impl RunAttempt {
         let client = &service.client;
         let timeout = client.sleep(self.supervisor.policy.run_timeout?);
         let attempt = self.clone();
-        // The task must not delay the release of the claim, or the end of the report, before the
-        // timeout.
+        // The references are weak, so that the sleeping task neither keeps the claim nor delays the
+        // run's entry in the list of recent runs.
         let leadership = Arc::downgrade(leadership);
         let report = Arc::downgrade(report);
         let service = Arc::clone(service);
@@ -117,7 +118,8 @@ impl RunAttempt {
             if host.is_stopped() {
                 return;
             }
-            // The run may have ended at the last moment.
+            // `time_out` ends the run's term, and returns `None` if the run has just ended by
+            // itself.
             let Some(cause) = run.time_out() else { return };
             if let Some(report) = report.upgrade() {
                 report.fail(cause.clone());
@@ -133,7 +135,7 @@ impl RunAttempt {
             attempt.report(cause, remaining);
 
             // The claim is kept only until that deadline. The next leader waits for the rest of the
-            // policy's delay, and can be paused meanwhile.
+            // policy's delay, during which it can still obey an operator.
             let delay = host.sleep(remaining);
             // The guard keeps the claim, even if the call is dropped or its service is closed.
             host.spawn(async move {
@@ -160,8 +162,8 @@ fn release(service: &Arc<Inner>, leadership: Arc<JobGuard>) {
     if Arc::into_inner(leadership).is_none() {
         // The deletion is deliberate, and must not be reported as a lost claim.
         term.expect_deletion();
-        // Unlike a write of the term, a release outlasts a suspended lease. The host warns if the
-        // cluster refuses it.
+        // `leave` deletes the claim's znode. Unlike a write of the term, it is retried even while
+        // the lease is suspended. The host warns if the cluster refuses it.
         service.after_writes(move || term.ownership().leave(Promise::default()));
     }
 }

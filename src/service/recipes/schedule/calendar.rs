@@ -132,8 +132,9 @@ impl Schedule {
     /// fails between the two, that time is not run at all. Either is reported as a
     /// [loss](Self::on_loss).
     ///
-    /// A restore or a rescue may lose records. The schedule then skips all times up to the moment
-    /// at which an instance continues it, and reports their outcome as unknown.
+    /// A restore or a rescue may lose records. The first instance that leads the schedule
+    /// afterwards skips all times up to that moment, and reports their outcome as unknown. Later
+    /// times run as usual.
     pub fn at_most_once(self) -> Self {
         Self { is_at_most_once: true, ..self }
     }
@@ -147,14 +148,14 @@ impl Schedule {
         Self { max_delay: delay, ..self }
     }
 
-    /// Makes a schedule that has no record start this long ago. Default: zero. It is limited to a
-    /// year.
+    /// Makes a schedule start this long ago if the cluster has no record of its runs. Default:
+    /// zero. It is limited to a year.
     ///
-    /// This applies at the first deployment of the schedule, and after a lost tree if the anchor
-    /// has [no position](crate::manual::schedules#without-a-position) for it. An at-least-once
-    /// schedule then runs the times of that period, as far as [`max_delay`](Self::max_delay)
-    /// allows, **even if they have run before**. An at-most-once schedule reports them as
-    /// [unknown](super::ScheduleOutcome::Unknown).
+    /// This applies at the first deployment of the schedule, and after the loss of all members if
+    /// the anchor has kept [no position](crate::manual::schedules#without-a-position) for it. An
+    /// at-least-once schedule then runs the times of that period, as far as
+    /// [`max_delay`](Self::max_delay) allows, **even if they have run before**. An at-most-once
+    /// schedule reports them as [unknown](super::ScheduleOutcome::Unknown).
     ///
     /// ```
     /// use std::time::Duration;
@@ -170,10 +171,10 @@ impl Schedule {
     /// Sets the time that a run gets to finish when its instance shuts down, is drained or cannot
     /// write. Default: 5 s. It is limited to a year.
     ///
-    /// The locks that the run takes from the same service last as long. All other jobs end after
-    /// their usual time, and a member that stops closes its other services without waiting for the
-    /// run. A run that wants to finish must not look at its
-    /// [notice](crate::service::Term::is_stopping), because it would then count as interrupted.
+    /// The locks that the run takes from the same service last as long. All other jobs still get 5
+    /// s, and a member that stops closes its other services without waiting for the run. A run that
+    /// wants to finish must not look at its [notice](crate::service::Term::is_stopping), because it
+    /// would then count as interrupted.
     ///
     /// A [shutdown](crate::manual::schedules#time-to-finish) can take this much longer, so raise
     /// the grace period of the process too.

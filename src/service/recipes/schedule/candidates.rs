@@ -6,12 +6,14 @@
 //!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
 //! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
-//! On a member, `<id>` ends with `@<member>`, so that its clock is asked only once. From release
-//! 0.6 on it begins with `v6-`. Earlier releases only compare ids, so they accept that.
+//! On a member, `<id>` ends with `@<member>`, so that the leader asks only one candidate of each
+//! member. From release 0.6 on it begins with `v6-`. Earlier releases only compare ids, so they
+//! accept that.
 //!
 //! The leader replaces the second `-` of its id with `+` if the runs are long, and with `=` if they
-//! are short, so that all candidates know whether the schedule is *heavy* (see `share`). The length
-//! stays the same, because a full quota refuses a write that grows.
+//! are short, so that all candidates know whether the schedule is *heavy*: its last run took 5 s or
+//! more, and it is balanced separately from short ones (`share.rs`). The length stays the same,
+//! because a full quota refuses a write that grows.
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
@@ -36,6 +38,7 @@ pub(super) struct Candidates {
     id: String,
     /// The local copy of the znodes of all candidates.
     znodes: Followed<Znodes>,
+    /// Records whether the schedule is heavy.
     share: Arc<Share>,
 }
 
@@ -46,7 +49,7 @@ struct CandidateData<'a> {
     question: Option<&'a str>,
     /// The time on this candidate's clock. Only an answer has one.
     time: Option<u64>,
-    /// The first due time after `time`. Release 0.4 does not name it.
+    /// The first due time after `time`. A candidate of release 0.4 leaves it out.
     next_due: Option<u64>,
 }
 
@@ -86,7 +89,8 @@ impl Candidates {
                 self.share.set_heavy(leader.id.contains(HEAVY));
             }
             let Some(question) = leader.question else { continue };
-            // Data with a time is an answer that the leader gave while it was still waiting.
+            // If the leader's data has a time, it is no question, but an answer that it gave before
+            // it came to lead.
             if leader.time.is_some() || question == last_answered {
                 continue;
             }

@@ -66,8 +66,8 @@ impl Clock {
     /// Runs by `verdict` from now on, which was reached from `readings`. Returns the change.
     pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> ClockStep {
         let ms = u64::try_from(verdict.offset - self.verdict.offset).unwrap_or(0);
-        // If this machine's own clock has made the step, as after a suspension, the earlier time
-        // may have been right.
+        // If this machine's own clock has made the step, as when the machine wakes from sleep, the
+        // earlier time may have been right.
         let is_outvoted = verdict.is_confirmed && verdict.offset != readings.own;
         let is_refutation = is_outvoted && !self.verdict.is_confirmed;
         self.verdict = verdict;
@@ -105,8 +105,8 @@ impl Clock {
 }
 
 impl Readings {
-    /// Returns the offset on which most instances agree, and their number. They must be at least
-    /// two, and more than agree on another.
+    /// Returns the offset on which most instances agree, and their number. Returns `None` if no two
+    /// agree, or if as many agree on another time.
     pub(super) fn majority(&self) -> Option<(i128, usize)> {
         let offsets: Vec<i128> = [self.own].into_iter().chain(self.witnesses.clone()).collect();
         let most = offsets.iter().map(|offset| votes_for(*offset, &offsets)).max()?;
@@ -121,13 +121,15 @@ impl Readings {
         if winners.all(|other| agree(other, first)) { Some((first, most)) } else { None }
     }
 
-    /// Chooses a time. `record` is the offset of a clock that shows the time of the last run.
+    /// Chooses a time. `record` is the offset that a clock would have if it showed the time of the
+    /// last run now.
     pub(super) fn verdict(&self, record: i128) -> Verdict {
         if let Some((offset, _)) = self.majority() {
             return Verdict { offset, is_confirmed: true };
         }
         // Of two clocks that disagree, the earlier one does less harm if it is wrong, because it
-        // only delays runs. A clock that is before the last run is not considered.
+        // only delays runs. A clock that shows a time before the last run is probably wrong, and is
+        // not considered.
         let offsets = self.witnesses.iter().copied().chain(self.cluster).chain([self.own]);
         let earliest = offsets.filter(|offset| *offset >= record - TOLERANCE_MS).min();
         let offset = match earliest {

@@ -101,8 +101,9 @@ impl ScheduleControl {
             .await?;
 
             let upcoming = match last.zip(notes) {
-                // The leader has advanced between the two reads. Notes that do not match `last`
-                // would otherwise be ignored, as if the times had ended.
+                // The notes are newer, so the leader has advanced between the two reads.
+                // `upcoming_times` would ignore notes that do not match `last`, as if the times had
+                // ended.
                 Some(((_, last_stat), (notes, notes_stat)))
                     if last_stat.mzxid < notes_stat.mzxid =>
                 {
@@ -228,7 +229,8 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
     // A further round follows only if the leader or another operator has written meanwhile.
     loop {
         let current = service.inner.read(path.clone()).await?;
-        // The time of the write starts or ends the pause, so a second one would move that.
+        // The time of the write is the start or the end of the pause, so repeating a command must
+        // not write again.
         let was_paused = current.as_ref().is_some_and(|(data, _)| data != RESUME);
         if was_paused == is_paused {
             return Ok(());
@@ -238,9 +240,9 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
         let txn = txn.guard(unchanged(path, mzxid));
 
         // This write overwrites the mtime of the previous command, which a leader may not have seen
-        // yet. Save that time in the list of pauses. The first command needs no saving, because its
-        // time remains as the ctime, or is in the list already if the pause comes from the previous
-        // tree.
+        // yet. Save that time in the list of pauses. A znode of version 0 needs no saving: the time
+        // of its command remains as the ctime, or is in the list already if the anchor has carried
+        // the pause over from a lost cluster.
         if let Some((previous, stat)) = current.filter(|(_, stat)| stat.version > 0) {
             let with_list = async {
                 let stored = service.inner.read(list.clone()).await?;
@@ -258,7 +260,8 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
             }
         }
         match service.txn(txn).await {
-            // Without `mzxid`, the missing znode is that of the schedule itself.
+            // The transaction was a create, so its parent is missing: the schedule has been
+            // deleted.
             Err(error)
                 if mzxid.is_none() && matches!(error.op_cause(), Some(OpError::NoNode { .. })) =>
             {

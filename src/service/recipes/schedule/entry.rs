@@ -13,8 +13,8 @@ use crate::time::UtcTime;
 pub struct ScheduleEntry {
     /// The first and the last due time. The entry covers every due time between them.
     ///
-    /// The ends may not be due times themselves if the times of the schedule have changed, or if
-    /// its record was set back.
+    /// The ends may not be due times themselves if the times of the schedule have changed, or if an
+    /// operator or a corrected clock has set the schedule back to an earlier time.
     pub times: RangeInclusive<SystemTime>,
     /// The outcome of each of those times.
     pub outcome: ScheduleOutcome,
@@ -39,8 +39,8 @@ pub enum ScheduleOutcome {
     Missed,
     /// The job was not run, because the schedule was [paused](super::ScheduleControl::pause).
     Paused,
-    /// The job may have run, but a crash, a restore, a lost tree, a wrong clock or an instance of
-    /// an earlier release has left no result.
+    /// The job may have run, but a crash, a restore, the loss of all members, a wrong clock or an
+    /// instance of an earlier release has left no result.
     Unknown,
 }
 

@@ -2,7 +2,9 @@
 //!
 //! An input is a byte of options, the 8 bytes of `last`, and then the data of the notes, the
 //! outcomes, the attempts, the runs, a request and the pauses, each after its length in 2 bytes.
-//! The target takes the steps of a new leader, without its requests.
+//! `last` is the time up to which nothing remains to be run, and the *notes* list the next due
+//! times. Together with the outcomes they are the *record*. The target takes the steps of a new
+//! leader, without its requests to the cluster.
 
 use std::time::Duration;
 
@@ -48,23 +50,28 @@ pub(crate) fn run(input: &[u8]) {
     let stat = Stat { version: u64::from(!has(NEW)), ctime_ms: NOW - 100_000, ..Stat::default() };
     let mut record =
         Record::new(u64::from_be_bytes(*last), &stat, notes, Outcomes::parse(outcomes));
+    // Give the times up to `last` their outcomes, and take over the count of attempts.
     record.reconcile(&schedule, &runs);
     let has_latest_attempt = true;
     record.inherit_attempts(AttemptCount::parse(attempts, has_latest_attempt));
     if has(RESTORED) {
         record.note_restore(&schedule, NOW);
     }
+    // Correct a record that is far from `NOW`, as a leader does whose clock has not moved.
     let step = ClockStep { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
     record.correct(&schedule, NOW, step, has(CONFIRMED));
     if record.too_far_ahead_by(NOW).is_some() {
         // The call ends with an error.
         return;
     }
+    // Replace the listed times with those of `schedule`, if they differ.
     record.adopt(&schedule, NOW);
     if has(RESUMED) {
         let mut pauses = Pauses::parse(pauses).unwrap_or_default();
         // The resumption is newer than the list of the seeds, whose mzxid is 5.
         pauses.add(RESUME, &Stat { mzxid: Zxid::new(9), mtime_ms: NOW - 5_000, ..stat });
+        // The clock that has dated the commands is 1 ms ahead, and this leader has never seen the
+        // schedule unpaused.
         let skew = -1;
         let running_at = 0;
         pauses.convert(skew, running_at, NOW);
@@ -94,13 +101,15 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         record.complete(&schedule, NOW - 89_000, ScheduleOutcome::GivenUp);
         record.open(&schedule, NOW - 88_000, NOW - 88_000);
         if options & AT_MOST_ONCE != 0 {
-            // A clock that was ahead leaves a rewind.
+            // Run a time early on a clock that is ahead, and then correct the clock. The record
+            // then has a period that must not run again.
             record.outcomes.close(ScheduleOutcome::Done);
             let early = NOW + 100_000;
             let due = record.next_due(&schedule, early, early).expect("the interval is valid");
             record.complete(&schedule, due.expect("it never ends"), ScheduleOutcome::Done);
             record.correct(&schedule, NOW - 20_000, step, true);
         } else if options & RESUMED != 0 {
+            // This leaves a change of the due times in progress.
             record.adopt(&Schedule::every(Duration::from_secs(7)), NOW - 30_000);
         }
         let mut input = vec![options];

@@ -34,19 +34,22 @@ pub(super) struct Outcomes {
     pub(super) attempted: AttemptCount,
     /// Whether the job has failed or timed out in an attempt at that time.
     pub(super) has_attempt_failed: bool,
-    /// The time of the latest restore. An earlier time that is skipped may have run before that.
+    /// The time of the latest restore. If an earlier due time is skipped, its outcome is `Unknown`,
+    /// because the restore may have lost its run.
     pub(super) restored_at: u64,
     /// Whether the old times of a changed schedule had more overdue than the record could list.
     pub(super) has_unlisted_times: bool,
-    /// Whether a run falls between the old and the new times of the change in progress.
+    /// Whether the change in progress loses a run, because its old time had not come yet, and its
+    /// new time had passed.
     pub(super) has_dropped_run: bool,
-    /// Whether the change in progress restores the previous times before any of the others has run.
-    /// The times of the restored schedule since then have not run either.
+    /// Whether the change in progress undoes an earlier change, none of whose times has run. All
+    /// times of the restored schedule since that earlier change are then missed.
     pub(super) is_rollback: bool,
     /// Whether the times have changed, and none of the new ones has been run yet.
     pub(super) is_change_untried: bool,
-    /// Whether the record lies before its creation on purpose, because an operator has set it back
-    /// or it comes from the previous tree.
+    /// Whether the schedule's progress is earlier than the creation of its znode on purpose: an
+    /// operator has set it back, or it comes from a lost cluster. That otherwise indicates a wrong
+    /// clock.
     pub(super) is_backdated: bool,
 }
 

@@ -19,8 +19,9 @@ use crate::{op::Stat, service::operating::RESUME};
 /// The contents of the znode `quorate-pauses`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Pauses {
-    /// The czxid of the `quorate-paused` that the list describes. Deleting that znode voids it.
-    /// It is 0 in a list from the previous tree, which is created together with that znode.
+    /// The czxid of the `quorate-paused` that the list describes. Deleting that znode voids it. It
+    /// is 0 in a list that comes from a position, because that list is created in the same
+    /// transaction as the znode.
     czxid: u64,
     /// The mzxid of the latest command in the list.
     mzxid: u64,
@@ -49,7 +50,8 @@ impl Pauses {
     pub(super) fn from_znode(data: &[u8], stat: &Stat) -> Option<Self> {
         let mut pauses = Self::parse(data)?;
         if pauses.czxid == 0 {
-            // The list has the command that was created in the same transaction.
+            // The list comes from a position. `quorate-paused` was created in the same transaction,
+            // and so has the same zxid.
             pauses.czxid = stat.czxid.as_u64();
             pauses.mzxid = stat.czxid.as_u64();
         }
@@ -95,9 +97,9 @@ impl Pauses {
         self.mzxid = stat.mzxid.as_u64();
 
         let resumes = command == RESUME;
-        // The last pause is reopened if there is no room for another. So it is after two
-        // resumptions in a row, where an earlier release has left no trace of the pause between
-        // them. Skipping too many times does less harm than running one that was paused.
+        // The last pause is reopened in two cases: the list has no room for another, or two
+        // resumptions follow each other, because an earlier release has left no trace of the pause
+        // between them. Skipping too many times does less harm than running one that was paused.
         if !self.is_open() && (resumes || self.times.len() == TIMES_MAX) {
             self.times.pop();
             self.converted = self.converted.min(self.times.len());

@@ -61,8 +61,8 @@ struct Commands {
 /// A position that the previous cluster has left.
 pub(super) struct Inheritance {
     pub(super) position: Position,
-    /// Whether the schedule is known not to have moved since, because that cluster has stopped in
-    /// order. Otherwise it may have made further runs.
+    /// Whether the schedule is known to have made no run since, because that cluster has had an
+    /// orderly stop. Otherwise it may have made further runs.
     pub(super) is_exact: bool,
 }
 

@@ -54,7 +54,7 @@ pub(super) struct Record {
     /// The times after `last`, by the schedule of the leader that wrote the record.
     upcoming: VecDeque<u64>,
     /// Whether `upcoming` lacks its later times, because it comes from the anchor, which keeps only
-    /// those that are evenly spaced.
+    /// the leading times that are evenly spaced.
     is_list_cut: bool,
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
     /// once, `rewinds` cover every time in this period that has been run.
@@ -252,9 +252,9 @@ impl Record {
         // The first case: a rewind whose position the record has not reached again.
         let pending = self.rewinds.iter().filter(|rewind| rewind.reached > self.last);
         if let Some(target) = pending.map(|rewind| rewind.omit_after).min() {
-            // The times of a gap may never have been run. They are skipped only if the time was
-            // still before `target` when the clock stepped, and not after an outage. Without a gap,
-            // there are no such times.
+            // A skip would pass the times of the gap, which may never have run. That is right only
+            // if the clock has stepped over `target`, and not if an outage has made them overdue.
+            // Without a gap, a skip loses nothing.
             let is_return = now.saturating_sub(step.ms) < target || self.gap.is_empty();
             return if is_return && targets.contains(&target) { Some(target) } else { None };
         }
@@ -270,10 +270,10 @@ impl Record {
         if !schedule.is_at_most_once {
             created_at = created_at.saturating_sub(as_millis(schedule.look_back));
         }
-        // A step alone does not show that the earlier time was wrong, because a machine that
-        // resumes from suspension sees the same step, and must then catch up on every at-least-once
-        // run. The earlier time was wrong if other machines have outvoted it, or if the step is too
-        // long for a suspension.
+        // A step alone does not show that the earlier time was wrong, because a machine that wakes
+        // from sleep (a *suspension*) sees the same step, and must then catch up on every
+        // at-least-once run. The earlier time was wrong if other machines have outvoted it, or if
+        // the step is too long for a suspension.
         let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
         // The record has followed the wrong clock if it began on that clock, and is not ahead of
         // it.
@@ -328,7 +328,8 @@ impl Record {
     pub(super) fn note_restore(&mut self, schedule: &Schedule, now: u64) {
         self.outcomes.restored_at = now;
         if schedule.is_at_most_once {
-            // The list is cleared below, which would hide a change of the times.
+            // `adopt` detects a change of the times from `upcoming`, so it must run before that is
+            // cleared.
             self.adopt(schedule, now);
             self.advance(schedule, now, Fate::Decided(ScheduleOutcome::Unknown));
             self.upcoming.clear();
@@ -484,8 +485,8 @@ impl Record {
     /// Moves past the next due time, and lists the times that follow it.
     fn pass(&mut self, schedule: &Schedule, due: u64, fate: Fate) {
         assert!(self.is_next(due), "due times are run in order");
-        // With no change in progress, this is a time of the current schedule, which has thus been
-        // tried.
+        // With no change in progress, this is a time of the current schedule, so the latest change
+        // has now had a run.
         if self.changed_at.is_none() {
             self.outcomes.is_change_untried = false;
         }
@@ -584,14 +585,16 @@ impl Record {
         } else if !is_before_change {
             schedule.times_between(listed_until, limit)
         } else if self.outcomes.has_unlisted_times {
-            // This instance does not have the old schedule, so it can only name the period.
+            // The old schedule had more overdue times than the list holds. This instance cannot
+            // compute them, so it names the whole period.
             Some(listed_until + 1..=limit)
         } else if self.outcomes.is_rollback {
-            // The schedule that is being replaced has made no run, so all times of the restored one
-            // are missed.
+            // The change undoes an earlier one, whose schedule has made no run. All times of the
+            // restored schedule in between are missed.
             schedule.times_between(listed_until, limit)
         } else if self.outcomes.has_dropped_run {
-            // That run has the last time of the new schedule before the change.
+            // The change has lost one run, whose old time had not come and whose new time had
+            // passed. It is entered at the last time of the new schedule before the change.
             let passed = schedule.times_between(listed_until, self.changed_at?);
             passed.map(|times| *times.end()).filter(|due| *due <= limit).map(|due| due..=due)
         } else {
@@ -733,9 +736,11 @@ const LEAP_MS: u64 = 60_000;
 const RECENT_MS: u64 = 3_600_000;
 /// A longer step of the clock is not the suspension of a machine.
 const SUSPENSION_MAX_MS: u64 = 366 * DAY_MS;
-/// A record that cannot be corrected only delays the next run if it is ahead by less than this.
+/// If a record that cannot be set back is ahead by at most this, the schedule waits. Beyond that,
+/// the call fails.
 const WAIT_MAX_MS: u64 = 3_600_000;
-/// A record that is further ahead did not come from a clock.
+/// A record that is further ahead did not come from a clock, but from an edit or from damage, and
+/// is not set back.
 const AHEAD_MAX_MS: u64 = 1_000 * 366 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;
 

@@ -5,8 +5,9 @@
 //! is their number divided by the number of candidates. A *call* is one call of
 //! `Service::schedule`.
 //!
-//! A schedule is *heavy* if its last run has taken a whole turn. Heavy schedules have a share of
-//! their own, so that short jobs do not count as a balance for them.
+//! A schedule is *heavy* if its last run alone has taken the time of a turn, `TURN_RUN_TIME`. Heavy
+//! schedules have a share of their own, so that one host does not lead all long jobs while another
+//! leads as many short ones.
 
 use std::time::Duration;
 
@@ -96,8 +97,9 @@ impl Drop for Share {
     fn drop(&mut self) {
         self.set_heavy(false);
         let shared = self.client.shared();
-        // With an anchor, the next cluster reports the due times from this moment on as lost. No
-        // run starts once a shutdown has begun, so that time counts if there is one.
+        // If this cluster then stops, the anchor passes `stopped_at` to the next one, which reports
+        // the due times since then as lost. No run starts once a shutdown has begun, so the start
+        // of a shutdown is used if there is one.
         let stopped_at = shared.services.shutdown_began_at().unwrap_or_else(|| shared.clock.wall());
         let mut counts = self.counts().lock();
         counts.calls -= 1;
@@ -165,8 +167,8 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// The number of runs after which a turn is over. The handover at its end and one early handover
-/// together add less than one write to each run.
+/// The number of runs after which a turn is over. One regular and one early handover in that many
+/// runs cost less than one write for each run.
 const TURN_RUNS: u64 = 32;
 /// The time in runs after which a turn is over, because the job then costs more than a handover.
 const TURN_RUN_TIME: Duration = Duration::from_secs(5);

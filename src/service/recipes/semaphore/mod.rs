@@ -200,6 +200,7 @@ impl Semaphore {
     /// Acquires the permits, at once if they are free, and otherwise by way of a place.
     async fn acquire_permits(&self, attempt: &Attempt) -> Result<Claim, Error> {
         attempt.await_releases(self.path()).await;
+        // A call with a very short timeout fails here if it would have to wait.
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
 
         let claim = self.create_or_arrive(attempt).await?;
@@ -267,19 +268,20 @@ impl Semaphore {
                 service.recent_semaphores.remove(self.path());
                 match self.submit_claim(attempt, self.creation(attempt)?).await {
                     Ok(claim) => {
-                        // A place shows that the semaphore is in use. In kazoo's layout, the
-                        // semaphore stays even if it is not.
+                        // Remember that the semaphore exists if it is likely to stay: a place shows
+                        // that others use it, and in kazoo's layout it is never removed.
                         if !self.has_permits(&claim) || !self.layout.uses_containers() {
                             service.recent_semaphores.insert(self.path(), service.client.now());
                         }
                         return Ok(claim);
                     }
-                    // After a shortage, the steps below would leave half of a semaphore behind.
+                    // The caller retries a transient error or a full quota. At a full quota, the
+                    // steps below could create only some of the znodes.
                     Err(error) if Cause::of(&error) != Cause::Permanent => return Err(error),
                     // The semaphore exists, but with another limit or without a part.
                     Err(error) if error.failed_guard().is_some() => {}
-                    // The cluster may have older rules. The steps below handle that, and meet any
-                    // other error again.
+                    // The cluster may have older rules, which refuse this transaction. `ensure`
+                    // below then creates the znodes in steps. Any other error occurs again there.
                     Err(_) => can_create_at_once = false,
                 }
             }
@@ -299,8 +301,9 @@ impl Semaphore {
             if expects_absent {
                 stored = self.znodes.definition.data();
             } else {
-                // The stored limit differs from the expected one, or a znode is missing. This comes
-                // last, because the containers that it creates stay for the grace period.
+                // The stored limit differs from the expected one, or a znode is missing. `ensure`
+                // is the last resort, because the cluster keeps the containers that it creates for
+                // a grace period, even if they are unused.
                 stored = self.znodes.definition.ensure(service).await?;
             }
         }
@@ -374,8 +377,8 @@ impl Semaphore {
                 client.sleep(RETRY_DELAY).await;
             }
 
-            // The waiter has decided from the monitor's copy of the znodes. The guards count the
-            // permits again, so a wrong copy cannot exceed the limit.
+            // The waiter has decided from the service's local copy of the znodes (`monitor.rs`).
+            // The guards count the permits again, so a wrong copy cannot exceed the limit.
             let txn = Txn::all(self.create_permits(attempt)?)
                 .then(Op::Delete { path: place.path().clone(), version: None })
                 .guard(place.fence())
@@ -421,6 +424,7 @@ impl Semaphore {
                 attempt.set_blocked(false);
                 return Ok(stored);
             }
+            // The call now waits for other holders, so its timeout can end it.
             attempt.set_blocked(true);
             seen = Some(coverage);
         }

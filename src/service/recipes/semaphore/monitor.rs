@@ -70,9 +70,9 @@ struct QueueCopy {
     stored_zxid: Zxid,
     /// The zxid of the first page of the places.
     listed_at: Zxid,
-    /// The zxid up to which no place is missing.
+    /// The copy lacks no place that was created at or before this zxid.
     complete_to: Zxid,
-    /// The number of places that had been deleted at the time of the listing.
+    /// The number of places that had ever been deleted from the mutex, at the time of the listing.
     deletions: u64,
 }
 
@@ -295,6 +295,7 @@ impl Task {
         for root in roots {
             let watch = Watch::of(Filter::Subtree(root.clone()), CREDIT);
             // A watcher's view would keep an old version of the whole tree in memory.
+            // `without_view` keeps only its zxid.
             let watcher = self.client.watch_with(watch).await?.without_view();
             cursor.zxid = cursor.zxid.max(watcher.view().zxid());
             watchers.push(watcher);
@@ -308,6 +309,7 @@ impl Task {
         let mut state = self.state.lock();
         let first = state.waiters.keys().next()?.clone();
         let copy = state.copy.as_ref()?;
+        // `position` is the number of uncovered places up to and including `place`.
         let (place, position) = copy.queue.milestone(&first)?;
         let milestone = Milestone {
             place: self.znodes.mutex.join(&place.name).ok()?,
@@ -317,7 +319,7 @@ impl Task {
         };
         state.first_distant_waiter = Some(first);
         drop(state);
-        // Waiters that are newer than the listing now have a coverage.
+        // Wake the waiters that are newer than the listing, whose coverage is now `Distant`.
         self.publish(|_| {});
         Some(milestone)
     }
@@ -380,7 +382,8 @@ impl Task {
         for key in keys {
             queue.insert(key);
         }
-        // The caller wakes all waiters when it publishes the copy.
+        // `settle` computes which znodes are covered. It need not report them, because the caller
+        // wakes all waiters when it publishes the copy.
         queue.settle(|_| {});
         Ok(QueueCopy { queue, stored, stored_zxid, listed_at, complete_to: listed_at, deletions })
     }

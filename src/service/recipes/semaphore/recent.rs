@@ -34,8 +34,9 @@ impl RecentSemaphores {
 
 /// The most paths in the list. It is small, because each call searches the whole list.
 const PATHS_MAX: usize = 64;
-/// The time after which a semaphore is probably no longer in use. It is half of the default time
-/// for which the cluster keeps an empty container that is not transient.
+/// The time after which a semaphore is probably no longer in use. It is half of the default grace
+/// period, after which the cluster deletes an empty container, such as the znodes of an unused
+/// semaphore.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(super) struct RunRequest {
 
 /// A command that the leader has failed to delete.
 pub(super) struct Undeletable {
-    /// The version of the command. One that is written again gets another try.
+    /// The mzxid of the command's znode. If that is written again, the leader tries again.
     pub(super) mzxid: Zxid,
     /// The time at which the leader last found that it cannot delete the command.
     checked_at: Duration,
@@ -123,8 +123,9 @@ impl Leader<'_> {
             return true;
         }
 
-        // Trying the run itself would interrupt the wait for a due time, which could then pass its
-        // `max_delay`. This transaction has no effect: if the first delete works, the second fails.
+        // Probe the permission with a transaction that has no effect: if the first delete works,
+        // the second fails. Starting the requested run instead would interrupt the wait for a due
+        // time, which could then be skipped as too late.
         let delete = Op::Delete { path: path.clone(), version: None };
         let result = self.guard.term().txn(Txn::all([delete.clone(), delete])).await;
         // The interval counts from the end of the check. Otherwise a check that takes longer than
@@ -144,6 +145,7 @@ impl Leader<'_> {
         let Scheduler { service, schedule, path, supervisor, .. } = self.scheduler;
         // A shutdown waits for the run, for up to its notice.
         let _running = service.inner.shutdown.delay_for_run(schedule.notice)?;
+        // First store and report any due times that were skipped.
         self.save_losses().await?;
 
         let record_before = self.record.clone();
@@ -151,7 +153,8 @@ impl Leader<'_> {
         let outcomes = &mut self.record.outcomes;
         outcomes.open = request.due.map(|due| OpenRun { due, is_requested: true, since: now });
         if may_have_been_restored(request.stat.mzxid, self.guard.term().token()) {
-            // The request is from before a restore, and may have run after the backup was taken.
+            // A restore makes zxids jump, and there is such a jump between the request and this
+            // leadership. The request may thus have run after the backup was taken.
             outcomes.close(ScheduleOutcome::Unknown);
         } else if request.due.is_some_and(|due| due > now.saturating_add(REQUEST_AHEAD_MAX_MS)) {
             // The requested time is in the future, so the caller's clock is wrong.

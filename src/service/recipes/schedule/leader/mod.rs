@@ -102,7 +102,8 @@ pub(super) struct Leader<'a> {
     compared_at: Duration,
     /// The candidates that were asked in that comparison.
     asked: Vec<Path>,
-    /// The time at which this leader began, or last looked for a successor.
+    /// The time at which this leader began, or last looked for a successor. A handover needs a
+    /// minimum time since then.
     tenure_began_at: Duration,
     /// Counts the runs of this leadership, which decide when it is over.
     turn: Turn<'a>,
@@ -116,8 +117,8 @@ pub(super) struct Leader<'a> {
     inherited_attempt_at: Option<u64>,
     /// The wait before the next attempt at a time that has failed.
     backoff: Option<Backoff>,
-    /// Whether the record made the schedule omit times at the last check. The warning is logged
-    /// only when this becomes true.
+    /// Whether, at the last check, the record claimed that coming times have already run. The
+    /// warning is logged only when this becomes true.
     omits_times: bool,
 }
 
@@ -179,7 +180,8 @@ impl<'a> Leader<'a> {
         }
 
         let is_unwritten = stat.version == 0 && stored_notes.is_none();
-        // A new record continues from the position that the anchor has kept of a lost tree, if any.
+        // If all members were lost, the anchor may have kept the schedule's progress, from which a
+        // new record continues. That is `is_exact` if no run can have followed it.
         let inheritance = if is_unwritten { scheduler.read_inheritance().await? } else { None };
         // A restore makes zxids jump, so a token far above the last write of the record reveals
         // one.
@@ -293,7 +295,7 @@ impl<'a> Leader<'a> {
             }
             if self.check_pause().await? {
                 awaited = None;
-                // The run that would have reported skipped times does not take place.
+                // Skipped times are normally reported with the next run, which a pause prevents.
                 self.save_losses().await?;
                 self.sleep(SLEEP_MAX).await?;
                 continue;
@@ -332,9 +334,10 @@ impl<'a> Leader<'a> {
                 None => SLEEP_MAX,
             };
 
-            // Times that were just skipped are reported now, and not only at the next run.
-            // An at-most-once run begins with a write, though. If writes are slow, another one just
-            // before it would delay the run, and so make the schedule miss the following time.
+            // Times that were just skipped are reported now, and not only at the next run. The
+            // exception is an at-most-once run that starts within the time of one write. It saves
+            // the record anyway, and another write now would delay it, so that the schedule could
+            // miss the following time.
             let write_time = self.scheduler.service.client().shared().write_latency.allowance(1);
             let is_saved_soon = schedule.is_at_most_once && awaited.is_some() && wait < write_time;
             if self.record.outcomes.has_unreported() && !is_saved_soon {
@@ -371,7 +374,8 @@ impl<'a> Leader<'a> {
     /// Returns whether the last comparison of clocks may no longer be valid.
     fn must_compare_clocks(&self) -> bool {
         let is_stale = self.scheduler.service.now() >= self.compared_at + COMPARISON_INTERVAL;
-        // The clock of another machine may have been corrected since it was asked.
+        // A leader that runs by the clock of another machine asks again from time to time, because
+        // either clock may have been corrected.
         let must_ask_again = is_stale && !self.clock.is_own();
         if self.clock.has_stepped() || must_ask_again {
             return true;
@@ -392,6 +396,7 @@ impl<'a> Leader<'a> {
         let (readings, verdict) = self.reach_verdict(is_new_leader).await?;
         let step = self.clock.set(&readings, verdict);
         let now = self.clock.now();
+        // The pauses must be read again, because they may lie in the future by the new time.
         self.pausing.note_new_time();
         if is_new_leader {
             self.log_change(now);
@@ -407,6 +412,8 @@ impl<'a> Leader<'a> {
             }
             self.record.note_restore(schedule, now);
         }
+        // This sets the record back, or skips times that only a wrong clock has made overdue. It
+        // returns `true` for a skip.
         if self.record.correct(schedule, now, step, verdict.is_confirmed) {
             self.scheduler.meter.increment(&SKIPS);
         }
@@ -473,6 +480,7 @@ impl<'a> Leader<'a> {
         let mut readings = Readings { own, witnesses: Vec::new(), cluster };
 
         let mut offsets = SmallMap::new();
+        // A witness answers with a write. `allowance(1)` is twice the measured time of one.
         let patience = ANSWER_MAX + service.client().shared().write_latency.allowance(1);
         let deadline = service.now() + patience;
         loop {

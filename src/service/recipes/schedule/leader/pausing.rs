@@ -5,9 +5,10 @@
 //!
 //! The *leader* is the instance that has won the schedule's election, and its *record* is the
 //! stored progress of the schedule. The znode `paused` has the operator's latest *command*, a pause
-//! or a resumption. A separate *list* ([`Pauses`]) has the start and end of each pause. The Raft
-//! leader dates the commands, so the leader *converts* those dates to the schedule's clock. Times
-//! without a unit are in milliseconds since the Unix epoch.
+//! or a resumption. A separate *list* ([`Pauses`]) has the start and end of each pause. The mtime
+//! of a command comes from the Raft leader's clock, so the schedule's leader *converts* it to the
+//! clock on which the candidates have agreed. Times without a unit are in milliseconds since the
+//! Unix epoch.
 
 use slog::info;
 
@@ -22,7 +23,7 @@ use crate::{
 /// A leader's knowledge of the pauses.
 #[derive(Default)]
 pub(super) struct Pausing {
-    /// The latest read of the command, which holds until the followed value changes.
+    /// The latest read of the command, which stays valid until the followed value changes.
     check: Option<PauseCheck>,
     /// The leader's own copy of the list, because a quota or an ACL may refuse the stored one.
     pauses: Pauses,
@@ -123,7 +124,8 @@ impl Leader<'_> {
         Ok(command != RESUME)
     }
 
-    /// Adds a command to the list of pauses, dates it, and stores the list for later leaders.
+    /// Adds a command to the list of pauses, converts its time, and stores the list for later
+    /// leaders.
     async fn update_pauses(&mut self, command: &[u8], stat: &Stat) -> Result<(), Error> {
         let Scheduler { service, path, paths, pauses_path, schedule, .. } = self.scheduler;
         let stored = match service.inner.read(pauses_path.clone()).await {
@@ -145,9 +147,10 @@ impl Leader<'_> {
             let until = pauses.ended().last().map_or(0, |pause| pause.end);
             info!(self.guard.term().logger(), "a schedule resumes";
                 "path" => %path, "until_ms" => until);
-            // A resumption gives up a due time that was failing before the pause. But if the list
-            // could not be stored, an earlier leader may have obeyed this resumption already. An
-            // attempt that was counted after it shows that, and its time keeps its attempts.
+            // A resumption gives up a due time that was failing before the pause. That must happen
+            // only once, but if the list could not be stored, an earlier leader may have obeyed
+            // this resumption already. An attempt that was counted after the resumption shows that,
+            // and the failing time is then not given up.
             let is_obeyed = self.pausing.inherited_attempt_zxid > Some(stat.mzxid);
             let failing = if is_obeyed { None } else { self.record.failing_time() };
             if let Some(due) = failing.filter(|due| *due <= until) {
@@ -160,7 +163,7 @@ impl Leader<'_> {
         if pauses != pauses_before {
             pauses.remove_passed(self.stored_last);
             let write = Txn::new(put(pauses_path, pauses.encode(), stored.is_some()));
-            // If this fails, a successor dates the commands again.
+            // If this fails, a successor converts the times again.
             drop(self.guard.term().txn(write.guard(unchanged(&paths.paused, Some(stat.mzxid)))));
         }
         self.pausing.pauses = pauses;
@@ -168,7 +171,7 @@ impl Leader<'_> {
     }
 
     /// Returns the distance by which the schedule's clock is ahead of the Raft leader's, in
-    /// milliseconds. It makes a write, which the Raft leader dates.
+    /// milliseconds. It makes a write, and compares that write's mtime with the schedule's clock.
     async fn measure_skew(&mut self) -> Result<i128, Error> {
         let sent_at = self.clock.now();
         let stat = self.write(Txn::all([self.set_own_data(self.candidates.data())])).await?;

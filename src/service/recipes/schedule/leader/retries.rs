@@ -3,9 +3,9 @@
 //!
 //! Under a failure *policy*, the attempts at an at-least-once time are counted in a znode, so that
 //! the limit holds across leaders and crashes. The latest attempt is a child of that znode, so that
-//! a deletion can take it back. The *outcomes* note the attempt too, with or without a policy,
-//! because a time that has started must not be reported as missed. Times in a `u64` are in
-//! milliseconds since the Unix epoch.
+//! a deletion can take it back. The *outcomes*, the znode with the results of due times, note the
+//! attempt too, with or without a policy, because a time that has started must not be reported as
+//! missed. Times in a `u64` are in milliseconds since the Unix epoch.
 
 use std::{thread, time::Duration};
 
@@ -61,12 +61,13 @@ impl Leader<'_> {
         let started = previous.as_ref().map_or(0, |attempt| attempt.count.started) + 1;
         let count = AttemptCount { due, started };
         let attempt = previous.map(|previous| RunAttempt { count, ..previous });
-        // The record has already passed an at-most-once time, so there is nothing to count.
+        // An at-most-once time is stored as passed before it starts, so there is nothing to count.
         if schedule.is_at_most_once {
             return Ok(attempt);
         }
 
         self.record.outcomes.set_attempted(count);
+        // Each write that a leader waits for sets its own znode, whose new mzxid fences the run.
         let mut txn = Txn::all([self.set_own_data(self.candidates.data())]);
         if attempt.is_some() {
             txn = txn.then(put(attempts_path, count.encode(), self.stored_attempts.is_some()));
@@ -78,10 +79,12 @@ impl Leader<'_> {
             self.stored_attempts = Some(count);
             self.has_latest_attempt = true;
         } else if schedule.max_delay < Duration::MAX {
-            // A successor that skips the time must not report that it never started.
+            // Without a policy, only the outcomes note the attempt. A successor may skip the time
+            // as too late, and must not report that it never started, so wait for the write.
             self.write_with_outcomes(txn).await?;
         } else {
-            // Only a pause can skip this time, which is not worth a delay of every run.
+            // Without a `max_delay`, only a pause can skip this time. That rare case is not worth a
+            // wait before every run.
             self.write_outcomes_in_background();
         }
         Ok(attempt)
@@ -90,7 +93,9 @@ impl Leader<'_> {
     /// Takes over the attempts of earlier leaders, of which the last has begun at `began_at`.
     pub(super) fn inherit_attempts(&mut self, began_at: u64, runs: &[Run]) {
         let Some(count) = self.stored_attempts else { return };
-        // An attempt that was taken back has already had its delay.
+        // A delay is inherited only if the counted time remains to be run, and its latest attempt
+        // was not taken back. An attempt that was taken back has not failed, and the delay before
+        // it is over.
         if self.record.inherit_attempts(count) && self.has_latest_attempt {
             self.inherited_attempt_at = Some(end_of_last_attempt(count.due, began_at, runs));
         }
@@ -141,7 +146,8 @@ impl Leader<'_> {
     pub(super) async fn should_hand_over_attempt(&mut self, due: u64) -> Result<bool, Error> {
         match self.backoff.take() {
             Some(backoff) if backoff.due == due && backoff.has_failed_here => {
-                // The time is overdue anyway, so any clock that agrees with this one will do.
+                // `ahead_max` limits how far the successor's clock may be ahead. The time is
+                // overdue anyway, so no limit is needed.
                 let ahead_max = Duration::MAX;
                 self.has_successor(ANSWER_MAX, ahead_max).await
             }
@@ -180,7 +186,8 @@ impl Drop for Refund<'_> {
         // A shutdown, a drain and a full disk all give the run notice.
         let had_notice =
             service.shutdown.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
-        // The run itself may have caused the loss of the lease, so that counts as a crash does.
+        // The run itself may have caused the loss of the lease, so the attempt then stays counted,
+        // as after a crash.
         let has_lost_lease = leadership.loss().is_some() && !had_notice;
         if has_failed || has_lost_lease || thread::panicking() {
             return;

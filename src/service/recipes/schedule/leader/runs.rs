@@ -60,13 +60,13 @@ impl Leader<'_> {
         } else {
             Mutant::RecordsBeforeRun.active()
         };
-        // The latency is read before the record is written. An outage could delay that write, and
-        // its duration must not extend the `max_delay`.
+        // `slack` is the time by which the start may exceed `max_delay`, because of the writes
+        // below. It uses the latency before them, so that an outage during them cannot extend it.
         let slack = SLACK + service.client().shared().write_latency.allowance(1);
         if records_first {
             let mut record_before = self.record.clone();
-            // The write below also reports the times that were skipped. If the copy is put back, it
-            // must not report them again.
+            // `save` below also reports the times that were skipped. The copy is restored if a
+            // shutdown begins meanwhile, and must not report them again.
             record_before.outcomes.take_unreported();
             self.record.open(schedule, due, self.clock.now());
             self.save().await?;
@@ -95,7 +95,8 @@ impl Leader<'_> {
         let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
         if lateness > schedule.max_delay.saturating_add(slack) {
             if !was_attempted {
-                // The attempt that was just recorded does not take place.
+                // The attempt that was just recorded does not take place. Without this reset, the
+                // outcome would become `GivenUp`.
                 self.record.outcomes.attempted.started = 0;
             }
             self.conclude(due, ScheduleOutcome::Missed).await?;
@@ -156,7 +157,8 @@ impl Leader<'_> {
         self.conclude(due, ScheduleOutcome::GivenUp).await
     }
 
-    /// Records the outcome of the open run, or else of the time `due`. That ends the run's fence.
+    /// Records the outcome of the open run, or else of the time `due`. After that write, the
+    /// cluster refuses the writes of the run.
     async fn conclude(&mut self, due: u64, outcome: ScheduleOutcome) -> Result<(), Error> {
         if self.record.outcomes.open.is_some() {
             self.record.outcomes.close(outcome);
@@ -168,8 +170,9 @@ impl Leader<'_> {
             self.record.complete(&self.scheduler.schedule, due, outcome);
         }
 
-        // A refused write is repeated without resigning. If this leader resigned at a full quota,
-        // each of its successors would repeat the run.
+        // A write that the cluster rejects is repeated without resigning, unless an operator has
+        // edited the record. If this leader resigned at a full quota, each of its successors would
+        // repeat the run.
         loop {
             match self.save().await {
                 Err(error) if error.op().is_some() && !is_outdated(&error) => {
@@ -191,6 +194,7 @@ impl Leader<'_> {
         let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
         let is_requested = matches!(occasion, Occasion::Requested(_));
         // A request or an at-most-once time is recorded already, so no other leader would run it.
+        // It therefore starts even during a shutdown.
         let is_recorded = self.record.outcomes.open.is_some();
         // Unless it is cancelled below, this takes the attempt back, so that an interruption does
         // not use up the attempts.
@@ -219,6 +223,7 @@ impl Leader<'_> {
         });
         let began_at = service.now();
         let output = run.run(|| job(system_time(due), term.clone())).await;
+        // The number and the duration of the runs decide when this leader hands over.
         self.turn.add_run(service.now().saturating_sub(began_at));
 
         Ok(match (run.term().take_failure(), output) {

@@ -63,8 +63,8 @@ impl Leader<'_> {
 
         let mut attempts = self.stored_attempts;
         if attempts.is_some_and(|count| count.started > 0 && count.due <= self.record.last()) {
-            // The counted time has been passed. Its count is cleared, so that it gets new attempts
-            // if an operator sets the record back.
+            // The due time whose attempts are stored now has its outcome. The count is cleared, so
+            // that it gets new attempts if an operator sets the record back.
             attempts = Some(AttemptCount::default());
             let exists = true;
             txn = txn.then(put(
@@ -78,8 +78,8 @@ impl Leader<'_> {
             txn = txn.then(delete).guard(unchanged(path, Some(stat.mzxid)));
         }
 
-        // The znode of the outcomes has a fixed size. No successor would find the losses that do
-        // not fit, so they are reported before the write.
+        // The znode of the outcomes has a fixed size. `trim` removes the oldest entries that do not
+        // fit. No successor would find their losses, so those are reported before the write.
         for loss in self.record.outcomes.trim() {
             self.scheduler.report_loss(&loss);
         }
@@ -104,8 +104,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Writes the outcomes without waiting for the result. They must have no entry for a time after
-    /// the stored `last`.
+    /// Writes the outcomes without waiting for the result. This does not write `last`, so the
+    /// outcomes must have no entry for a time after the stored one.
     pub(super) fn write_outcomes_in_background(&mut self) {
         // Creating the znode may be refused, which only a write that is awaited can handle.
         if !self.has_room_for_outcomes() {
@@ -196,5 +196,5 @@ impl Leader<'_> {
 }
 
 /// The time after which a call tries again to create the znode of the outcomes. Each refusal costs
-/// an entry in the log, and a warning.
+/// an entry in the Raft log, and a warning.
 const CREATION_INTERVAL: Duration = Duration::from_secs(60);

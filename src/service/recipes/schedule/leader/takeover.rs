@@ -41,17 +41,19 @@ impl Leader<'_> {
     ) {
         if let Some(Inheritance { position, .. }) = &inheritance {
             self.record = position.record.clone();
-            // The record has not begun on this machine's clock, although this call has created its
-            // znode.
+            // The flag says that the record's times come from this machine's clock. Those of an
+            // inherited record do not, even if this call has created its znode.
             self.clock.has_begun_record = false;
         }
         // The last leader may have failed between storing a loss and reporting it.
         self.report_losses();
+        // Enter the outcomes that it has not stored, with the results that `runs` has.
         self.record.reconcile(&self.scheduler.schedule, runs);
         if let Some(stat) = attempts {
             self.inherit_attempts(stat.mtime_ms, runs);
             self.pausing.inherited_attempt_zxid = Some(stat.mzxid);
         }
+        // `runs` may also list a failed attempt that the outcomes lack.
         self.record.outcomes.note_failure(runs);
         if let Some(Inheritance { position, .. }) = inheritance {
             // The znode of the attempts was created with this tree. Counting from its mtime would
@@ -60,7 +62,7 @@ impl Leader<'_> {
         }
     }
 
-    /// Logs that this leader has other times than the record lists, if it has.
+    /// Logs it if this leader's due times differ from those that the record lists.
     pub(super) fn log_change(&self, now: u64) {
         let Scheduler { schedule, path, .. } = self.scheduler;
         if self.record.is_changed_by(schedule) {
@@ -70,7 +72,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Makes this leader's schedule apply to the record.
+    /// Sets the start of a new record, replaces the listed due times with this leader's if they
+    /// differ, and enters the success of an inherited requested run.
     pub(super) fn take_over(&mut self, takeover: &Takeover, now: u64) {
         let schedule = &self.scheduler.schedule;
         if takeover.is_first {
@@ -84,7 +87,7 @@ impl Leader<'_> {
 }
 
 /// Returns the downtime before this cluster, if a record that was created at `created_ms` is likely
-/// to replace one that was lost with the previous tree, and had no place in the anchor.
+/// to replace one that was lost with the previous tree, and whose position the anchor has not kept.
 pub(super) async fn read_downtime(
     scheduler: &Scheduler,
     created_ms: u64,

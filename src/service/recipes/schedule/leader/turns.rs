@@ -3,9 +3,10 @@
 //! After a run, the leader resigns if there is time for a handover, its turn is over (`share.rs`),
 //! and the next candidate proves to be alive and to have the same times.
 //!
-//! A *turn* is the leadership of one instance, and its *tenure* is the time since it began, or
-//! since it last looked for a successor. `max_delay` is the lateness beyond which the schedule
-//! skips a due time. Times without a unit are in milliseconds since the Unix epoch.
+//! A *turn* is the leadership of one instance. It is over after enough runs, or if the instance
+//! leads more than its share of all schedules. Its *tenure* is the time since it began, or since it
+//! last looked for a successor. `max_delay` is the lateness beyond which the schedule skips a due
+//! time. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -42,8 +43,9 @@ impl Leader<'_> {
         }
 
         let candidates = self.candidates.count();
-        // Release 0.5 resigns every 5 s. An instance that took whole turns beside it would get
-        // nearly all runs.
+        // `begin_handover` returns whether the turn is over. Beside a candidate of release 0.5,
+        // which resigns every 5 s, this leader hands over even if it is not, or it would get nearly
+        // all runs.
         if !self.turn.begin_handover(candidates) && !self.candidates.has_release_before_0_6() {
             return Ok(false);
         }
@@ -51,8 +53,8 @@ impl Leader<'_> {
         self.tenure_began_at = service.now();
         // The answer may take half of the time until the next run, within limits.
         let patience = (idle / 2).min(ANSWER_MAX).max(handover);
-        // A successor whose clock is ahead finds the next time that much later. A quarter of the
-        // idle time is left for that, beyond `max_delay`.
+        // A successor whose clock is ahead may find the next due time overdue, and skip it. Its
+        // clock may therefore be ahead by at most `max_delay` plus a quarter of the idle time.
         let ahead_max = schedule.max_delay.saturating_add(idle / 4);
         let has_successor = self.has_successor(patience, ahead_max).await?;
         if has_successor {
@@ -72,13 +74,14 @@ impl Leader<'_> {
         ahead_max: Duration,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
-        // Only a candidate on another machine can be asked, and one of release 0.3 would not
-        // answer.
+        // `witness_paths` are the next candidates on other machines, and only those can be asked.
+        // One of release 0.3 would not answer.
         if self.candidates.witness_paths().is_empty() || self.candidates.has_release_0_3() {
             return Ok(false);
         }
 
         let deadline = service.now() + patience;
+        // The question is written to the leader's znode, and the candidates answer in theirs.
         let (question, data) = self.candidates.question();
         self.write(Txn::all([self.set_own_data(data)])).await?;
         loop {

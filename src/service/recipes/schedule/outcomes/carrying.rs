@@ -9,7 +9,8 @@ use crate::service::recipes::schedule::position::Reader;
 
 impl Outcomes {
     /// Writes the outcomes, with only those entries on which the next leader acts: the losses that
-    /// it must report, and the latest due time, from which it judges a change of the times.
+    /// it must report, and the latest due time, from which it finds the runs that a change of the
+    /// due times drops.
     #[cfg(feature = "tcp")]
     pub(in super::super) fn write_position(&self, writer: &mut super::super::position::Writer) {
         // A position cannot hold a run that has started and has no outcome. The caller closes it
@@ -46,8 +47,8 @@ impl Outcomes {
         let mut outcomes = Self::new(reader.time()?).with_flags(flags);
         outcomes.restored_at = reader.time()?;
         outcomes.attempted = reader.count()?;
-        // There can be a few more entries than the znode holds, because the open run and the
-        // requests that were given up may each have added one.
+        // There can be a few more entries than the znode holds, because a run in progress and each
+        // pending request of an operator may have been closed with an entry. The limit is generous.
         for _ in 0..reader.number_up_to(2 * ENTRIES_MAX)? {
             let header = reader.number_up_to(u8::MAX)?;
             let times = reader.time()?..=reader.time()?;

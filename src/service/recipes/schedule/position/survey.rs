@@ -42,7 +42,7 @@ pub(crate) struct Survey {
     /// The number of schedules that some instance takes part in, and that have no place.
     pub(crate) without_place: usize,
     /// The znodes of inherited positions whose schedules have moved on. If they stayed, a schedule
-    /// that an operator deletes would go back there.
+    /// that an operator deletes would start again from its old position.
     pub(crate) obsolete: Vec<Path>,
 }
 
@@ -79,8 +79,9 @@ struct Znodes {
 }
 
 impl Survey {
-    /// Reads the positions from `view`. The schedules with the `placed` keys keep their places,
-    /// unless no instance has them any longer, and a schedule that runs needs the room.
+    /// Reads the positions from `view`. `placed` has the keys of the schedules that have a place
+    /// now. Such a schedule loses it only if it has no candidates, and one that is in use needs the
+    /// room.
     pub(crate) fn take(view: &View, placed: &BTreeSet<u64>) -> Self {
         let mut survey = Self { zxid: view.zxid(), ..Self::default() };
         let mut inherited = view.inherited_positions();
@@ -93,7 +94,8 @@ impl Survey {
             if znodes.has_begun && position.take().is_some() {
                 survey.obsolete.push(StoredPosition::path(key));
             }
-            // A new schedule has no position until its first leader has applied `look_back`.
+            // A new schedule has no position until its first leader has written the record, because
+            // that leader may still move the start back (`Schedule::look_back`).
             if znodes.has_begun || position.is_some() {
                 let election = view.stat(&znodes.paths.election).ok().flatten();
                 let presence = match election {
@@ -134,7 +136,8 @@ impl Applicant {
     /// Returns the position to store, or `None` if the inherited one is invalid.
     fn position(self, view: &View) -> Option<StoredPosition> {
         let Some(znodes) = self.znodes else { return self.inherited };
-        // After a recovery from a survivor, the znodes may lack runs until a leader has seen them.
+        // A restore, a rescue or a recovery makes zxids jump, and may lose runs. The position is
+        // then not exact until a leader has written the record again.
         let is_restored = may_have_been_restored(znodes.stat.mzxid, view.zxid());
         let mut is_exact = !is_restored;
         let mut position = match self.inherited {
@@ -172,7 +175,8 @@ impl Znodes {
         let runs = Run::parse_all(&data(&self.paths.runs));
         let outcomes = Outcomes::parse(&data(&self.paths.outcomes));
         let mut record = Record::new(self.last, &self.stat, &data(&self.paths.notes), outcomes);
-        // The list of the runs is not carried, so its results are entered now.
+        // The list of recent runs is not part of a position. A run that was recorded as started
+        // therefore gets its outcome from that list now.
         let result = record.outcomes.result_of_open_run(&runs);
         record.outcomes.close(result.unwrap_or(ScheduleOutcome::Unknown));
 
@@ -183,6 +187,7 @@ impl Znodes {
             // back.
             let has_latest = stat.children > 0;
             let count = AttemptCount::parse(&data, has_latest);
+            // The attempts matter only if their due time remains to be run.
             if record.inherit_attempts(count) {
                 attempts = count;
                 if has_latest {

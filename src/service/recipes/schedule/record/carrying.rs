@@ -2,7 +2,8 @@
 //!
 //! A position is the short form of a schedule's state that the anchor carries to the next tree, if
 //! all members are lost. `read_position` reads the numbers in the order in which `write_position`
-//! writes them. The record's `last` is the base of the reader, and is not written here.
+//! writes them. The record's `last` is not written here, because it is the *base*, the first number
+//! of every position. The fields are explained in `record.rs`.
 
 use std::collections::VecDeque;
 
@@ -71,9 +72,11 @@ impl Record {
             rewinds.push(Rewind { omit_after: reader.time()?, reached: reader.time()? });
         }
         let mut outcomes = Outcomes::read_position(reader)?;
-        // The times of a change in progress that were cut off must still get their outcome.
+        // `changed_at` is set while a new schedule replaces an old one, whose overdue times are in
+        // the list. Those that were cut off must still get an outcome.
         outcomes.has_unlisted_times |= is_list_cut && changed_at.is_some();
-        // The record is older than its new znode, which must not look like a wrong clock.
+        // `last` is before the creation of its new znode. Without this flag, a leader would take
+        // that for a wrong clock, and skip the times in between.
         outcomes.is_backdated = true;
         Some(Self {
             last,

@@ -5,8 +5,10 @@
 //! own *new* times from the moment of the change.
 //!
 //! A run is *dropped* if neither schedule makes it: its old time is still to come, and its new time
-//! has passed. A *rollback* is a change back to the previous times, before any of the others has
-//! run. Times without a unit are in milliseconds since the Unix epoch.
+//! has passed. A *rollback* undoes a change before any of that change's times has run. The record's
+//! `last` is the time up to which nothing remains to be run, `upcoming` lists the times after it,
+//! and `changed_at` is the time of a change whose overdue times are still being run. Times without
+//! a unit are in milliseconds since the Unix epoch.
 
 use std::ops::RangeInclusive;
 
@@ -19,7 +21,8 @@ impl Record {
     pub(in super::super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
         if self.is_changed_by(schedule) {
             let overdue = self.upcoming.iter().filter(|due| **due <= now).count();
-            // If a full list is overdue, the old schedule may have had further overdue times.
+            // If a full list is overdue, the old schedule may have had further overdue times. A
+            // list that the anchor has cut short counts as full.
             let capacity = if self.is_list_cut { self.upcoming.len() } else { UPCOMING_MAX };
             self.outcomes.has_unlisted_times = overdue == capacity;
             self.changed_at = Some(now);
@@ -94,8 +97,9 @@ impl Record {
         } else {
             return;
         };
-        // An earlier change or a pause has already moved the record past these times. The flags
-        // give the later ones their entries, after those of the overdue times.
+        // Dropped times up to `last` are entered now, because an earlier change or a pause has
+        // already moved the record past them. `Record::advance` enters the later ones when it
+        // passes them, guided by the flags set above.
         if let Some(times) = schedule.times_between(dropped_after, self.last.min(now)) {
             self.outcomes.enter(times, ScheduleOutcome::Missed);
         }
