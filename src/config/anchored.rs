@@ -1,7 +1,8 @@
 //! The configuration of the first member of a cluster with an anchor (docs/design/anchor.md).
 //!
 //! An *anchor* is a store outside the cluster, whose *record* names the one cluster that may serve.
-//! When that cluster is lost, an instance founds a successor, which continues above its zxids.
+//! When that cluster is lost, an instance founds a successor, whose zxids are higher than those of
+//! the lost cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +22,8 @@ pub(crate) struct AnchoredStart {
     pub(crate) zxid: Zxid,
     /// The first cluster wait, or `None` if the cluster starts without automatic recovery.
     pub(crate) recovery: Option<RecoveryWait>,
-    /// The number of leading `predecessors` whose tree the cluster continues.
+    /// How many of `predecessors`, counted from the newest, have passed their tree on to this
+    /// cluster. It is 0 if the cluster starts with an empty tree.
     pub(crate) inherited: u32,
     /// The period before the founding in which no job could run, if the anchor knows it.
     pub(crate) downtime: Option<Downtime>,

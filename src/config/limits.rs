@@ -179,8 +179,8 @@ macro_rules! name {
 settings! {
     intervals(config) {
         config.tick_interval, "tick interval" => 1 tick_us;
-        // The election timeout is stored as the most by which one log entry may advance the
-        // replicated clock.
+        // One log entry may advance the replicated clock by at most an election timeout, hence the
+        // field's name.
         config.election_timeout(), "election timeout" => 2 advance_us_max;
         config.renewal_interval, "renewal interval" => 3 renewal_us;
     }
@@ -310,8 +310,8 @@ fn window_bytes_min(limits: &Limits) -> u64 {
     2 * (limits.payload_bytes_max as u64 + OP_OVERHEAD_BYTES)
 }
 
-/// Returns the smallest limit that admits a write of the largest znode. Below it, that write would
-/// always be rejected as a temporary overload.
+/// Returns the smallest limit that admits a write of the largest znode, with 64 KiB for the rest of
+/// its transaction. Below that limit, that write would always be rejected as a temporary overload.
 fn pending_bytes_min(limits: &Limits) -> u64 {
     limits.payload_bytes_max as u64 + 8 * OP_OVERHEAD_BYTES
 }

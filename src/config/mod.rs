@@ -74,12 +74,12 @@ pub struct Config {
     pub(crate) heartbeat_ticks: u32,
     pub(crate) election_ticks: u32,
     pub(crate) renewal_interval: Duration,
-    /// The TTL of this member's services, if they ask for a short one.
+    /// The session TTL of every `Service` on this member, if `fast_takeover` is set.
     pub(crate) fast_takeover: Option<Duration>,
     pub(crate) seed: u64,
     pub(crate) max_drift_ppm: u32,
     pub(crate) limits: Limits,
-    /// The amount of log that is kept while the member is far from its limits.
+    /// The usual amounts of log in memory and between snapshots, which are below the limits.
     pub(crate) retention: Retention,
     /// Whether the application has set the limits. If not, a new cluster lowers `history_bytes_max`
     /// to [`NEW_HISTORY_BYTES`].
@@ -93,7 +93,8 @@ pub struct Config {
     /// Whether the node may bootstrap, if its owner has checked for an existing cluster in place of
     /// the node. With `None`, the node checks by itself.
     pub(crate) owner_permits: Option<bool>,
-    /// Whether the node's owner would undo the promotions and demotions that others request.
+    /// Whether the node's owner chooses the voters. The node then refuses the promotions and
+    /// demotions that others request, because the owner would undo them.
     pub(crate) owner_chooses_voters: bool,
     /// Whether this is a self-healing server: one with a fixed number, whose supervisor changes the
     /// membership to replace a lost store.
@@ -133,7 +134,8 @@ impl Config {
         members: impl IntoIterator<Item = NodeId>,
     ) -> ConfigBuilder {
         let mut founders = BTreeSet::new();
-        // `insert` fails for a duplicate, and `last` makes the iterator visit all members.
+        // This fills `founders`, and finds the last duplicate, for which `insert` returns `false`.
+        // Unlike `find`, `last` visits all members.
         let twice = members.into_iter().filter(|member| !founders.insert(*member)).last();
         ConfigBuilder { twice, ..ConfigBuilder::new(cluster, id, Some(founders)) }
     }
@@ -704,8 +706,8 @@ pub(crate) fn default_logger() -> Logger {
 }
 
 /// The minimum TTL of a short session, one for a [fast takeover](ConfigBuilder::fast_takeover), in
-/// ticks. It is also the number of renewal intervals per TTL. With only five, the election that
-/// follows a killed leader would interrupt healthy jobs.
+/// ticks. It is also the number of renewal intervals per TTL. With only five intervals, the
+/// election that follows a killed leader would interrupt healthy jobs.
 const SHORT_TTL_TICKS: u64 = 10;
 
 /// Converts a duration to milliseconds, saturating on overflow.

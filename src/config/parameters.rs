@@ -7,6 +7,7 @@ use crate::mutant::Mutant;
 
 impl Parameters {
     /// Returns `true` if the values are within the ranges that any member can be configured with.
+    /// `advance_us_max` is the election timeout.
     ///
     /// This ensures that derived values cannot overflow, and that a snapshot cannot allow longer
     /// records than a valid configuration does.
@@ -29,8 +30,8 @@ impl Parameters {
         clock_us.saturating_add(margin_us)
     }
 
-    /// Returns the least TTL of a *short session*, one that is below the cluster's minimum for the
-    /// sake of a fast takeover.
+    /// Returns the least TTL of a *short session*. Such a session may have a TTL below the
+    /// cluster's minimum, so that its locks pass on soon after a crash.
     pub(crate) fn short_ttl_us_min(&self) -> u64 {
         self.tick_us.saturating_mul(SHORT_TTL_TICKS)
     }
@@ -39,8 +40,9 @@ impl Parameters {
     /// session (docs/design/sessions.md, "Short sessions").
     pub(crate) fn renewal_us_for(&self, shortest_us: Option<u64>) -> u64 {
         let Some(shortest_us) = shortest_us else { return self.renewal_us };
-        // A session of the usual length is below the minimum too, if that has been raised since it
-        // was opened. Four renewal intervals, the default minimum, need no faster renewals.
+        // An ordinary session can be below `ttl_us_min` too, if that limit was raised after the
+        // session had opened. A TTL of at least four renewal intervals, which is the default
+        // minimum, therefore does not count as short.
         let is_short = shortest_us < self.ttl_us_min.min(4 * self.renewal_us);
         if !is_short {
             return self.renewal_us;

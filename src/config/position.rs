@@ -31,7 +31,8 @@ impl StoredPosition {
     pub(crate) const PARENT: &str = "/quorate/founded/schedules";
 
     /// The znodes that a position summarizes, relative to the schedule's path. Children come first,
-    /// so that they can be deleted in this order.
+    /// so that they can be deleted in this order. `service/recipes/schedule` defines their
+    /// contents.
     pub(crate) const ZNODES: [&str; 9] = [
         "last",
         "quorate-times",

@@ -19,13 +19,14 @@ pub(crate) struct Retention {
 impl Retention {
     pub(super) fn new(limits: &Limits) -> Self {
         let tail_bytes = TAIL_BYTES.min(limits.log_tail_bytes_max);
-        // Only the default is replaced by earlier snapshots. An application that sets the size
-        // expects it to apply.
+        // With the default `snapshot_log_bytes`, snapshots are taken long before the log reaches
+        // that size. An application that sets another size expects that size to apply.
         if limits.snapshot_log_bytes == Limits::default().snapshot_log_bytes {
             return Self { tail_bytes, snapshot_bytes: SNAPSHOT_BYTES, snapshot_gap: SNAPSHOT_GAP };
         }
-        // `snapshot_log_bytes` counts only the data of entries. A log that is mostly overhead grows
-        // faster on disk, and is compacted by that growth, but only after a long gap.
+        // `snapshot_log_bytes` counts only the data of entries. A log of many small entries grows
+        // much faster on disk, so its growth there triggers a snapshot too, but only after a long
+        // gap.
         let snapshot_bytes = SNAPSHOT_BYTES.max(limits.snapshot_log_bytes);
         Self { tail_bytes, snapshot_bytes, snapshot_gap: CONFIGURED_SNAPSHOT_GAP }
     }

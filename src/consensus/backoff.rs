@@ -36,8 +36,8 @@ impl Backoff {
     /// Records that this node, a candidate in `term`, has missed `ticks` ticks, usually while it
     /// wrote its own vote. The voters may need as long for theirs.
     pub(super) fn own_delay(&mut self, term: u64, ticks: u64) {
-        // Every candidate gets half an election timeout in addition (see `grace`), which covers a
-        // shorter delay.
+        // `grace.rs` already gives every candidate half an election timeout more, so only a longer
+        // delay needs further time.
         if ticks > self.election_ticks / 2 {
             self.enter_term(term);
             let delay_ticks = ticks.min(OWN_DELAY_ELECTIONS_MAX * self.election_ticks);

@@ -4,6 +4,8 @@
 //! vectors, which costs a copy if the bytes are shared. Cargo.toml selects the codec by platform,
 //! and `--cfg quorate_prost` forces the latter (docs/building.md). All of `consensus` compiles with
 //! either codec, without conditional compilation.
+//!
+//! Each `into` converts to or from the codec's type for that field.
 
 #![allow(clippy::useless_conversion, reason = "with `protobuf-codec`, the types are equal")]
 

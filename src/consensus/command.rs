@@ -247,7 +247,8 @@ impl Consensus {
             return Err(ChangeError::TieBreak);
         }
         // A leader that has not committed in its term may not know of the latest change. This is
-        // the bug in single-server membership changes that Raft's author reported in 2015.
+        // the bug in single-server membership changes that Raft's author reported in 2015. A
+        // deferred change is applied, but has not been passed to raft yet.
         if !self.committed_in_term()
             || self.raw.raft.has_pending_conf()
             || !self.deferred_changes.is_empty()
@@ -312,9 +313,10 @@ impl Consensus {
         }
         if !self.is_transferring() {
             // raft gives up a transfer after an election timeout, which is too short on a long
-            // link. The target needs about its current lag for the remaining entries, and then as
-            // long again for its campaign. The lag counts only up to a limit, because the leader
-            // accepts no writes meanwhile.
+            // link. The grace period holds that timer for twice the target's lag, which is the age
+            // of the oldest entry that the target lacks: once for the remaining entries, and once
+            // for its campaign. The lag counts only up to a limit, because the leader accepts no
+            // writes meanwhile.
             let lag_ticks_max = 2 * self.options.election_ticks;
             let lag_ticks = self.lag_ticks(to).unwrap_or(0).min(lag_ticks_max);
             self.grace.extend(2 * lag_ticks);
@@ -340,7 +342,7 @@ impl Consensus {
             return Err(CampaignError::Leads);
         }
         // Excluded are a node that may have lost acknowledged entries, a learner, and a sole voter
-        // that lacks a commit of which the anchor's record knows.
+        // whose log ends before the latest commit in the anchor's record (the *floor*).
         if !self.may_vote || !self.raw.raft.promotable() || self.is_sole_voter_below_floor() {
             return Err(CampaignError::MayNotVote);
         }
@@ -367,6 +369,8 @@ impl Consensus {
         }
         let index = entry.index;
         let applied = self.applied_index();
+        // `members_since` is the index of the last applied change, which `applied` may not have
+        // reached yet.
         if index <= applied.max(self.raw.store().members_since()) {
             return Err(ApplyError::OutOfOrder { index, applied });
         }
@@ -391,7 +395,8 @@ impl Consensus {
             // Every member finds the change invalid here, so all of them skip it.
             return Ok(AppliedChange { change: None, context, removed_self: false });
         }
-        // A confirmation holds only for the two voters that it names.
+        // A confirmation holds only for the two voters that it names, so any change of the voters
+        // ends it.
         if members.voters != self.raw.store().members().voters {
             self.forget_confirmation();
         }
@@ -425,7 +430,8 @@ impl Consensus {
         self.call("compact", |raw| raw.mut_store().compact(to));
     }
 
-    /// Builds the message that makes `to` install its staged snapshot with this index and term.
+    /// Builds the message that makes `to` install the snapshot with this index and term, whose data
+    /// `to` has already received.
     ///
     /// Any leader whose log continues from the snapshot can send it, whichever member created the
     /// snapshot. Returns `None` if this node is not such a leader, or if `to` is not in the

@@ -33,7 +33,7 @@ pub(super) struct Confirmation {
     pub(super) offer: OfferId,
     /// The leader that has proposed the entry.
     pub(super) leader: Process,
-    /// The other voter, or `None` in the entry that promotes it.
+    /// The other voter, or `None` in the entry that promotes that voter.
     pub(super) follower: Option<Process>,
 }
 
@@ -70,7 +70,7 @@ impl Confirmation {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MembershipEntry {
     pub(super) change: Option<MembershipChange>,
-    /// Requires the rules of release 0.8.
+    /// `Some` only once the cluster has finished its upgrade to release 0.8.
     pub(super) confirmation: Option<Confirmation>,
     /// The opaque value by which the requester of the change recognizes it.
     pub(super) context: Bytes,
@@ -91,7 +91,7 @@ impl MembershipEntry {
             Some(confirmation) => Some(Confirmation::from_record(confirmation)?),
             None => None,
         };
-        // An entry without a change names no affected member.
+        // `node_id` is the member that the change affects, so 0 means that there is no change.
         let only_confirms = confirmation.is_some() && record.node_id == 0;
         let change =
             if only_confirms { None } else { Some(MembershipChange::from_record(&record)?) };

@@ -37,7 +37,8 @@ impl Consensus {
         Commit { term: self.last_term(), index: self.last_index() } < self.floor
     }
 
-    /// Returns whether `message` would help to elect a member that lacks a committed entry.
+    /// Returns whether the received `message` would help to elect a member whose log ends before
+    /// the floor.
     pub(super) fn elects_below_floor(&self, kind: MessageType, message: &RaftMessage) -> bool {
         match kind {
             // The sender is the candidate, and its request names the end of its log.

@@ -66,8 +66,9 @@ impl Consensus {
             return;
         }
         let ticks_left = match role {
-            // Their voters must write to their disks before they respond, whereas a pre-vote needs
-            // no write. A longer period would delay the retry of a failed election.
+            // A candidate waits for votes, and a new leader for acknowledgements. Both need a write
+            // to the peers' disks, whereas a pre-vote needs none. The period is only half a
+            // timeout, because a longer one would delay the retry of a failed election.
             Role::Candidate | Role::Leader => self.options.election_ticks / 2,
             Role::Follower | Role::PreCandidate => 0,
         };

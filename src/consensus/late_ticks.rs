@@ -29,7 +29,8 @@ impl Consensus {
     /// well.
     pub(crate) fn missed_ticks(&mut self, ticks: u64, is_pause: bool) {
         if self.role() == Role::Candidate {
-            // The usual cause is the write of its own vote, and the voters' disks may be as slow.
+            // A candidate usually misses ticks while it writes its own vote. The voters' disks may
+            // be as slow, so it waits that much longer for their votes.
             self.backoff.own_delay(self.term(), ticks);
         }
         self.late_ticks.missed = if is_pause { 0 } else { ticks.try_into().unwrap_or(0) };
@@ -46,14 +47,15 @@ impl Consensus {
             self.follows_leader() && timer_after_last_tick == Some(self.raw.raft.election_elapsed);
         let mut unconfirmed = if is_silent { unconfirmed } else { 0 };
         // A single late tick may be a pause of all machines, from which the leader returns last.
-        // The missed ticks therefore count only if a further tick is late.
+        // The ticks that were missed earlier (`unconfirmed`) are therefore added to the timer only
+        // if this tick is late too.
         if missed > 0 {
             self.raw.raft.election_elapsed += std::mem::take(&mut unconfirmed);
         }
         self.call("tick", |raw| raw.tick());
 
-        // The count is 0 if the tick above has just sent the heartbeats. Otherwise `ping` sends
-        // them.
+        // `since_heartbeat` is 0 if the tick above has just sent the heartbeats. Otherwise raft's
+        // `ping` sends them, if they would be due with the missed ticks.
         let since_heartbeat = self.raw.raft.heartbeat_elapsed();
         let has_missed_heartbeat = self.role() == Role::Leader
             && since_heartbeat > 0

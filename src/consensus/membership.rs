@@ -100,7 +100,8 @@ pub(crate) enum MembershipChange {
     AddLearner(NodeId),
     /// Promotes a learner to voter.
     Promote(NodeId),
-    /// Demotes a voter to learner. Requires the rules of release 0.3.
+    /// Demotes a voter to learner. Allowed only once the cluster has finished its upgrade to
+    /// release 0.3.
     Demote(NodeId),
     /// Removes a member permanently.
     Remove(NodeId),
@@ -201,6 +202,6 @@ fn remove(ids: &mut Vec<u64>, id: u64) {
 const ADD_VOTER: i32 = 0;
 const REMOVE: i32 = 1;
 const ADD_LEARNER: i32 = 2;
-/// The `id` that marks an `ADD_LEARNER` as a demotion. Without it, a repeated request to add a
-/// learner would demote that member after its promotion.
+/// The `id` that marks an `ADD_LEARNER` as a demotion. Without this mark, a repeated request to add
+/// a learner would demote that member after its promotion.
 const DEMOTION: u64 = 1;

@@ -142,8 +142,8 @@ pub(crate) struct Consensus {
     /// The peers whose links have recently lost many pieces of a split frame. They get fewer
     /// appends.
     congested: BTreeSet<NodeId>,
-    /// The position of the slowest member according to the leader, or 0 if it is unknown. Every
-    /// member keeps the entries after it in memory, in case it becomes the leader.
+    /// The log index that the slowest member has reached according to the leader, or 0 if it is
+    /// unknown. Every member keeps the entries after it in memory, in case it becomes the leader.
     needed_after: u64,
     /// `Some` while this follower suspects that its leader has died, because of a closed
     /// connection.
@@ -152,7 +152,8 @@ pub(crate) struct Consensus {
     tie_break: TieBreak,
     /// The latest commit in the anchor's record. A log that ends before it must not lead.
     floor: Commit,
-    /// The last pre-vote request of this tick that was ignored because a leader was known.
+    /// The last pre-vote request of this tick that was ignored because a leader was known. It is
+    /// answered after all if a suspicion begins within the tick.
     ignored_pre_vote: Option<(NodeId, RaftMessage)>,
     /// `false` until a node whose damaged log tail was truncated has caught up. It may have
     /// acknowledged the lost entries, so its vote could elect a leader that lacks committed ones.
@@ -243,8 +244,8 @@ impl Consensus {
     pub(crate) fn tick(&mut self) {
         self.tick_log_ends();
         if !self.may_vote && !self.is_blocked() {
-            // This precedes the check for unpersisted entries, because under load a write is in
-            // flight at every tick.
+            // This step must not wait for the check of unpersisted entries below, because under
+            // load a write is in flight at every tick.
             self.leave_opening_term();
         }
         // A tick may start a campaign, which requires all entries to be durable (C4).
@@ -257,15 +258,16 @@ impl Consensus {
         self.tick_suspicion();
         self.step_down_below_floor();
         let may_campaign = self.may_vote && !self.is_sole_voter_below_floor();
-        // raft campaigns when its election timer expires, so a withheld tick delays that.
+        // raft campaigns when its election timer expires, so withholding the tick delays or
+        // prevents the campaign.
         if self.backoff.skips_tick(self.term()) || !may_campaign {
             return;
         }
         self.tick_raft();
         self.tick_grace();
 
-        // A learner never campaigns, so raft would keep naming a dead leader. It is forgotten after
-        // the longest election timeout of a voter.
+        // A learner never campaigns, so raft would keep naming a dead leader. That leader is
+        // forgotten after the longest election timeout of a voter.
         let raft = &mut self.raw.raft;
         let silence_max = self.options.election_ticks as usize * 2;
         if !raft.promotable() && raft.election_elapsed >= silence_max {
@@ -374,6 +376,7 @@ impl Consensus {
         if let Some(before) = progress_before {
             self.adapt_window(from, &before);
         }
+        // If raft has granted the pre-vote, this node postpones its own campaign.
         if kind == MessageType::MsgRequestPreVote {
             self.give_way(from, log_end, response_position);
         }
@@ -408,7 +411,8 @@ impl Consensus {
             if message.term > self.catch_up_target.term {
                 self.catch_up_target = CatchUpTarget { term: message.term, commit: 0 };
             }
-            // A slow disk would never reach a target that kept moving.
+            // The target is fixed once the log has an entry of the leader's term at that index. A
+            // slow disk would never reach a target that kept moving.
             if self.term_at(self.catch_up_target.commit) != Some(message.term) {
                 self.catch_up_target.commit = self.catch_up_target.commit.max(message.commit);
             }
@@ -563,7 +567,7 @@ impl Consensus {
     /// Advances to the next term once a node with a truncated tail has caught up in its initial
     /// term.
     ///
-    /// Catching up with the leader of that term proves nothing: it may still count an
+    /// Catching up with the leader of that term proves nothing: that leader may still count an
     /// acknowledgement of the lost entries, even towards entries that it commits later. A leader of
     /// a later term starts counting afresh. Waiting for an election to happen by itself would
     /// silently leave the cluster one voter short. A learner does the same: it may have been a

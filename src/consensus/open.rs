@@ -65,8 +65,8 @@ impl Options {
             // raft requires the message limit to be at most the uncommitted limit.
             max_size_per_msg: (self.message_bytes_max as u64).min(uncommitted),
             max_inflight_msgs: self.inflight_max,
-            // Without these two, an isolated leader would never step down, and a member that
-            // returns from a partition would depose a healthy one (L3).
+            // Without `check_quorum` and `pre_vote`, an isolated leader would never step down, and
+            // a member that returns from a partition would depose a healthy one (L3).
             check_quorum: true,
             pre_vote: true,
             // Lease reads depend on bounded clock drift and pauses. A heartbeat round does not.
@@ -103,8 +103,8 @@ impl Options {
 /// A drain that logs raft's records at debug level, because the node itself logs everything that
 /// matters to an operator.
 ///
-/// raft's own debug records are dropped. They contain whole messages, including client data and
-/// identities.
+/// The records that raft itself logs below the info level are dropped. They contain whole messages,
+/// including client data and identities.
 struct RaftLog(Logger);
 
 impl Drain for RaftLog {
@@ -201,7 +201,8 @@ impl RestoredLog {
         hard_state.commit = hard_state.commit.max(last_but_one_membership_index(&entries));
         let initial_hard_state = convert::hard_state_to_raft(hard_state);
 
-        // Entries covered by the snapshot count as applied. Membership is known from its index on.
+        // Entries covered by the snapshot count as applied. The membership is known only from the
+        // snapshot's index on.
         let mut store = TailStore::new(base, Members::default(), initial_hard_state);
         store.append(entries.into_iter().map(convert::entry_to_raft).collect());
         store.restore_members(snapshot.index, members);

@@ -85,8 +85,9 @@ impl Consensus {
         if self.is_blocked() {
             return None;
         }
-        // These may campaign or propose, which they could not do while a write was in flight. They
-        // run first, so that their output is part of this batch.
+        // A follower that suspects its leader to be dead may campaign now, and the winner of a
+        // tie-break may propose the demotion of the other voter. A write in flight may have delayed
+        // either. They run first, so that their output is part of this batch.
         self.act_on_suspicion();
         self.demote_overruled_partner();
         let mut batch = Batch::default();
@@ -206,6 +207,7 @@ impl Consensus {
     ) -> Vec<(NodeId, RaftMessage)> {
         let mut messages = ready.take_messages();
         messages.splice(0..0, released);
+        // raft resends a large append for each response to a heartbeat, which would fill the link.
         self.drop_repeated_probes(&mut messages);
 
         // Despite the name, these are the messages that raft wants sent only after the write.
@@ -241,7 +243,8 @@ impl Consensus {
         ready: Ready,
         held: Vec<(NodeId, RaftMessage)>,
     ) {
-        // The responses may acknowledge the last write in flight, so they must wait for it.
+        // The `held` responses may acknowledge entries of the last write in flight, so they must
+        // wait for that write.
         match self.in_flight.back_mut() {
             Some(last) => last.held.extend(held),
             None => batch.messages.extend(held),
@@ -267,7 +270,8 @@ impl Consensus {
 
     /// Adds two fields that raft does not have to a leader's appends and heartbeats. With the
     /// leader's durable index, a follower can later detect that the leader's store was rolled back.
-    /// The position of the slowest member tells it which entries to keep in memory.
+    /// The index that the slowest member has reached tells the follower which entries to keep in
+    /// memory.
     fn annotate_leader_messages<'a>(
         &self,
         messages: impl Iterator<Item = &'a mut (NodeId, RaftMessage)>,
@@ -282,7 +286,8 @@ impl Consensus {
         }
     }
 
-    /// Returns the snapshot that `ready` installs, if any, and records that it is no longer staged.
+    /// Returns the snapshot that `ready` installs, if any, and clears `staged`, which named that
+    /// snapshot as received and ready to install.
     fn take_install(&mut self, ready: &Ready) -> Option<(SnapshotMeta, Members)> {
         if ready.snapshot().is_empty() {
             return None;

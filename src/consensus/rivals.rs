@@ -1,7 +1,8 @@
 //! Keeps voters from campaigning at the same time (docs/design/elections.md, "Split votes").
 //!
-//! raft grants every pre-vote, so voters that start within a round trip of each other all become
-//! candidates. On a long link, randomized timeouts rarely keep them that far apart.
+//! raft grants pre-votes to any number of candidates, so voters that start within a round trip of
+//! each other all become candidates. On a long link, randomized timeouts rarely keep them that far
+//! apart.
 
 use std::collections::BTreeSet;
 
@@ -53,13 +54,14 @@ impl Consensus {
             // A suspicion that the leader has died would start this node's own campaign early.
             self.suspicion = None;
             self.call("give_way", |raw| {
-                // This also forgets a silent leader. raft ignores requests for votes while it knows
-                // a leader and its timer is low, so it would otherwise ignore the rival's.
+                // This also forgets a silent leader. raft would otherwise ignore the rival's
+                // request for a vote, as it does while it knows a leader and its election timer has
+                // not expired.
                 let term = raw.raft.term;
                 raw.raft.become_follower(term, raft::INVALID_ID);
             });
         }
-        // The rival needs a round trip to request the votes.
+        // The election timer restarts, so that the rival has time to request the votes.
         self.raw.raft.election_elapsed = 0;
     }
 

@@ -77,8 +77,8 @@ impl Consensus {
     }
 
     /// Returns the number of ticks before the next heartbeat is due to be sent or received. An idle
-    /// host may postpone these ticks. Returns 0 during an election, and on a node that may not
-    /// vote.
+    /// host may postpone these ticks. Returns 0 during an election, and on a node that may not vote
+    /// because it has lost the end of its log.
     #[cfg(feature = "driver")]
     pub(crate) fn idle_ticks(&self) -> u32 {
         let raft = &self.raw.raft;
@@ -205,6 +205,7 @@ impl Consensus {
         Some(Progress {
             matched: progress.matched,
             next: progress.next_idx,
+            // The leader sends itself no responses, but counts as active.
             active: progress.recent_active || peer == self.id,
             replication: match progress.state {
                 ProgressState::Probe => Replication::Probe,

@@ -2,8 +2,8 @@
 //!
 //! All queries are served from memory, so they cannot fail with I/O errors. Encoding and checksums
 //! are left to the write-ahead log (C2 in docs/design/raft.md, "Hazards"). Every entry here is
-//! durable or part of a write in flight. The term before the first entry is always kept (P10), and
-//! unapplied entries are never compacted.
+//! durable or part of a write in flight. The term before the first entry is always kept (hazard
+//! P10), and unapplied entries are never compacted.
 
 use std::collections::VecDeque;
 
@@ -35,8 +35,8 @@ pub(super) struct TailStore {
     entries: VecDeque<Entry>,
     /// The index of the last applied entry. Invariant: `base.index <= applied <= last_index`.
     applied: u64,
-    /// Each membership with the index at which it took effect, in ascending order, going back to
-    /// `base` if known. Invariant: never empty.
+    /// Each membership with the index at which it took effect, oldest first. The oldest is the one
+    /// in effect at `base`, unless that is unknown or has been dropped. Invariant: never empty.
     memberships: VecDeque<(u64, Members)>,
     /// raft's initial hard state. Never updated.
     initial_hard_state: HardState,

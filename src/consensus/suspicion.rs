@@ -43,7 +43,8 @@ impl Consensus {
 
     /// Gives each tick to one successor in turn, so that they do not split the vote.
     pub(super) fn tick_suspicion(&mut self) {
-        // The followers see a close at nearly the same time, so an older request has another cause.
+        // A pre-vote request is kept only until the next tick. All followers see the leader's
+        // connection close at nearly the same time, so an older request has another cause.
         self.ignored_pre_vote = None;
         let Some(suspicion) = &mut self.suspicion else {
             return;
@@ -67,7 +68,8 @@ impl Consensus {
             return;
         }
         if self.role() == Role::Follower && self.leader().is_some() {
-            // raft ignores the request, but the sender may just have seen the close first.
+            // raft ignores the request, but the sender may just have seen the leader's connection
+            // close before this node.
             self.ignored_pre_vote = Some((from, message.clone()));
         }
 
@@ -75,8 +77,9 @@ impl Consensus {
             return;
         }
         if let Some(suspicion) = &mut self.suspicion {
-            // The candidate's log is behind, so it cannot get this vote. If it is the preceding
-            // successor, there is no reason to wait for its turn to end.
+            // The candidate's log is behind, so it cannot get this vote. If the candidate comes
+            // directly before this node among the successors, this node campaigns at once instead
+            // of waiting for its own turn.
             suspicion.is_due |= suspicion.successors.windows(2).any(|pair| pair == [from, self.id]);
         }
     }
@@ -87,7 +90,8 @@ impl Consensus {
             return;
         }
         if let Some((from, request)) = self.ignored_pre_vote.take() {
-            // To raft this is a delayed message. The sender retries if it is rejected.
+            // To raft this is a delayed message. An error is ignored, because the sender repeats
+            // its request.
             let _ = self.try_step(from, request);
         }
         if self.suspicion.as_ref().is_some_and(|suspicion| suspicion.is_due) {

@@ -8,7 +8,8 @@
 //!   confirmation is *in force* on a member from when that member applies it, until the next
 //!   confirmation or change of the voters.
 //! - A named process that has lost its partner *claims* the offer with a compare-and-set on the
-//!   record, so at most one process *wins* it. The caller does that.
+//!   record, so at most one process *wins* it. The code that runs the node makes that write, and
+//!   reports a win here.
 //! - The winner *overrules* its partner: it tells raft that the partner is a learner, and elects
 //!   itself. It then commits the partner's demotion.
 //!
@@ -114,22 +115,24 @@ impl Consensus {
     /// Makes this member the leader without its partner, if it has won the confirmed offer and its
     /// log still allows that. Returns the partner if it has done so.
     ///
-    /// The caller must repeat this before each drain, because it waits for the disk.
+    /// The caller must repeat this call before each drain, because the election can take place only
+    /// once all writes are durable.
     pub(crate) fn break_tie(&mut self) -> Option<NodeId> {
         let won_offer = self.tie_break.won_offer?;
         let Partner { member: partner, offer, .. } = self.partner()?;
         if won_offer != offer && !Mutant::EarlierWinCounts.active() {
             return None;
         }
-        // The log is checked here and not only at the claim. A claim can land after the partner has
-        // returned, and has promoted another voter.
+        // The log is checked here and not only at the claim. By the time that a claim succeeds, the
+        // partner may have returned and promoted another voter.
         let is_allowed = self.claimable_offer().is_some() || Mutant::ChecksOnlyAtClaim.active();
         if !is_allowed || self.is_blocked() {
             return None;
         }
 
         if self.role() != Role::Follower {
-            // A leader that kept proposing would always have a write in flight.
+            // The election below needs all writes to be durable, but a leader that kept proposing
+            // would always have one in flight.
             self.step_down();
         }
         // The check of the log and the election must be one step. raft would panic on winning with
@@ -149,7 +152,8 @@ impl Consensus {
     /// After a tie-break, proposes the demotion of the partner, so that the log agrees with raft.
     pub(super) fn demote_overruled_partner(&mut self) {
         let Some(Overruled { partner, .. }) = self.tie_break.overruled else { return };
-        // The demotion is already proposed, or raft would replace it with an empty entry.
+        // A membership entry is still unapplied. Either that is the demotion, or raft would replace
+        // the demotion with an empty entry.
         if self.raw.raft.has_pending_conf() {
             return;
         }
@@ -211,8 +215,8 @@ impl Consensus {
         // A rolled-back or copied store may lack entries that the named process has acknowledged.
         let boot_nonce = confirmation.boot_nonce_of(self.id)?;
         let is_named = boot_nonce == self.options.boot_nonce || Mutant::AnyProcessClaims.active();
-        // A member that may not vote has lost entries itself. An overruled partner is no longer
-        // needed.
+        // `may_vote` is `false` if this member has lost the end of its own log. An overruled
+        // partner is no longer needed.
         if !is_named || !self.may_vote || self.tie_break.overruled.is_some() {
             return None;
         }
@@ -274,8 +278,9 @@ impl Consensus {
     /// with another process of its partner than the confirmed one.
     ///
     /// That process may run on a copy of the store, while the original wins the offer and goes on
-    /// alone. This member must win the offer instead. A sender that leads without this member's
-    /// vote has no need of it, and may be the restarted winner.
+    /// alone. This member must win the offer instead. The messages of a leader are accepted,
+    /// though. That sender has been elected without this member's vote, and may be the winner after
+    /// a restart.
     pub(crate) fn must_ignore(&self, sender: Process, message: &RaftMessage) -> bool {
         let Some(partner) = self.partner() else { return false };
         let is_other_process = partner.member == sender.member
@@ -308,7 +313,8 @@ impl Consensus {
         if self.raw.store().members().voters.len() != 1 {
             return None;
         }
-        // The new voter is not named. Until this member has applied the entry, it commits alone.
+        // The new voter is not named, so it cannot claim the offer. It may lack committed entries,
+        // because this member commits alone until it has applied the promotion.
         Some(Confirmation {
             offer: self.tie_break.open_offer?,
             leader: self.process(),

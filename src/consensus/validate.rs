@@ -37,7 +37,8 @@ pub(super) struct View<'a> {
     pub(super) last_index: u64,
     /// Looks up the term of an entry that is still in memory.
     pub(super) term_at: &'a dyn Fn(u64) -> Option<u64>,
-    /// The index and term of the snapshot that the node has staged and verified.
+    /// The index and term of the snapshot that the node has *staged*: its data has been received,
+    /// verified and stored.
     pub(super) staged: Option<(u64, u64)>,
     /// `false` while a node with a truncated tail catches up.
     pub(super) may_vote: bool,
@@ -273,8 +274,9 @@ fn check_heartbeat(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Resu
     check_leader(view, from, message.term)?;
     let commit = message.commit;
     let last_index = view.last_index;
-    // A heartbeat's commit index never exceeds what this node has acknowledged. A node with a
-    // truncated tail is expected to have less, and does not vote until it has caught up.
+    // A heartbeat's commit index never exceeds what this node has acknowledged. A higher one
+    // therefore shows a loss of entries. That is fatal unless `may_vote` is `false`: a node with a
+    // truncated tail knows of its loss, and catches up.
     if commit > last_index && view.may_vote {
         let leader = from;
         return Err(Verdict::End(Ended::LogLost { leader, commit, last_index }));
@@ -312,8 +314,8 @@ fn check_append_response(view: &View<'_>, message: &RaftMessage) -> Result<(), V
     require(!of_this_term || known, Misbehaving::Acknowledgement)
 }
 
-/// Checks a request to campaign at once, which ends a leadership transfer. raft would obey it from
-/// any peer (L5).
+/// Checks a request to campaign at once, which is the last step of a leadership transfer. raft
+/// would obey it from any peer (L5).
 fn check_timeout_now(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     if message.term != view.term || view.leader != Some(from) || view.is_leader {
         return Err(ignored(Ignored::NotTheLeader));
@@ -329,8 +331,8 @@ fn check_timeout_now(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Re
 }
 
 fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
-    // Every log has at least the bootstrap snapshot, and a candidate's term is new, so it has no
-    // entry yet.
+    // Every log has at least the bootstrap snapshot, and a candidate's term is new, so no entry has
+    // that term yet.
     let has_valid_log_end =
         message.index > 0 && message.log_term > 0 && message.log_term < message.term;
     require(has_valid_log_end, Misbehaving::LogTerm)?;

@@ -21,7 +21,8 @@ pub(super) type Windows = SmallMap<NodeId, Window>;
 pub(super) struct Window {
     /// The number of appends that may be in flight.
     messages: usize,
-    /// The size up to which the window doubles with each round trip.
+    /// The size up to which the window doubles with each round trip. Above it, the window grows
+    /// slowly.
     threshold: usize,
     /// The number of acknowledgements since the loss.
     acknowledgements: usize,
@@ -43,8 +44,9 @@ impl Consensus {
             before.replication == Replication::Replicate && after.replication == Replication::Probe;
         if is_loss {
             let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
-            // On a congested link, even two messages can overflow a short queue. Other losses, as
-            // in most reconnects, say little about the link, so the window stays larger.
+            // A link is congested if it has recently lost many pieces of a split frame. There, even
+            // two messages can overflow a short queue. Other losses, as in most reconnects, say
+            // little about the link, so the window stays larger.
             let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
             self.windows.insert(peer, Window::after_loss(messages, min));
         }

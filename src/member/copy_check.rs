@@ -65,14 +65,15 @@ impl CopyCheck {
             addresses.insert(location.address.clone());
             addresses.extend(location.founder.clone());
         }
-        // A restart in place waits for no probe.
+        // An address on which this instance listens itself cannot be the original's, so a restart
+        // in place waits for no probe.
         addresses.retain(|address| !settings.is_bound_to(address));
         if addresses.is_empty() && settings.anchor.is_none() {
             return None;
         }
 
-        // The original gets as long to answer as a cluster gets from empty founders. That period is
-        // the same for any number of founders above one.
+        // The original gets 3 s to answer, as long as empty founders listen for an existing
+        // cluster. The argument 2 stands for any number of founders above one.
         let deadline = now + listening_period(2);
         Some(Self { id, lineage, addresses, deadline, rescue: None })
     }
@@ -95,8 +96,9 @@ impl CopyCheck {
 
 /// Returns whether the check need not wait for further results of the probe of `address`.
 fn is_settled(address: &str, peers: &Peers, now: Duration) -> bool {
-    // If a name leads to this instance, its other socket addresses are most likely unused. They
-    // only get the time by which the transport staggers its attempts.
+    // If a name leads to this instance, its other socket addresses are most likely unused. The
+    // check waits for them only for `STAGGER`, the delay between the transport's attempts at the
+    // addresses of one name.
     let is_own = peers.result(address).is_some_and(|result| {
         result.responder == Responder::Itself && now >= result.unchanged_since + STAGGER
     });

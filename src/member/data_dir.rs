@@ -115,14 +115,15 @@ impl DataDir {
         Ok(target)
     }
 
-    /// Like [`set_aside`](Self::set_aside), for the store of a member that was removed. It replaces
-    /// the previous such store, because an instance may leave its cluster at every stop.
+    /// Like [`set_aside`](Self::set_aside), for the store of a member that was removed. The
+    /// previous such store is deleted, because an instance may leave its cluster at every stop, and
+    /// the stores would pile up.
     pub(super) fn set_aside_removed(&self) -> Result<PathBuf, WalError> {
         self.set_aside_as_latest(REMOVED)
     }
 
     /// Like [`set_aside`](Self::set_aside), for the store of a cluster that an anchor has replaced.
-    /// It replaces the previous such store, because no operator cleans up after a recovery.
+    /// The previous such store is deleted, because no operator cleans up after a recovery.
     pub(super) fn set_aside_replaced(&self) -> Result<PathBuf, WalError> {
         self.set_aside_as_latest(REPLACED)
     }
@@ -327,8 +328,8 @@ impl fmt::Debug for DataDir {
 
 /// The last known addresses of the members. It is only a hint.
 pub(super) const MEMBERS: &str = "MEMBERS";
-/// Exists once the instance has met a cluster without having its data, or has set a store aside. It
-/// then never bootstraps one.
+/// Exists once the instance has met a cluster without having its data, or has set a store aside.
+/// The instance then never bootstraps one.
 pub(super) const JOINS: &str = "JOINS";
 /// Has one line for each recent replacement of a damaged store.
 pub(super) const REPAIRS: &str = "REPAIRS";

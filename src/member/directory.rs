@@ -79,7 +79,7 @@ impl Directory {
 
     /// Records a second-hand report, if it is newer than the known location.
     pub(super) fn merge(&mut self, id: NodeId, location: Location) {
-        // Within one boot, the request to leave is the later report.
+        // A later boot is newer. Within one boot, a report with `leaves` is the newer one.
         let is_newer = match self.locations.get(&id) {
             Some(known) => (known.boot, known.leaves) < (location.boot, location.leaves),
             None => true,
@@ -152,7 +152,8 @@ impl Directory {
     pub(super) fn to_text(&self) -> String {
         let mut text = String::new();
         for (id, location) in &self.locations {
-            // Release 0.2 does not probe an entry with boot 0.
+            // The boot is written as at least 1, because after a downgrade, release 0.2 would not
+            // probe an entry with boot 0.
             let _ = write!(text, "{id} {} {}", location.boot.max(1), location.address);
             if let Some(founder) = &location.founder {
                 text.extend([" ", founder]);

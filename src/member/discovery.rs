@@ -115,7 +115,8 @@ fn is_obsolete(
     })
 }
 
-/// Returns whether most founders are known to lack the data of `lineage`, as this instance does.
+/// Returns whether most founders are known to lack the data of `lineage`. This instance has no
+/// data, so its own address counts.
 fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bool {
     let mut lost = 0;
     for address in &settings.founders {
@@ -164,6 +165,7 @@ pub(super) fn report(
         // An instance that reaches itself at a founder address is one of the empty founders.
         _ if is_own => Report::Empty,
         Stage::Member => Report::Data,
+        // Such a peer waits for an existing cluster, which is a reason not to bootstrap one.
         Stage::Joining => Report::OnlyJoins,
         Stage::Empty | Stage::Bootstrapping => {
             // An instance that has only seeds lists no founders, which is no disagreement.
@@ -175,8 +177,9 @@ pub(super) fn report(
         }
     };
 
-    // The check must know which process claims each founder address. The claim of a member is
-    // ignored, because after a restart it may still claim the address that it has lost.
+    // The check must know which process claims each founder address. A process claims the address
+    // at which its own probes reach itself. The claim of a member is ignored, because after a
+    // restart it may still claim the address that it has lost.
     if peer.stage != Stage::Member {
         if let Some(claim) = &peer.location.founder {
             check.claimed(&name(claim), process(peer.nonce), now);
@@ -195,8 +198,9 @@ pub(super) fn report(
 /// its answer may still come and must be awaited, and *silent* if any of its socket addresses has
 /// not answered.
 pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, peers: &Peers) {
-    // Only a seed must have a result at each socket address. The name of a founder may have unused
-    // addresses, and the listening period gives those their time.
+    // An address is pending while a process runs there that has not introduced itself. A seed is
+    // also pending until each of its socket addresses has a result. A founder is not, because its
+    // name may have unused addresses, for which only the check's listening period waits.
     let pending = settings
         .addresses()
         .filter(|address| {

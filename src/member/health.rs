@@ -147,8 +147,8 @@ impl Prober {
         let mut warnings = Vec::new();
         let ready = match self.status() {
             Ok(status) => {
-                // The node's other warnings are the controller's, which are added below even
-                // without a node.
+                // The status also repeats the controller's warnings. Those are added below instead,
+                // so that they appear even without a node.
                 warnings.clone_from(&status.certificate_warnings);
                 self.check_ready(&status).map(|()| status.id)
             }
@@ -214,12 +214,14 @@ impl Prober {
             if controller.has_left().is_some() {
                 return Unhealthy::Stopped(message);
             }
-            // The controller has yet to learn of a panic, and would name what it was waiting for.
+            // The mailbox is closed because the node's thread has panicked. The controller does not
+            // know that yet, and would only name what it was waiting for.
             if self.client.mailbox().is_closed() {
                 return Unhealthy::Stopped(error.to_string());
             }
-            // The member is replacing its node. A failed probe would restart the process, or take
-            // it out of its load balancer, in the middle of a recovery.
+            // The member is replacing its node, so it reports a wait. Reporting a stop would make
+            // the orchestrator restart the process, or take it out of its load balancer, in the
+            // middle of a recovery.
             Unhealthy::Waiting { cause: Waiting::Cluster(message.clone()), message }
         })
     }
@@ -258,7 +260,7 @@ pub(crate) fn readiness(
         None => controller.describe(cause),
     });
     // A node is stalled if its cluster commits nothing. With an anchor, it may be one of two voters
-    // that still hear each other. It would then blame an election or the transport, and the
+    // that still hear each other. The node would then blame an election or the transport, and the
     // controller knows the real reason.
     let is_stalled = status.is_stalled && controller.settings().anchor.is_some();
     if is_stalled && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {

@@ -56,7 +56,8 @@ pub(super) struct Introduction {
     pub(super) lineage: Option<Lineage>,
     /// The clusters from which the sender's cluster was restored or rescued.
     pub(super) predecessors: BTreeSet<Lineage>,
-    /// The clusters that the sender's cluster has replaced in a rescue. Their members rejoin.
+    /// The clusters that the sender's cluster has replaced in a rescue. The members of those
+    /// clusters give up their stores, and join the sender's.
     pub(super) succeeded: BTreeSet<Lineage>,
     /// Whether the sender has a leader, and serves clients.
     pub(super) is_serving: bool,
@@ -163,7 +164,7 @@ impl Introduction {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut places = BytesMut::new();
         for peer in &self.peers {
-            // The other half of a probe is left for the remaining fields.
+            // The peers may fill half of a probe. The other half is left for the remaining fields.
             if places.len() < PROBE_BYTES_MAX / 2 {
                 put_delimited(&mut places, &peer.to_record());
             }

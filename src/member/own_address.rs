@@ -112,8 +112,8 @@ impl OwnAddress {
             return Location { founder, ..Location::at(address) };
         }
 
-        // A leader of release 0.2 takes the address as the claim, so none is announced until each
-        // founder address has been probed.
+        // A leader of release 0.2 takes the address as the claim, so no address is announced until
+        // this instance has found its founder address, or has probed them all.
         let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };

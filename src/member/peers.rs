@@ -161,7 +161,7 @@ impl Peers {
         let mut earliest = Duration::MAX;
         for (address, interval) in intervals {
             let Some(probe) = self.probes.get(address) else { continue };
-            // The result of a probe in flight causes a turn by itself.
+            // A probe in flight needs no timer, because its result wakes the controller.
             if probe.deadline.is_some() {
                 continue;
             }
@@ -227,7 +227,8 @@ impl Peers {
     /// Stores an introduction, in place of any earlier one of the same process or member.
     pub(super) fn record_contact(&mut self, introduction: Introduction, now: Duration) {
         if introduction.id.is_some() {
-            // Two clusters with the same founders use the same ids, so the id alone is not enough.
+            // An earlier entry is of the same member only if its lineage may be the same too,
+            // because two clusters with the same founders use the same ids.
             self.contacts.retain(|_, contact| {
                 let known = &contact.introduction;
                 known.id != introduction.id || !known.may_share(introduction.lineage)

@@ -51,7 +51,8 @@ pub(super) struct Membership<'a> {
     /// Whether the upgrade to release 0.3, which added demotions, is finished, and all reachable
     /// voters list the same founders. Otherwise the next leader could undo a demotion.
     pub(super) may_demote: bool,
-    /// Whether a restored cluster is waiting for a majority of its voters.
+    /// Whether the cluster was restored from a backup, and does not serve until a majority of the
+    /// founders vote. That keeps two restores of one backup from both serving.
     pub(super) awaits_restored_voters: bool,
     /// Whether a voter without a founder address has been removed, and not replaced yet.
     pub(super) lacks_stand_in: bool,
@@ -197,7 +198,8 @@ impl<'a> Membership<'a> {
 
     /// Removes a voter that is gone, before its replacement is promoted.
     ///
-    /// In the opposite order, the failure of the replacement would leave two of four voters.
+    /// In the opposite order, the failure of the replacement would leave only two of four voters
+    /// up, which are no quorum.
     fn replace_dead_voter(&self) -> Option<Change> {
         // Without founders, the leader does not know how many voters the cluster should keep.
         if self.founder_count == 0 {
@@ -214,7 +216,8 @@ impl<'a> Membership<'a> {
             self.candidates().find(|candidate| self.has_own_address(candidate, Some(dead.id)));
         let replacement = match founder {
             Some(founder) => founder,
-            // A stand-in has no address at which it could return. A founder keeps its vote.
+            // A dead stand-in has no address at which it could return, so any learner may replace
+            // it. A dead founder keeps its vote until a candidate is ready.
             None if dead.claim.is_none() && dead.silent_for >= STAND_IN_SILENCE_MAX => {
                 self.next_stand_in(Some(dead.id))?
             }
@@ -234,7 +237,8 @@ impl<'a> Membership<'a> {
         }
         voter.silent_for >= REPLACED_SILENCE_MAX
             && self.members.iter().any(|successor| {
-                // One wrong DNS answer must not cost a voter its vote.
+                // A claim counts only once the leader's probes have confirmed it for a while,
+                // because one wrong DNS answer must not cost a voter its vote.
                 let is_verified =
                     successor.claim.is_none() || successor.verified_for >= VERIFIED_MIN;
                 successor.is_synced && is_verified && successor.overlaps(voter)

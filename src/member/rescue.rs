@@ -229,7 +229,8 @@ impl Rescue {
         }
 
         let since = self.requested_at.max(now.saturating_sub(RESPONSE_AGE_MAX));
-        // A member that has just restarted does not know the end of its log yet.
+        // The response of a member that has just restarted does not count, because it does not know
+        // the end of its log yet.
         let responses: Vec<_> = survivor
             .heard_since(since)
             .filter(|(_, peer)| peer.stage != Stage::Member || peer.log_end.index > 0)
@@ -271,7 +272,8 @@ impl Rescue {
                 Some(location) => location.name().clone(),
                 None => id.to_string(),
             };
-            // An operator could not declare this name lost, because another member responds there.
+            // If a responding member has taken over the name, the absent one counts as lost. An
+            // operator could not declare that name lost, because it responds.
             let is_replaced = present
                 .iter()
                 .filter_map(|other| survivor.directory.get(*other))

@@ -99,8 +99,8 @@ impl RescueFile {
     ) -> Result<(), WalError> {
         let Some(request) = self.requests.first() else { return Ok(()) };
         let progress = match controller.lock().waiting() {
-            // A request that has only just arrived has not had a turn of the controller, whose
-            // reason to wait would still recommend a rescue.
+            // The controller's reason is used only once it has had a turn with the request. Until
+            // then, that reason would still recommend a rescue.
             Some(reason) if now > request.received_at => reason.to_owned(),
             _ => "checking the request".to_owned(),
         };

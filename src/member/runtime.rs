@@ -85,8 +85,8 @@ impl Runtime {
         // The thread does not count as idle before this time.
         let mut awake_until = Duration::ZERO;
         loop {
-            // `None` asks for the controller's own view. The node's thread checks for a change of
-            // the status.
+            // `is_idle(None)` does not compare the node's status with the last one. The node's
+            // thread does that, and wakes this one after a change.
             let is_idle = self.clock.now().mono >= awake_until
                 && self.instance.controller.lock().is_idle(None);
             sleeping.store(is_idle, Ordering::Relaxed);
@@ -105,7 +105,8 @@ impl Runtime {
             if is_idle {
                 // The pending status dates from before the sleep.
                 self.instance.discard_status();
-                // One turn requests a status, and the next one receives it.
+                // The thread stays awake for another turn, because one turn requests a status and
+                // the next one receives it.
                 awake_until = self.clock.now().mono + INTERVAL;
             }
             // The node's thread reports no end of its node if that thread itself has panicked.
@@ -219,7 +220,7 @@ impl Runtime {
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between two turns while the node waits for its first permit or for a tie-break, for at
-/// most a second. Each takes several turns, which at the usual pace would use up the margin of a
-/// fast takeover.
+/// The time between two turns when the node has just begun to wait for a permit or a tie-break, by
+/// default for at most a second. Each takes several turns, and at the usual pace a session with a
+/// short TTL could expire meanwhile.
 const HURRIED_INTERVAL: Duration = Duration::from_millis(2);

@@ -41,7 +41,7 @@ pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
     }
 
     let logger = logger.clone();
-    // The closure owns the lock. Every job keeps it alive through its service.
+    // The closure owns the lock. The service drops the closure only after its last job has ended.
     service.on_session(move |key| {
         if let Err(error) = file.record(key) {
             warn!(logger, "cannot record the session, so it expires after a crash";

@@ -136,7 +136,7 @@ impl Succession {
     pub(super) fn new(client: &Client) -> Self {
         let znodes = ReservedZnodes::new(client);
         let path = Path::new(reserved::SUCCEEDED).expect("the constant is a valid path");
-        // Peers need the list while there is no quorum, too.
+        // The list is read from the local tree, because peers need it while there is no quorum too.
         let followed = Followed::local_tree(znodes.client(), path);
         Self { znodes, followed, pending: None }
     }
@@ -163,7 +163,8 @@ impl Succession {
         if let Some(result) = pending.write.as_mut().and_then(Completion::try_take) {
             pending.write = None;
             if result.as_ref().is_err_and(Error::is_no_node) {
-                // A client has deleted `/quorate` while it had no reserved znode yet.
+                // A client has deleted `/quorate`, which it may do while no reserved znode exists
+                // below it. The creation starts again from the top.
                 let lineage = pending.lineage;
                 self.record(Some(lineage));
                 return false;

@@ -23,7 +23,7 @@ pub(in crate::member) struct Activity {
     /// The wall-clock time at which a shutdown of this instance's services has begun.
     shutdown_began_at: Option<Duration>,
     /// The time in the last record that had one. It outlasts a deletion of the record, and a write
-    /// of release 0.6, which drops the line.
+    /// by release 0.6, which drops the active time from the record.
     recorded_active_at: Option<Duration>,
     /// The latest time at which this instance could start a job.
     own_active_at: Option<Duration>,
@@ -88,15 +88,16 @@ impl Activity {
         let mut startup_ends_at = match self.startup {
             Some((known, startup_ends_at)) if known == lineage => startup_ends_at,
             // A cluster that dies before its schedules have reported the previous downtime must
-            // pass that on to its successor. The application gets the longest time in which a
-            // schedule would still report it.
+            // pass that on to its successor. The startup therefore lasts for `RESTART_MAX`, the
+            // time after a founding within which a schedule must start in order to report the
+            // downtime.
             Some(_) | None if self.recorded_active_at.is_some() => {
                 facts.now + Downtime::RESTART_MAX
             }
             // There was no previous cluster, and so no downtime.
             Some(_) | None => facts.now,
         };
-        // Once the first schedule runs, the others are expected soon.
+        // Once the first schedule runs, the others are expected soon, so the startup ends earlier.
         if self.has_schedules {
             startup_ends_at = startup_ends_at.min(facts.now + OTHER_SCHEDULES_TIME);
         }
@@ -111,8 +112,9 @@ impl Activity {
         let until = self.shutdown_began_at.or(self.wall_now)?;
         match self.schedules_stopped_at {
             // An application may stop its schedules, and then drain its requests before it shuts
-            // down. If it goes on for much longer, it has removed its schedules for good, and other
-            // instances may still have some.
+            // down. The time of that stop then counts. If the application goes on for `RESTART_MAX`
+            // or longer, it has removed its schedules for good. Other instances may still have
+            // some, so the time advances again.
             Some(stopped_at) if until.saturating_sub(stopped_at) < Downtime::RESTART_MAX => {
                 Some(stopped_at.min(until))
             }
@@ -122,7 +124,8 @@ impl Activity {
 
     /// Returns the time for a record in this `state` that the instance writes now.
     pub(super) fn time_for(&self, state: State) -> Option<Duration> {
-        // The other states are written for a cluster that runs no jobs, and must keep the time.
+        // Only a running or closed record gets this instance's own time. In the other states, the
+        // cluster runs no jobs, so the recorded time stays.
         if self.own_active_at.is_none() || !matches!(state, State::Running | State::Closed) {
             return self.recorded_active_at;
         }
@@ -133,6 +136,6 @@ impl Activity {
     }
 }
 
-/// The time that an application gets to start its other schedules after the first. A schedule
-/// takes up to 6 s to compare the clocks.
+/// The time that an application gets to start its other schedules after the first. It covers the
+/// 6 s that a starting schedule may take to compare its clock with the cluster's.
 const OTHER_SCHEDULES_TIME: Duration = Duration::from_secs(15);

@@ -28,7 +28,8 @@ pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) address: String,
     /// The other instances with an anchor that were heard recently. They may use another anchor.
     pub(in crate::member) peers: Vec<&'a Introduction>,
-    /// The lineages of the peers that have a store, and may not start their nodes yet.
+    /// The lineages of the peers that have a store with data, but are not yet allowed to start
+    /// their nodes.
     pub(in crate::member) restarting: Vec<Lineage>,
     /// Whether a process at an address in the record answers that it is still reading its data
     /// directory. It may have any data.
@@ -115,7 +116,7 @@ pub(in crate::member) enum Step {
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once it has confirmed that.
     Suspend,
-    /// Let the suspended node promote a second voter.
+    /// Let the suspended node promote its successor, which makes two voters.
     AllowPartner,
     /// Let the node serve again.
     Unsuspend,
@@ -192,7 +193,8 @@ impl Facts<'_> {
             .find_map(|peer| peer.anchored.as_ref()?.leader)
     }
 
-    /// Returns the best rank that a peer has, or may have if it is too early in its start to tell.
+    /// Returns the best rank among the peers. A peer that is still starting, and has not announced
+    /// its data, counts with the best rank that it could have.
     pub(super) fn best_possible_rank(&self, record: &Record) -> Option<Rank> {
         let mut best = self.best_peer(record).map(|(rank, _)| rank);
         let mut lineages = self.restarting.clone();

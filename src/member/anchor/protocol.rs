@@ -18,6 +18,11 @@
 //!
 //! Each turn first brings the state up to date in the `track_*` methods, and then makes one
 //! decision, by the instance's [`Standing`].
+//!
+//! In a node's `Status`, `working_leader()` is the leader unless that seems unable to commit,
+//! `recovery` is `Some` under automatic recovery, and `tie` is `Some` while this member is one of
+//! two voters and has lost the other. `self.register` allows one write of the record after each
+//! read, and drops any other. A later turn then decides again.
 
 mod departure;
 mod founding;
@@ -82,7 +87,7 @@ pub(in crate::member) struct Protocol {
     outages: Outages,
     /// The attempts of one of two voters to go on without the other.
     claims: Claims,
-    /// Whether the last turn has found that this process has yet to apply.
+    /// Whether the last turn has found that this process must still become an applicant.
     wants_to_apply: bool,
     /// The last time at which an instance with better data than this one was heard.
     better_data_heard_at: Option<Duration>,
@@ -96,7 +101,8 @@ pub(in crate::member) struct Protocol {
     founding: Option<Lineage>,
     /// The last time at which the founder of the record's cluster was known to be starting that.
     founder_heard_at: Option<Duration>,
-    /// The zxid of the vacant record that this instance has last tried to replace as the founder.
+    /// The zxid of the vacant record that this instance has last tried to replace as the founder. A
+    /// record with a higher zxid shows the outcome of that attempt.
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
     proven_cluster: Option<Lineage>,
@@ -109,7 +115,7 @@ pub(in crate::member) struct Protocol {
     /// Set once the instance has begun to leave.
     departure: Option<Departure>,
     idling: Idling,
-    /// The last time at which the node may have been suspended.
+    /// The last time at which the node may have been idle.
     idled_at: Option<Duration>,
     /// The latest state of the schedules, and the cluster from whose tree it was taken.
     survey: Option<(Lineage, Survey)>,
@@ -216,7 +222,7 @@ impl Protocol {
         self.track_promises(facts);
         self.estimate_recovery(facts);
         self.advance_rescue(facts);
-        // The decision below sets this again if it still holds.
+        // The decision below sets this again if the process still has to apply.
         self.wants_to_apply = false;
 
         let mut decision = match &facts.standing {
@@ -323,8 +329,8 @@ impl Protocol {
                     return Decision::step(Step::Retire);
                 }
             }
-            // The member writes even without a leader, or an empty cluster could take the place of
-            // its data.
+            // The record is missing, blank or that of a predecessor. The member writes its own even
+            // without a leader, or an empty cluster could take the place of its data.
             Relation::Outdated => {
                 if Mutant::RestoresOffer.active() {
                     own.offer = status.tie.map(|id| Offer { id, winner: None });
@@ -334,7 +340,8 @@ impl Protocol {
                     self.register.replace(own);
                 }
             }
-            // A working cluster is not given up for an unrelated one. An operator must choose.
+            // The record names an unrelated cluster, but this one works, and so is not given up. An
+            // operator must choose.
             Relation::Unrelated if has_leader && !is_vacant => {
                 return Decision {
                     warning: Some(self.split_brain_message()),
@@ -346,7 +353,8 @@ impl Protocol {
             Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
                 self.renew(own, status, facts);
             }
-            // In the remaining cases, this member has no leader.
+            // In the remaining cases, this member has no leader. Here, the last voter was idle and
+            // has stopped renewing the record, which can then be replaced without a mark.
             Relation::Current if self.is_idle_cluster_gone(facts) => {
                 return self.try_to_found(facts);
             }
@@ -361,8 +369,8 @@ impl Protocol {
             }
             Relation::Rescuing => return self.try_to_found(facts),
             Relation::Unrelated if member.is_isolated => {
-                // This member's cluster is dead and has lost the record, so the member moves to the
-                // next one.
+                // This member's cluster has long had no quorum, and the record names another. The
+                // member retires as soon as it can found or join a cluster instead.
                 if is_vacant || self.joinable_cluster(None, facts).is_some() {
                     return Decision::step(Step::Retire);
                 }
@@ -389,10 +397,10 @@ impl Protocol {
             return Decision::step(Step::Resume);
         }
 
-        // Only a write shows that the read was not stale.
+        // The member therefore writes the record, and resumes once that write has succeeded.
         match self.register.record().cloned() {
             // The record says that this member serves nothing, which ends when its node starts. The
-            // schedules may then move too.
+            // schedules may then run beyond the positions that the record has for them.
             Some(mut record) if is_idle_by(&record, lineage, facts.restarting_id) => {
                 if !Mutant::RestartStaysIdle.active() {
                     record.idle = None;
@@ -417,11 +425,13 @@ impl Protocol {
         match self.relation(&[lineage]) {
             Some(Relation::Replaced) => Decision::step(Step::Retire),
             _ if facts.leader_of(Some(lineage)).is_some() => Decision::default(),
+            // The cluster has no leader, but the anchor allows no founding yet.
             None | Some(Relation::Current) if !self.is_idle_cluster_gone(facts) => {
                 self.mark_if_abandoned(facts);
                 Decision::wait(self.lost_quorum_message())
             }
-            // This may be the only instance left to found the next cluster.
+            // The cluster has no leader, and has lost its place in the record. This may be the only
+            // instance left to found the next one, so it stops its node.
             _ => Decision::step(Step::Retire),
         }
     }
@@ -510,8 +520,9 @@ impl Protocol {
                 None
             }
             // This instance was the last member, and the record does not say yet that the cluster
-            // has ended. After a tie-break, it gets a mark instead, because the loser may still
-            // have the tree.
+            // has ended. If this instance has won a tie-break, the loser may still have the tree,
+            // so the record gets a mark instead of being closed. Once the mark is there, the kept
+            // data has no further use.
             relation if own.state == State::Closed => {
                 let mark = self.mark_for_loser(&own);
                 if mark.is_some() && relation == Some(Relation::Rescuing) {
@@ -520,7 +531,8 @@ impl Protocol {
                 self.register.replace(mark.unwrap_or(own));
                 Some(Decision::wait("recording in the anchor that the cluster has closed"))
             }
-            // Otherwise an empty cluster could be founded beside this survivor.
+            // The record knows nothing of the kept cluster. Unless this survivor writes that
+            // cluster back, an empty one could be founded in its place.
             Some(Relation::Outdated) => {
                 own.members = vec![facts.address.clone()];
                 self.register.replace(own);
@@ -561,13 +573,16 @@ impl Protocol {
     fn renew(&mut self, own: Record, status: &Status, facts: &Facts<'_>) {
         let reading = self.register.reading().expect("the record has been read");
         let record = reading.record.as_ref().expect("a missing record is outdated");
-        // An idle record must stay, because it lets this member go on without the last voter.
+        // Only the leader, which is the idle voter, renews an idle record. Another member's renewal
+        // would remove the idle state, which lets that member found a cluster if the voter is
+        // killed.
         if record.idle_wait().is_some() && status.leader != Some(status.id) {
             return;
         }
         let is_due = if status.members.get(&status.id).is_some_and(|entry| entry.voter) {
             // One renewal in each interval is enough, so a voter skips its own if another has
-            // written. Only the leader writes sooner, when the record lacks something.
+            // written. Only the leader writes sooner, when the record lacks an address, the idle
+            // state, an invitation to a new instance, or an offer for a tie-break.
             let has_news = status.leader == Some(status.id)
                 && (record.members != own.members
                     || self.is_idling()
@@ -597,8 +612,8 @@ impl Protocol {
         own.positions = self.positions_for_renewal(&own);
         let record = self.register.record().expect("a missing record is outdated");
         // `generations` says whose data counts in a rescue, and is normally kept. The first renewal
-        // of a cluster that began empty resets it: once an empty tree may have served, earlier data
-        // must not return.
+        // of a cluster that began empty leaves the 1 that `own` has: once an empty tree may have
+        // served, earlier data must not return.
         if record.lineage() == own.lineage() && !self.renewals.is_for_empty_start() {
             own.generations = record.generations;
         }
@@ -626,7 +641,8 @@ impl Protocol {
         self.enter_in_record(true, facts);
     }
 
-    /// Makes both additions in one write, which does not count as a renewal.
+    /// Adds this instance's address if it has data, and its nonce if `applies` is set. That is one
+    /// write, which does not count as a renewal.
     fn enter_in_record(&mut self, applies: bool, facts: &Facts<'_>) {
         let Some(reading) = self.register.reading() else { return };
         let Some(record) = &reading.record else { return };

@@ -52,6 +52,7 @@ pub(crate) struct Record {
     pub(crate) nonce: u64,
     /// The time since the Unix epoch at which jobs could last run, in whole milliseconds.
     pub(crate) active_at: Option<Duration>,
+    /// The current offer for a tie-break, which the leader makes.
     pub(crate) offer: Option<Offer>,
     /// The latest commit of the cluster that any writer of the record has known of. A store whose
     /// log ends before it is outdated, and must not lead.
@@ -186,7 +187,7 @@ impl Record {
         if self.state == State::Running { self.idle } else { None }
     }
 
-    /// Notes that the schedules may move, or may have moved, beyond their positions.
+    /// Marks all positions as inexact, because the schedules may run, or may have run, beyond them.
     pub(super) fn put_positions_in_doubt(&mut self) {
         for position in &mut self.positions {
             position.is_exact = false;
@@ -489,8 +490,8 @@ const LINEAGES_MAX: usize = 1 + Lineage::PREDECESSORS_MAX;
 /// The number of addresses in a record. It leaves room for members that have restarted at new
 /// addresses while there is no leader.
 const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
-/// The highest valid zxid in a record: half of the 62 bits' range. Each founding adds 2^40, so this
-/// lasts for two million foundings.
+/// The highest valid zxid in a record: half of the 62 bits' range. Each founding adds 2^40 to the
+/// zxid, so this lasts for two million foundings.
 const ZXID_MAX: u64 = 1 << 61;
 
 #[cfg(test)]

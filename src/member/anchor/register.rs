@@ -212,9 +212,10 @@ impl Register {
     /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
     /// not restart the wait, and is no sign that the cluster is alive.
     pub(super) fn amend(&mut self, record: Record) -> bool {
-        // A cluster on release 0.7 does not pause its renewals for a new instance. The longest
-        // delay after a lost race must then span its read and its write, or this instance would
-        // keep their rhythm and lose every time.
+        // A record without an invitation may be that of a cluster on release 0.7, which does not
+        // pause its renewals for a new instance. The longest delay after a lost race must then span
+        // that cluster's read and write, or this instance would stay in step with them and lose
+        // every time.
         let mut retry_slot = RETRY_SLOT;
         if record.invitation.is_none() {
             retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
@@ -236,11 +237,12 @@ impl Register {
         }
         // The record has the position of each schedule, which is exact only while the schedule
         // cannot run. A cluster may run its schedules at any time after its founding, except while
-        // it is idle.
+        // it is idle, which means that its last voter has stopped serving.
         let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
         let may_have_moved = match record.state {
             State::Running => record.idle.is_none(),
-            // A founding record may still have exact positions, although its cluster has started.
+            // A mark copies the positions of the record that it replaces. Those of a founding
+            // record may still be exact, although its cluster has started.
             State::Rescuing { .. } => was_founding,
             State::Blank | State::Founding | State::Closed => false,
         };
@@ -418,7 +420,9 @@ impl Register {
             if last.record.as_ref().map(|record| record.renewal) == renewal {
                 reading.renewal_seen_at = last.renewal_seen_at;
                 // While the anchor may have been down, a living cluster could not renew the record.
-                // A write that has lost a race shows that it was not.
+                // Any answer, even to a write that has lost a race, shows that the anchor was up.
+                // After a gap, the time without a renewal starts again, except under automatic
+                // recovery.
                 let answered_at =
                     if self.read_error.is_none() { self.answered_at } else { last.received_at };
                 let gap = now.saturating_sub(answered_at);
@@ -426,8 +430,8 @@ impl Register {
                 if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
                 } else if last.record.as_ref().is_some_and(|old| old.recovery_wait().is_some()) {
-                    // The failure itself never counts, and after a long one the cluster also gets
-                    // time to reconnect.
+                    // Under automatic recovery, only the gap is left out of that time. After a long
+                    // gap, the cluster also gets time to reconnect.
                     let setback = if gap <= CALL_TIMEOUT { gap } else { gap + RECONNECTION };
                     reading.watched_since = (last.watched_since + setback).min(now);
                 }
@@ -473,7 +477,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// calls vary would often seem fast.
 const MEASURED_CALLS: usize = 16;
 /// The time for which a voter whose write has failed does not offer to lead. A follower writes
-/// nothing, so it would not find out that its permission has returned.
+/// nothing, so it would never find out that the anchor accepts its writes again.
 const WRITE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// The shortest time between a read and one that [`Register::read_soon`] asks for.
 const READ_GAP_MIN: Duration = Duration::from_millis(200);

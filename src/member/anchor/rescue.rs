@@ -79,12 +79,14 @@ impl Rescue {
             return Ok(record.state != State::Founding);
         }
 
-        // Right after the loss, members still believe in their leader, and may renew the record.
+        // For `PROBING_TIME` (5 s), no sign of life counts: right after the loss, members still
+        // believe in their leader, and may renew the record.
         if elapsed < PROBING_TIME {
             return Ok(false);
         }
         if let Some(leader) = facts.leader_of(record.lineage()) {
-            // The report of a member that has since been killed counts for a few seconds.
+            // A peer may have named this leader and been killed since. Such a report is remembered
+            // for a few seconds, so the request is refused only after those have passed.
             if elapsed < 2 * PROBING_TIME {
                 return Ok(false);
             }
@@ -92,6 +94,7 @@ impl Rescue {
         }
 
         match record.state {
+            // The instances found a cluster in place of such a record by themselves.
             State::Blank | State::Closed if !self.never_found => {
                 return Err(RescueError::NoCluster);
             }
@@ -106,10 +109,11 @@ impl Rescue {
                 // the record does.
                 let may_continue =
                     self.survivor_seen_at.is_some_and(|at| reading.received_at < at + PROBING_TIME);
-                // Under `never_found`, an automatic mark allows no empty tree, whatever it says.
+                // Under `never_found`, an automatic mark allows no empty tree, even if its
+                // `allows_empty` is set.
                 let is_forbidden = self.never_found && record.is_automatic_mark();
-                // The existing mark is enough, unless this request newly allows an empty tree, or
-                // there is no data to continue from.
+                // The rescue only has to wait if the existing mark allows an empty tree, or if
+                // there is data and this request does not ask for an empty tree either.
                 if (mark_allows_empty && !is_forbidden) || (may_continue && !allows_empty) {
                     return Ok(false);
                 }

@@ -108,7 +108,7 @@ async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: On
         let work = async {
             let result = without_panic(request).await;
             on_reply(call.number, result.unwrap_or_else(|error| Reply::Failed(error.to_string())));
-            // Only the next command ends the wait below, whether or not the call has finished.
+            // `work` never completes, so only the next command ends the `or` below.
             std::future::pending().await
         };
         // `or` polls the mailbox first, and a new command drops the unfinished call.

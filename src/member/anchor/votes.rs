@@ -68,8 +68,8 @@ impl ClusterView {
         changes
     }
 
-    /// Takes the vote of an absent member before its replacement is promoted. In the opposite
-    /// order, the failure of the replacement would leave two of four voters.
+    /// Demotes an absent voter before its replacement is promoted. In the opposite order, a failure
+    /// of the replacement would leave only two of four voters up, which are no quorum.
     fn demote_absent_voter(&self) -> Option<Change> {
         let absent = self.voters().find(|voter| voter.absent_for >= VOTER_ABSENCE_MAX)?;
         // The absent voter is a surplus one, or blocks a healthy voter that wants to leave, because
@@ -77,7 +77,8 @@ impl ClusterView {
         let is_in_the_way =
             self.voters().count() > VOTERS || self.voters().any(|voter| voter.leaves);
         let is_replaceable = self.candidate().is_some();
-        // Two of three voters survive no further loss, but with a tie-break two of two do.
+        // With one of three voters absent, the cluster survives no further loss. With only two
+        // voters it does, by a tie-break.
         let prevents_tie_break = self.breaks_ties && !Mutant::KeepsDeadThirdVoter.active();
         let is_useless = (is_replaceable || prevents_tie_break) && !Mutant::DeadVoterStays.active();
         if is_in_the_way || is_useless {
@@ -115,6 +116,8 @@ impl ClusterView {
     /// Without tie-breaks, two voters are no quorum without either of them. A new instance whose
     /// application fails at its start would then take the healthy one down.
     fn may_share_sole_vote(&self, candidate: &MemberView) -> bool {
+        // The promotion is allowed if a tie-break covers the risk, a third voter follows at once,
+        // the candidate has proved itself, or the only voter is leaving.
         let available = self.members.iter().filter(|member| member.is_available()).count();
         self.breaks_ties
             || available >= VOTERS
@@ -146,7 +149,8 @@ impl ClusterView {
     /// Returns the learner that gets the next vote: the one with the fewest voters on its machine.
     fn candidate(&self) -> Option<&MemberView> {
         // As the second voter, an unreliable member would soon stop all commits, lose its vote in a
-        // tie-break, and get it again. It is still better than losing the tree.
+        // tie-break, and get it again. It is accepted only in place of a voter that leaves, because
+        // the tree could otherwise be lost.
         let accepts_unreliable = self.voters().any(|voter| voter.leaves);
         let learners = self.members.iter().filter(|member| {
             !member.is_voter
@@ -176,7 +180,7 @@ impl ClusterView {
 /// The number of voters, if there are that many instances.
 pub(crate) const VOTERS: usize = 3;
 /// The time for which the second instance must run before it gets a vote, if ties cannot be broken.
-/// It is about the start of an application, to which no timeout of the cluster relates.
+/// It allows for the start of an application, and is not derived from any timeout of the cluster.
 pub(in crate::member) const PROBATION: Duration = Duration::from_secs(60);
 /// The absence after which a voter is demoted. It can be short, because a demoted member keeps its
 /// store and its sessions.

@@ -172,6 +172,7 @@ impl Builder {
         if self.anchor_outage > RecoveryWait::MAX {
             return Err(MemberError::OutageTooLong { outage: self.anchor_outage });
         }
+        // The limit on TTLs lets a successor of this cluster know when all leases have expired.
         let ttl = self.fast_takeover.unwrap_or(self.session_ttl);
         let max = self.recovery_wait()?.map_or(ANCHORED_TTL_MAX, RecoveryWait::ttl_max);
         if ttl > max {

@@ -15,7 +15,8 @@ pub(super) fn warning(announced: &str, listen: SocketAddr) -> Option<String> {
     // A listener on `[::]` accepts IPv4 too.
     let accepts_both_families = listen_ip.is_ipv6() && listen_ip.is_unspecified();
     let is_other_family = ip.is_ipv6() != listen_ip.is_ipv6() && !accepts_both_families;
-    // Two other addresses may differ for a good reason, such as NAT.
+    // Only a mismatch between a loopback address and another one is reported. Any other two
+    // addresses may differ for a good reason, such as NAT.
     let is_only_one_loopback =
         !listen_ip.is_unspecified() && listen_ip.is_loopback() != ip.is_loopback();
     let remedy = if ip.is_unspecified() {

@@ -166,8 +166,8 @@ impl Builder {
         let streams = Streams::in_process(&founders).remove(0);
         let network = InProcess { address, founders, streams };
         Self::in_process("standalone", network, MemoryFs::new())
-            // A restart during development then need not wait for the old locks. That needs a boot
-            // id.
+            // With a reclaimed session, a restart during development need not wait for the old
+            // locks. Reclaiming needs the kernel's boot id, which not every system has.
             .reclaim_session(crate::platform::system::HAS_BOOT_ID)
     }
 
@@ -256,7 +256,8 @@ impl Builder {
             self.patience.get_or_insert(Patience::DEFAULT);
         }
         let joining = joining.build()?;
-        // A host would set these two, but the handles may be used before there is one.
+        // A host would pass the TTL and the logger to the handles, but those may be used before
+        // there is a host.
         *host_context.shared.fast_takeover.lock() = joining.fast_takeover;
         host_context.shared.set_logger(self.logger.clone());
         let service = match joining.fast_takeover {
@@ -299,7 +300,8 @@ impl Builder {
             anchor_thread,
             running: Arc::new(Mutex::new(Some(Running { thread, driver, socket }))),
         };
-        // The proof that the predecessor is dead is the lock on a real file.
+        // Reclaiming needs a real disk, because a file lock proves that the previous process is
+        // dead.
         if self.reclaims_session && self.is_on_disk {
             session_file::reclaim(&self.data, &member.service, &self.logger);
         }
@@ -546,7 +548,8 @@ impl Builder {
     ) -> Result<TcpTransport, TcpError> {
         let mut options = self.transport.clone();
         options.logger = self.logger.clone();
-        // Former members are still dialed for a while, and must not keep new ones out.
+        // The transport needs room for every address that the instance may know. Former members are
+        // still dialed for a while, and must not keep new ones out.
         options.peers_max = options.peers_max.max(LOCATIONS_MAX);
         TcpTransport::bind_answering(id, cluster, &*self.listen, inbox.clone(), options, ANY_NODE)
     }
@@ -727,7 +730,8 @@ fn anchor_handler(
         // This moves the guard into the closure, which the anchor's future owns. If a panic ends
         // that future, the drop of the guard reports it.
         let _owned = &guard;
-        // Dropping the member must not block this thread, because its stop needs the anchor.
+        // The member remembers this thread, so that a drop on it does not block: the member's stop
+        // needs further calls to the anchor.
         *anchor_thread.lock() = Some(thread::current().id());
         controller.lock().anchor_replied(number, reply, clock.now().mono);
         // A full channel already has a signal.

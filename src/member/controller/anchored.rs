@@ -31,7 +31,8 @@ impl Controller {
         let Some(anchor) = &mut self.anchor else { return };
         let had_applied = anchor.lists_applicant(nonce);
         anchor.receive(number, reply, now);
-        // The members look for this process in their anchor when a probe says that it has applied.
+        // This process has just applied. It probes all peers at once, because they look for it in
+        // their anchor when a probe says so.
         if anchor.lists_applicant(nonce) && !had_applied {
             self.peers.make_all_due();
         }
@@ -54,7 +55,8 @@ impl Controller {
         let facts = self.facts(anchor.addresses(), now);
         let decision = anchor.turn(&facts);
         let lineage = match &self.lifecycle {
-            // A node that has not started yet needs the record's commit before its first tick.
+            // A node that has not started yet must know the latest commit in the record before its
+            // first tick, so that it cannot lead with an outdated store.
             Lifecycle::Verifying(check) => Some(check.lineage),
             _ => self.member_status().map(|status| status.lineage),
         };
@@ -84,6 +86,7 @@ impl Controller {
         }
         self.report_recovery(now);
 
+        // A member that is no longer due to be promoted never waits for a promotion again.
         let has_lasting_role =
             self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
         if let Some(node) = &mut self.node {
@@ -110,7 +113,8 @@ impl Controller {
             Step::SaveIntent(lineage) => actions.push(Action::SaveIntent(lineage)),
             Step::Found(record) => actions.push(Action::Found(record)),
             Step::Join(lineage) => {
-                // The list of members matters only to the store of a founder, and there are none.
+                // The list of members only decides whether a founder's empty store is reused, and a
+                // cluster with an anchor has no configured founders.
                 let cluster = Cluster { lineage: Some(lineage), members: BTreeSet::new() };
                 actions.push(Action::Join(cluster));
             }
@@ -143,8 +147,8 @@ impl Controller {
             }
         }
         // Two voters survive a loss only if the anchor can break their tie. Without that, the only
-        // voter puts a second instance on probation, and promotes it at once only beside a third. A
-        // rolling update would wait for the whole probation if the second instance stayed unready.
+        // voter promotes a second instance after a minute's probation, or once there is a third.
+        // Such a learner counts as ready, or a rolling update would wait for the whole probation.
         let has_sole_voter = lasting_voters == 1 && voters(status).count() == 1;
         let leader_anchor = leader.and_then(|leader| leader.anchored.as_ref());
         let breaks_ties = status.release >= Release::V0_8
@@ -255,7 +259,8 @@ impl Controller {
         let mut seeds = self.settings.seeds.iter().map(String::as_str);
         let mut restarting = Vec::new();
         for peer in self.peers.recent(Stage::Joining, now) {
-            // An instance that still checks its store tells only its id and its lineage.
+            // An instance that still checks whether its store is a copy tells only its id and its
+            // lineage, and so is recognized by the missing `anchored` part.
             if peer.anchored.is_none() {
                 restarting.extend(peer.lineage);
             }
@@ -315,7 +320,8 @@ impl Controller {
             if peer.lineage == Some(status.lineage) {
                 return Successor::Joined;
             }
-            // A survivor of a predecessor has yet to notice that its cluster was replaced.
+            // A peer may join if it has no cluster, or if it is a survivor of a predecessor that
+            // has yet to notice that its cluster was replaced.
             let may_join = peer.lineage.is_none_or(|old| status.predecessors.contains(&old));
             if may_join || peer.has_applied() {
                 best = Successor::Waiting;

@@ -53,13 +53,15 @@ impl Controller {
         let is_listed = self.peers.introductions().any(|known| {
             known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
         });
-        // The name of a founder may have moved here, while all the others are empty or down.
+        // A caller that has probed this instance's founder address is accepted too. That name may
+        // have moved here, while all other configured addresses are empty or down.
         if is_listed || self.is_called_as_founder(peer) {
             self.allow_cluster_of(peer);
         }
 
         if self.is_stranger(peer) && self.callers.stranger_address.is_none() {
-            // The caller's name may lead to another instance in this environment.
+            // The message also has the source address, because in this environment the caller's
+            // name may lead to another instance.
             let name = peer.location.name();
             self.callers.stranger_address = Some(if name.is_empty() {
                 source.to_string()
@@ -74,7 +76,8 @@ impl Controller {
         self.settings.founders.iter().any(|founder| {
             let is_addressed = match &caller.vacancy {
                 Some(vacancy) => vacancy == founder,
-                // Releases before 0.6 do not say which address they have probed.
+                // `vacancy` is the founder address that the caller has probed. Releases before 0.6
+                // do not send it, so it is enough that they list this founder.
                 None => caller.founders.contains(founder),
             };
             is_addressed && self.peers.includes_itself(founder)
@@ -90,8 +93,8 @@ impl Controller {
             return false;
         }
 
-        // An instance that has set its store aside returns to its cluster, or to the cluster that
-        // has replaced that one in a rescue.
+        // The directory remembers the instance's last cluster. An instance that has given up its
+        // store returns to its cluster, or to the cluster that has replaced that one in a rescue.
         let is_former = self
             .directory
             .lineage()

@@ -22,7 +22,8 @@ use crate::{
     node::{Conflict, Status, bootstrap_check::Wait},
 };
 
-/// Returns a member of a cluster that has replaced this one in a rescue.
+/// Returns a member of a cluster that has replaced this one in a rescue. A peer's `succeeded` lists
+/// the clusters that its own has replaced.
 pub(super) fn member_of_successor<'a>(
     peers: &'a Peers,
     status: Option<&Status>,
@@ -61,14 +62,15 @@ impl Controller {
             }
         }
 
+        // An ordinary update causes this warning too, so it is logged only if it lasts.
         report.transient_warning = self.voters_warning(status);
         report.for_node.warnings.extend(report.transient_warning.clone());
         report.for_node.warnings.extend(self.founder_warnings());
         report.for_node.warnings.extend(self.sole_voter_warning(status));
         report.for_node.warnings.extend(self.copy_warnings(now));
-        // This warns of founder addresses at which several processes have answered. The period is
-        // long, because a load balancer is probed rarely, and may lead to one instance several
-        // times in a row.
+        // This warns of founder addresses at which several processes have answered within
+        // `DNS_CACHE_MAX`, a minute. The period is long, because a load balancer is probed rarely,
+        // and may lead to one instance several times in a row.
         let shared = self.bootstrap_check.shared_names(now, DNS_CACHE_MAX);
         report.for_node.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
 
@@ -92,8 +94,10 @@ impl Controller {
             ));
         }
 
-        // A restored cluster waits for most of its founders before it serves. Without founders
-        // there is no such wait, so only the conflict keeps it from serving beside its predecessor.
+        // Only a peer at a configured address causes a conflict, and a predecessor normally does
+        // not, because a restored cluster waits for most of its founders before it serves. Without
+        // founders there is no such wait, so only the conflict keeps this cluster from serving
+        // beside a predecessor that serves too.
         let is_unguarded = peer.is_serving && self.settings.founders.is_empty();
         if (!is_predecessor || is_unguarded) && configured.is_some() {
             report.for_node.conflict =

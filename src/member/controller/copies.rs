@@ -36,7 +36,8 @@ struct Suspect {
     introduction: Introduction,
     first_call: Duration,
     last_call: Duration,
-    /// Whether another process has answered with that id well after the first call.
+    /// Whether another process has answered with that id well after the first call, which proves
+    /// the suspect to be a copy.
     is_copy: bool,
 }
 
@@ -143,8 +144,8 @@ impl Controller {
 
     /// Returns the address of this instance's original, if the instance must stop as a copy.
     ///
-    /// A cluster of copies could say the same to an original, so one that has been part of a
-    /// working cluster only warns.
+    /// A cluster of copies could report the same to an original. The instance therefore stops only
+    /// if it lacks a quorum and has never had a leader, and otherwise only warns.
     pub(super) fn running_original(&self, now: Duration) -> Option<&String> {
         let (address, reported_at) = self.copies.original.as_ref()?;
         let is_isolated = self.node.as_ref()?.isolated_since.is_some();

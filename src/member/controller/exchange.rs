@@ -6,6 +6,10 @@
 //! Each process has a random *nonce*, by which it recognizes a probe of itself. A *lineage*
 //! identifies one history of a cluster. The *directory* has the addresses of the members. A learner
 //! *parks* the other learners, which means that it neither dials nor probes them.
+//!
+//! An instance is *verifying* while it checks that its store is not a *copy* of the store of a
+//! running member, its *original*. `discovery::report` passes an introduction to the check that
+//! decides whether empty founders may bootstrap.
 
 use std::{
     collections::BTreeSet,
@@ -77,7 +81,9 @@ impl Controller {
         }
 
         // A challenge asks for proof of a quorum, so that the caller may replace its damaged store.
-        // The quorum of a restored cluster that is not in service yet proves nothing.
+        // The node gives that proof with a linearizable read, and a later response then confirms
+        // the challenge. Only a member that serves does so: the quorum of a restored cluster that
+        // is not in service yet proves nothing.
         if self.is_serving() {
             if let (Some(node), Some(challenge)) = (&mut self.node, request.challenge) {
                 if node.challenges.receive(challenge, now) {
@@ -281,7 +287,9 @@ impl Controller {
     }
 
     fn stage(&self) -> Stage {
-        // An instance that is not a founder must not keep the founders from their first start.
+        // A peer in the stage `Joining` keeps the founders from bootstrapping. `never_found`
+        // therefore counts only on a founder, or any other instance could prevent their first
+        // start.
         let is_forbidden = self.settings.never_found && self.own_address.founder().is_some();
         let may_bootstrap =
             self.anchor.is_none() && !is_forbidden && !self.bootstrap_check.has_met_cluster();
@@ -304,10 +312,11 @@ impl Controller {
             return;
         }
 
-        // Another cluster with the same founders has the same member ids, at other addresses.
+        // Only addresses from this cluster are used, because another cluster with the same founders
+        // has the same member ids, at other addresses.
         if self.is_of_own_cluster(&introduction) && !self.is_verifying() {
-            // An instance without data may belong to another environment, and so may the addresses
-            // that it passes on.
+            // Only a member is believed about others. An instance without data may belong to
+            // another environment, and so may the addresses that it passes on.
             if introduction.stage == Stage::Member {
                 if !introduction.founders.is_empty() {
                     self.learned_founders.clone_from(&introduction.founders);

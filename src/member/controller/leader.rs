@@ -34,8 +34,8 @@ use crate::{
 pub(super) struct LeaderState {
     /// The term of the current leadership, or 0.
     term: u64,
-    /// The index that must be applied before the membership is known: the log may still hold a
-    /// change of the previous leader.
+    /// The index that a new leader must apply before it knows the membership: the log may still
+    /// hold a change of the previous leader.
     barrier: Option<u64>,
     /// For each member that is not synced, the last time at which it was synced or heard from.
     last_seen: SmallMap<NodeId, Duration>,
@@ -79,7 +79,8 @@ impl Controller {
     pub(in crate::member) fn change_finished(&mut self, has_succeeded: bool, now: Duration) {
         let Some(leader) = self.node.as_mut().map(|node| &mut node.leader) else { return };
         let Some((change, _)) = leader.pending.take() else { return };
-        // A leadership transfer is reported as done when it has only begun.
+        // A failed change is not repeated at once. Nor is a leadership transfer, which is reported
+        // as done when it has only begun.
         if !has_succeeded || matches!(change, Change::HandOver(_)) {
             leader.delayed.insert(change, now + RETRY_DELAY);
         }
@@ -105,7 +106,7 @@ impl Controller {
             let mut changes = self.handovers_for_anchor(status, now);
             changes.extend(self.anchored_cluster_view(status, leader, now).changes());
             // The last voter suspends its node while it waits for a successor. That node refuses a
-            // handover, and the retry would delay the stop.
+            // handover, and the delay after a refusal would hold up the stop.
             if anchor.is_idling() {
                 changes.retain(|change| !matches!(change, Change::HandOver(_)));
             }
@@ -147,7 +148,8 @@ impl Controller {
 
     /// Returns whether a probe that has no result yet may show that this instance is a founder.
     fn may_be_unverified_founder(&self) -> bool {
-        // After a restart, the directory tells whether the instance is a founder.
+        // Only a node that has just joined is in doubt. After a restart, the saved addresses tell
+        // whether the instance is a founder.
         let is_new =
             self.node.as_ref().is_some_and(|node| matches!(node.start, NodeStart::Join(_)));
         is_new
@@ -281,7 +283,8 @@ impl Controller {
             !status.members.contains_key(&id)
                 && name.is_none_or(|name| !self.founders().contains(name))
         });
-        // A surplus voter that was removed leaves no vacancy.
+        // The count is capped at the number of founders, because a surplus voter that was removed
+        // leaves no vacancy.
         let previous_count = voters(previous).count().min(self.founders().len());
 
         let Some(node) = &mut self.node else { return };
@@ -301,7 +304,8 @@ impl Controller {
         let mut members = Vec::new();
         for (&id, entry) in &status.members {
             let contact = self.introduction_of(id);
-            // An instance that does not know of its admission yet may stop without leaving.
+            // A learner gets no vote until it calls itself a member. Before that, it may stop
+            // without asking to be removed.
             let is_admitted = contact.is_some_and(|peer| peer.stage == Stage::Member);
             // A learner that has crashed stays synced for a moment, but its connection closes.
             let may_vote = entry.voter || (is_admitted && self.links.connected.contains(&id));
@@ -357,8 +361,9 @@ impl Controller {
             });
         }
 
-        // During a change of the founders, leaders with different lists would undo each other's
-        // demotions. A voter that lists none has only seeds.
+        // A demotion needs release 0.3, and voters that agree on the founders. During a change of
+        // the founders, leaders with different lists would undo each other's demotions. A voter
+        // that lists none has only seeds.
         let voters_agree = members
             .iter()
             .filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id)
@@ -404,8 +409,8 @@ impl Controller {
     }
 }
 
-/// The time after which a change in flight is given up. It is longer than the request timeout,
-/// within which the node reports the result of every change.
+/// The time after which a change in flight is given up. It is longer than the default request
+/// timeout, within which the node reports the result of every change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time for which a change is skipped after it was refused.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -28,17 +28,20 @@ impl Controller {
         }
 
         let mut peers = voters(status).chain(status.leader).collect_set();
-        // Only a probe of the known address tells a copy from a member that has moved.
+        // An id is contested if a second process has called with it. Only a probe of the known
+        // address tells a copy from a member that has moved.
         peers.extend(self.copies.contested_ids());
         for peer in self.peers.introductions() {
             if peer.stage != Stage::Member || !peer.may_share(self.lineage()) {
                 continue;
             }
-            // The peer may need this member's state, or may have to learn that it was removed.
+            // A peer that does not serve may need this member's state, or may have to learn that it
+            // was removed.
             if !peer.is_serving {
                 peers.extend(peer.id);
             }
-            // The status shows a parked peer as reachable, so one that may be down is dialed.
+            // The peers that the leader cannot reach are dialed too. While they are parked, this
+            // member's status would show them as reachable.
             if peer.id == status.leader {
                 let unreachable = peer.peers.iter().filter(|entry| entry.is_unreachable);
                 peers.extend(unreachable.map(|entry| entry.id));
@@ -49,7 +52,8 @@ impl Controller {
 
     /// Makes all probes due if the peers may lack something that this instance has learned.
     pub(super) fn announce_changes(&mut self) {
-        // Learners find out only from the leader's probes that a parked peer is unreachable.
+        // The leader has lost a connection. Learners find out only from its probes that a parked
+        // peer is unreachable.
         if self.leads() && !self.previously_connected.is_subset(&self.links.connected) {
             self.peers.make_all_due();
         }
@@ -90,17 +94,20 @@ impl Controller {
     /// Returns whether this instance is a learner that needs no connection to other learners.
     fn is_settled_learner(&self, status: &Status, now: Duration) -> bool {
         let leaderless_since = self.node.as_ref().and_then(|node| node.leaderless_since);
-        // The log may be outdated, and any peer may lead by now.
+        // A process that has never had a leader, or has had none for long, may have an outdated
+        // log. Any peer may lead by now.
         let seeks_leader = !self.copies.has_had_leader()
             || leaderless_since.is_some_and(|since| now >= since + ELECTION_MAX);
         matches!(self.lifecycle, Lifecycle::Active)
             && status.members.get(&status.id).is_some_and(|member| !member.voter)
             && !seeks_leader
-            // Before a recovery through the anchor, another learner may have the best data.
+            // Fresh probes are needed before a recovery through the anchor, in which another
+            // learner may have the best data.
             && !self.report.needs_fresh_probes
             // A member whose state has diverged asks each peer in turn for a good one.
             && !matches!(status.waiting, Some(Waiting::GoodState))
-            // Any member can finish an upgrade, for which it must know the release of all others.
+            // While an upgrade is pending, any member can be asked to finish it, and must then know
+            // the release of all others.
             && status.upgrade.is_none()
     }
 }

@@ -95,9 +95,9 @@ impl Controller {
     pub(in crate::member) fn update_dials(&mut self, now: Duration) -> Vec<TransportAction> {
         let mut actions = Vec::new();
         let Some(node) = &self.node else { return actions };
-        // The dials of a new node wait for its first status. Those of a restarted node cannot,
-        // because it hears from its leader earlier. Without a connection of its own, each of its
-        // replies would wait for up to a second.
+        // A new node is given its dials once it has reported a status. A restarted node gets them
+        // at once, because it hears from its leader before that. Without a connection of its own,
+        // each of its replies would wait for up to a second.
         if node.status.is_none() && node.start != NodeStart::Resume {
             return actions;
         }
@@ -124,8 +124,9 @@ impl Controller {
                 continue;
             }
 
-            // With an anchor, every update leaves former members that have exited. The transport
-            // would warn that each of them is unreachable.
+            // A former member that any probe has found down is no longer dialed. With an anchor,
+            // every update leaves such members, and the transport would warn that each of them is
+            // unreachable.
             let is_former = self.is_former_anchored_member(id);
             if is_former && self.is_down(id, Duration::ZERO) {
                 if self.dialed.remove(&id).is_some() {
@@ -143,8 +144,8 @@ impl Controller {
             if !is_possible_member && !had_link && !has_returned {
                 continue;
             }
-            // The first address at which a probe has reached the member is better than its
-            // preferred one.
+            // The first address at which a probe has reached the member is dialed, and its
+            // preferred address only if there is none.
             let verified = location.addresses().find(|address| self.peers.leads_to(address, id));
             let address = verified.unwrap_or(&location.address);
             // The old address of a peer may be this instance's by now.
@@ -194,7 +195,9 @@ impl Controller {
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             let mut addresses = check.addresses.clone();
             if self.anchor.is_some() {
-                // A peer with a leader lets the member resume while the anchor is down.
+                // Besides its own former addresses, at which it looks for an original of its store,
+                // the member probes all peers. One with a leader lets it resume while the anchor is
+                // down.
                 addresses.extend(self.directory.iter().map(|(_, known)| known.address.clone()));
             }
             return addresses
@@ -244,8 +247,8 @@ impl Controller {
 
         // A connection outlives a change of its name, so an empty founder that has taken the name
         // over hears of this cluster only through a probe. The leader, or every member while there
-        // is none, must send that within the founder's listening period. With `found_at_once`,
-        // there is no such period.
+        // is none, must send that within the time for which an empty founder listens before it
+        // bootstraps. With `found_at_once`, there is no such period.
         let watches_founder = is_founder && !self.settings.found_at_once;
         let healthy_interval =
             if watches_founder && status.leader.is_none_or(|leader| leader == status.id) {
@@ -253,8 +256,9 @@ impl Controller {
             } else {
                 SETTLED_INTERVAL
             };
-        // An empty founder may start there at any time, and must hear from this member before it
-        // bootstraps a second cluster.
+        // This interval is for an address without a running member. At a founder address, an empty
+        // founder may start at any time, and must hear from this member before it bootstraps a
+        // second cluster.
         let vacant_interval = if is_founder { FOUNDER_SEARCH_INTERVAL } else { RETRY_INTERVAL };
 
         let shortest = self

@@ -367,7 +367,8 @@ impl Controller {
             self.bootstrap_check.remember_cluster();
         }
         self.node = None;
-        // The claim to a founder address from before the restart belonged to the old store.
+        // This drops the claim to a founder address from before the restart, which belonged to the
+        // old store.
         self.own_address.remember(None, since);
         self.transition(Event::StoreAbsent(since));
     }
@@ -378,15 +379,15 @@ impl Controller {
         self.transition(Event::DamageFound(Repair::new(cause, self.settings.nonce, now)));
     }
 
-    /// Returns `false` if no other member can exist that could replace this instance's store. `id`
-    /// is the member id of that store, if it is known.
+    /// Returns `false` if no other member can exist from which this instance could restore its
+    /// data. `id` is the member id of that store, if it is known.
     pub(super) fn may_have_peers(&self, id: Option<NodeId>) -> bool {
         if let Some(status) = self.status().filter(|status| status.belongs) {
             return status.members.iter().any(|(id, member)| member.voter && *id != status.id);
         }
 
-        // Without the node's list of members, any address that is not this instance's own may have
-        // one.
+        // Without the node's list of members, a peer may run at any address that is not this
+        // instance's own.
         if self.settings.addresses().any(|address| self.may_lead_to_peer(address, id)) {
             return true;
         }
@@ -403,7 +404,8 @@ impl Controller {
     /// Records that the instance has started a node. `boot` is the boot counter of its store.
     pub(super) fn node_started(&mut self, id: NodeId, boot: u64, start: NodeStart, now: Duration) {
         if start == NodeStart::Resume {
-            // DNS caches may still have the old IP address, so the earlier claim is kept for now.
+            // The instance keeps claiming the founder address that it had before its restart.
+            // Probes cannot confirm that claim while DNS caches still have its old IP address.
             let name = self.directory.get(id).map(Location::name);
             let founder = name.filter(|address| self.settings.founders.contains(*address));
             self.own_address.remember(founder.cloned(), now);
@@ -515,7 +517,8 @@ impl Controller {
                 anchor.request_rescue(lost.contains(ALLOW_EMPTY), requester, now);
                 self.probe_all_soon();
             }
-            // The lifecycle also refuses the request of an instance that has stopped.
+            // Without an anchor, the lifecycle handles the rescue. It also refuses the request if
+            // the instance has stopped.
             _ => self.transition(Event::RescueRequested(Rescue::new(lost, requester, now))),
         }
     }
@@ -529,7 +532,8 @@ impl Controller {
     pub(super) fn set_longest_ttl(&mut self, ttl: Duration) {
         let limit = self.status().map_or(Duration::ZERO, |status| status.limits.session_ttl_max);
         if let Lifecycle::Rescuing(rescue) = &mut self.lifecycle {
-            // A lost member may have opened a session that no survivor knows of.
+            // A lost member may have opened a session that no survivor knows of. It is assumed to
+            // have this instance's TTL, within the cluster's limit.
             rescue.set_longest_ttl(ttl.max(self.settings.session_ttl.min(limit)));
         }
     }
@@ -579,6 +583,8 @@ impl Controller {
         self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
         self.consult_anchor(&mut actions, now);
         if self.anchor.is_some() {
+            // The node gives this reason to remote clients, because its own knows nothing of the
+            // anchor.
             self.report.for_node.explanation.clone_from(&self.report.waiting);
         }
         if let Some(node) = &mut self.node {
@@ -647,8 +653,8 @@ impl Controller {
 
         let is_isolated = match status.waiting {
             Some(Waiting::Voters(_)) => true,
-            // A node that has lost its log's tail or is quarantined reports that in place of
-            // missing voters.
+            // A node that has lost its log's tail, or whose state has diverged, reports that in
+            // place of missing voters.
             Some(Waiting::CutTail | Waiting::GoodState) => status.leader.is_none(),
             _ => false,
         };
@@ -668,6 +674,7 @@ impl Controller {
             node.leaderless_since.get_or_insert(now);
         }
 
+        // The node has the state of a cluster, which the instance remembers even without its store.
         if status.belongs && status.lineage != Lineage::NONE {
             self.directory.set_lineage(status.lineage);
         }

@@ -93,7 +93,8 @@ impl Controller {
 
     /// Returns the members that have caught up, if the leader has reported them since `since`.
     fn synced(&self, status: &Status, since: Duration) -> Option<BTreeSet<NodeId>> {
-        // A member whose disk hangs does not learn of elections.
+        // A member whose disk hangs does not learn of elections, so the leader in its status may be
+        // outdated.
         let knows_leader = !status.waits_for_disk();
         if knows_leader && status.role == Role::Leader {
             return Some(status.synced.clone());
@@ -113,7 +114,7 @@ impl Controller {
         synced.insert(leader);
 
         // A member whose disk hangs cannot ask for the permission to stop, so it must not count on
-        // the voter that holds the permission.
+        // the voter that holds the permission, which is `stopping` in the leader's introduction.
         if !knows_leader {
             if let Some(holder) = report.stopping {
                 synced.remove(&holder);

@@ -25,8 +25,9 @@ impl Controller {
         self.report.needs_fresh_probes =
             anchor.is_marked() || anchor.handover_due_since(now).is_some();
 
-        // The last voter also closes its gate while it idles, which is its wait for a successor.
-        // The node's own reason would blame the anchor for that.
+        // `Waiting::Anchor` means that the gate is closed. The last voter also closes its gate
+        // while it idles, which is its wait for a successor. That reason would wrongly blame the
+        // anchor then, and stays in the status for a moment afterwards.
         let is_gated = self.status().is_some_and(|status| status.waiting == Some(Waiting::Anchor));
         if anchor.is_idling() || (is_gated && anchor.has_just_idled(now)) {
             self.report.waiting = Some(IDLE.to_owned());
@@ -35,7 +36,8 @@ impl Controller {
 
         let Some(status) = self.member_status() else {
             self.report.waits_for_anchor = anchor.is_anchor_failing();
-            // A missing permission would otherwise hold up the start without any warning.
+            // The instance is no member yet. An anchor that denies access would otherwise hold up
+            // its start without any warning.
             if anchor.is_anchor_failing() {
                 self.report.transient_warning = self.report.waiting.clone();
                 self.report.for_node.warnings.extend(self.report.waiting.clone());
@@ -44,8 +46,8 @@ impl Controller {
         };
         let is_record_stale = anchor.is_record_stale(status, now);
         // A leader that cannot commit renews nothing, which is no fault of the anchor. But if the
-        // anchor fails too, it may be the cause: one of two voters needs it to go on after a
-        // restart of the other.
+        // anchor fails too, the anchor may be the cause: one of two voters needs it to go on after
+        // a restart of the other.
         let is_stalled = is_gated && status.is_stalled && !anchor.is_anchor_failing();
         let is_paused = is_gated && !is_stalled;
         let cannot_recover =
@@ -74,7 +76,8 @@ impl Controller {
         else {
             return changes;
         };
-        // An earlier answer may predate an outage of the anchor itself.
+        // Only answers since the handover became due count. An earlier one may claim to reach an
+        // anchor that has since failed for all instances.
         for peer in self.peers.heard_since(since) {
             let (Some(id), Some(anchored)) = (peer.id, &peer.anchored) else { continue };
             let Some(member) = status.members.get(&id) else { continue };
@@ -87,7 +90,8 @@ impl Controller {
                 && peer.stage == Stage::Member
                 && !peer.location.leaves
             {
-                // The cluster would pause if this learner had to wait for its vote as usual.
+                // The leader is the only voter, and can hand over only to another voter. The
+                // cluster would pause if this learner had to wait for its promotion as usual.
                 changes.push(Change::Promote(id));
             }
         }

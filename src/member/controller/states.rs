@@ -34,6 +34,7 @@ use crate::{
 impl Controller {
     /// Applies the transitions that follow from the node's status and the latest probes.
     pub(super) fn advance_lifecycle(&mut self, now: Duration) {
+        // `belongs` means that the node has the state of a bootstrapped cluster.
         let belongs = self.status().is_some_and(|status| status.belongs);
         match &self.lifecycle {
             Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
@@ -66,7 +67,8 @@ impl Controller {
         let found = find_cluster(&self.settings, &self.peers, now).map(|cluster| cluster?.lineage);
         match (target, found) {
             (None, Ok(Some(lineage))) => self.transition(Event::ClusterFound(Some(lineage))),
-            // There are two clusters, and both would add an instance that names no lineage.
+            // There are two clusters, and both would add an instance that names no lineage, so the
+            // node gives up its id.
             (None, Err(_)) => self.transition(Event::Superseded),
             // The first cluster may have added this id, so the second needs another.
             (Some(first), Ok(Some(second))) if first != second => {
@@ -121,21 +123,23 @@ impl Controller {
         // bootstrap with several founders, and also occur once a sole founder has started its node.
         let is_alone = self.settings.founders.len() == 1 && self.node.is_none();
         if is_alone {
-            // The caller has proved nothing, so it objects only while it keeps calling.
+            // The source of that connection has not shown that it has data, so it is reported as
+            // `Unknown`, which prevents a bootstrap only while such connections keep coming.
             if let Some(source) = self.links.misdirected_from {
                 let name = discovery::name(&format!("this address from {source}"));
                 self.bootstrap_check.contacted(&name, bootstrap_check::Report::Unknown, now);
             }
         }
 
-        // After a restart, the instance must not bootstrap either.
+        // An instance that has met a cluster records that durably, so that it does not bootstrap
+        // after a restart either.
         if self.bootstrap_check.has_met_cluster() && !self.remembers_cluster {
             self.remembers_cluster = true;
             actions.push(Action::RememberCluster);
         }
 
-        // An objection can also arrive after the node has started, and must then keep it from
-        // finishing.
+        // An objection can also arrive after the node has started, and must then keep the node from
+        // finishing its bootstrap.
         self.report.for_node.suspends_bootstrap = self.node.is_some()
             && match self.bootstrap_check.decide(now) {
                 // The node's own handshake waits for a silent founder.
@@ -180,7 +184,9 @@ impl Controller {
                 Some(STARTING.to_owned())
             }
             Lifecycle::Bootstrapping => match self.bootstrap_check.decide(now) {
-                // The cluster that was met is usually the one that is being bootstrapped.
+                // The check has met a cluster with data. That is usually the one being
+                // bootstrapped, so the node's reason applies, unless a member of an unknown cluster
+                // has called.
                 Err(Wait::HasMet(_)) => self.waits_for_stranger().or_else(|| self.node_waiting()),
                 Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(),
                 Err(wait) => Some(self.discovery(now).explain(&wait)),
@@ -202,7 +208,8 @@ impl Controller {
                 if rescue.needs_longest_ttl() {
                     actions.push(Action::MeasureLeases);
                 }
-                // A request that is going to be refused must not make a healthy member unready.
+                // If the node serves, the rescue is going to be refused, and must not make the
+                // member unready meanwhile.
                 if self.node_waiting().is_some() { Some(rescue.describe()) } else { None }
             }
             Lifecycle::Replacing(_) | Lifecycle::Retiring => {

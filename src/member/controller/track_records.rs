@@ -16,7 +16,7 @@ pub(super) struct TrackRecords(SmallMap<NodeId, TrackRecord>);
 /// The state of a member in one status.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sighting {
-    /// The boot counter. A member in a crash loop keeps its id, but not this.
+    /// The boot counter, which changes with each restart. A member in a crash loop keeps its id.
     pub(super) boot: u64,
     pub(super) is_voter: bool,
     /// Whether the member responds to the leader, and has caught up.
@@ -78,8 +78,9 @@ impl TrackRecords {
         self.0.get(&id).map_or(Duration::ZERO, |record| now.saturating_sub(record.first_seen_at))
     }
 
-    /// Returns whether a learner is unsteady. With a slow disk, it would stop a cluster of two
-    /// voters after each promotion, until the other voter has gone on without it.
+    /// Returns whether a learner is unsteady. Such a learner, for example one with a slow disk,
+    /// would stall a cluster of two voters after each promotion, until the other voter has won a
+    /// tie-break.
     pub(super) fn is_unsteady(&self, id: NodeId) -> bool {
         self.0.get(&id).is_some_and(|record| record.unsteady_behind_at.is_some())
     }
@@ -91,8 +92,8 @@ impl TrackRecords {
 }
 
 /// The time within which a second demotion of a process is taken to have the same cause as the
-/// first. A cluster must survive separate losses of a voter that are 15 s apart, so this is
-/// shorter.
+/// first. It is below 15 s, because the cluster is meant to survive unrelated losses of a voter
+/// that are so far apart, and must promote that voter again in between.
 const RELAPSE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -55,7 +55,8 @@ impl Instance {
             self.dir.write(ANCHORED, b"")?;
         }
 
-        // If the store still belongs to the survivor, a crash has kept it from being set aside.
+        // If the store still has the id from which the kept data was taken, a crash has kept that
+        // store from being set aside.
         let old_id = self.reload_anchor_files()?;
         // A damaged manifest is dealt with when the store is opened.
         if old_id.is_some() && self.dir.owner().unwrap_or(None) == old_id {
@@ -119,8 +120,8 @@ impl Instance {
         let wait = if longest_ttl.is_zero() || Mutant::ClosesUnderLease.active() {
             Duration::ZERO
         } else if status.recovery.is_some() {
-            // With automatic recovery, an orderly stop must not delay the next start for longer
-            // than a kill would.
+            // With automatic recovery, the record has the actual TTL instead of the limit, because
+            // an orderly stop must not delay the next start for longer than a kill would.
             round_up_to_seconds(longest_ttl)
         } else {
             ANCHORED_TTL_MAX
@@ -223,8 +224,8 @@ impl Instance {
                 sessions have ended, and the latest writes may be lost"; "lineage" => %lineage);
             Config::restoring(self.dir.cluster, store.id, [store.id], [survivor.image]).rescued()
         } else {
-            // Each founding adds `RESTORE_JUMP` to the zxid, so a higher one shows an earlier
-            // cluster.
+            // Each founding adds `RESTORE_JUMP` to the zxid, so a zxid above one jump shows that
+            // there was an earlier cluster.
             if record.zxid > RESTORE_JUMP {
                 warn!(self.logger, "founding a new cluster with an empty tree: the data of the \
                     previous cluster is gone"; "lineage" => %lineage);
@@ -279,8 +280,8 @@ impl Instance {
             _ => return Ok(()),
         };
 
-        // The intent to found another cluster stays: a survivor that has regained its old leader
-        // may still find that its write to the anchor has taken effect.
+        // The intent is deleted only if it names this cluster: a survivor that has regained its old
+        // leader may still find that its write to the anchor has taken effect.
         if read_intent(&self.dir)? == Some(lineage) {
             self.dir.remove(FOUNDING)?;
         }

@@ -196,8 +196,8 @@ impl Instance {
     ) -> Result<Output, MemberError> {
         let output = self.try_turn(ended, links, now);
         if let Err(error) = &output {
-            // These two ends are errors only while the instance is leaving, and both mean that it
-            // is no longer a member.
+            // The node was removed, or its cluster was replaced (`Succeeded`). Either is returned
+            // as an error only while the instance is leaving, and means that it has left.
             let is_removed =
                 matches!(error, MemberError::Ended(Ended::Removed { .. } | Ended::Succeeded));
             self.controller.lock().stopped(error.to_string(), is_removed);
@@ -225,7 +225,8 @@ impl Instance {
         now: Duration,
     ) -> Result<Output, MemberError> {
         let mut output = Output::default();
-        // This comes first, because the end of the node discards all calls, and needs this state.
+        // This comes first, because `node_ended` below needs this state, and all calls are
+        // discarded before it.
         if let Some(Ok(state)) = finished(&mut self.calls.stop) {
             self.state_at_stop = Some(state);
         }
@@ -335,7 +336,8 @@ impl Instance {
             }
             Action::AllowPartner => self.tell_node(Node::allow_partner),
             Action::Unsuspend => {
-                // The node has served since, so the answer to an earlier request no longer holds.
+                // The node serves again, so the state in the answer to an earlier `Suspend` would
+                // be outdated.
                 self.calls.suspension = None;
                 self.tell_node(Node::unsuspend);
             }
@@ -443,8 +445,8 @@ impl Instance {
             debug_assert!(report.for_node.warnings.contains(transient));
         }
         if report.transient_warning != self.last_report.transient_warning {
-            // The slowest change of the voters that needs no operator is the replacement of a
-            // silent one, so a warning that outlasts it needs attention.
+            // The delay is the silence after which a voter is replaced. That is the slowest change
+            // that needs no operator, so a warning that outlasts it needs attention.
             self.log_transient_at = Some(now.saturating_add(STAND_IN_SILENCE_MAX));
         }
         let has_lasted = self.log_transient_at.take_if(|time| *time <= now).is_some();

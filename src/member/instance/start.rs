@@ -22,9 +22,9 @@ impl Instance {
         // With automatic recovery, the start may first have to wait until a dead cluster can be
         // replaced.
         let mut recovery_time = own_wait.and_then(RecoveryWait::finite).unwrap_or_default();
-        // A cluster that outlasts outages of its anchor makes new instances wait longer by that
-        // much, plus 2 % for the drift of clocks. An application that gives up earlier would begin
-        // the wait anew.
+        // With `outlast_anchor_outage`, a new instance may replace a dead cluster only later: by
+        // that outage, by 2 % for the drift of clocks, and by the margin that the leader adds to
+        // the outage. An application that gave up earlier would restart, and begin the wait anew.
         if let (Some(_), Some(outage)) = (own_wait, controller.settings().outage()) {
             let drift = outage / 50;
             recovery_time += outage + drift + OUTAGE_MARGIN;
@@ -41,7 +41,8 @@ impl Instance {
     pub(super) fn advance_start(&mut self, now: Duration) {
         let Some(ends_at) = self.start_ends_at else { return };
         let controller = self.controller.lock();
-        // A restarted member that finds no leader may have to wait for a recovery.
+        // The start ends once the node is a member. With automatic recovery it also needs a leader,
+        // because a restarted member without one may have to wait for a recovery.
         let may_recover = controller.settings().recover_after().is_some();
         let has_started = controller
             .member_status()
@@ -57,7 +58,8 @@ impl Instance {
             return;
         }
         shared.start.set_waiting(ends_at, reason);
-        // Once the expected end of the start has passed, calls time out as usual.
+        // A call's timeout counts from its arrival or from `ends_at`, whichever is later. The calls
+        // that arrived before `cutoff` have timed out by now.
         let timeout = *shared.request_timeout.lock();
         let error = shared.start.timeout_error(RequestError::NoLeader);
         shared.mailbox.give_up_deferred(shared.start.cutoff(timeout, now), &error);

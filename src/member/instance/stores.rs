@@ -90,7 +90,8 @@ impl Instance {
     /// Returns the node of a store that has turned out not to be a copy.
     pub(super) fn resume_verified(&mut self, now: Duration) -> Option<Host> {
         let (mut host, boot) = self.stores.unverified.take()?;
-        // The reports since this node was opened have reached no running node.
+        // The controller's reports since this node was opened have reached no running node, so the
+        // next one must be sent even if it is unchanged.
         self.sent_report = OwnerReport::default();
         // The node must know the latest commit in the anchor's record before its first tick. A
         // store that was rolled back to a time with one voter would otherwise elect itself.
@@ -173,8 +174,8 @@ impl Instance {
             Some(true) => NodeStart::Bootstrap,
             _ => NodeStart::Join(cluster.lineage),
         };
-        // Without a permit to bootstrap, a founder's node can only join the bootstrap that its
-        // peers have finished.
+        // `checked_by_owner(false)` forbids the node to bootstrap, so a founder's node can only
+        // join the bootstrap that its peers have finished.
         let config = self.config_for(&store).checked_by_owner(false);
         self.start_node(store, config, start, now)
     }
@@ -211,9 +212,9 @@ impl Instance {
             // Another survivor has rescued the cluster, or the node has bootstrapped or applied to
             // the wrong one.
             Ended::Succeeded => self.rejoin(&ended.to_string(), DataDir::set_aside, now)?,
-            // The peers know this id with another store. That is safe to give up only if it has
-            // begun empty. One with data is left to an operator: it may belong to a second cluster,
-            // and have writes that exist nowhere else.
+            // The peers know this id with another store. The local store is safe to give up only if
+            // it has begun empty. One with data is left to an operator: it may belong to a second
+            // cluster, and have writes that exist nowhere else.
             Ended::Wiped { .. } if self.stores.started_empty => {
                 self.rejoin(&ended.to_string(), DataDir::set_aside, now)?
             }
@@ -355,7 +356,8 @@ impl Instance {
         }
         let mut founders = self.controller.lock().settings().founder_ids();
         founders.insert(store.id);
-        // The node must not compare these ids with the voters, which have changed since.
+        // The list of configured members is empty, or the node would compare the founders' ids with
+        // the voters, which may have changed since the bootstrap.
         Config::founding(self.dir.cluster, store.id, founders).configured_members([])
     }
 
@@ -417,6 +419,7 @@ fn is_damage(error: &MemberError) -> bool {
         MemberError::Ended(ended) if ended.is_violation() => false,
         MemberError::Ended(ended) => matches!(
             ended,
+            // The store lacks writes that this member had confirmed to its peers.
             Ended::RolledBack { .. }
                 | Ended::Forgot { .. }
                 // Raft can notice a rollback before the peers do.

@@ -69,7 +69,8 @@ impl Instance {
         // An earlier view must not replace this one.
         self.calls.surveys.view = None;
         let mut survey = self.survey(&state.view);
-        // If the view lacks a committed entry, a schedule may have run beyond its position.
+        // Unless `is_complete` is set, the view lacks a committed entry, so a schedule may have run
+        // beyond its position.
         for position in &mut survey.positions {
             position.is_exact &= state.is_complete;
         }

@@ -40,8 +40,8 @@ pub(super) struct Departure {
 
 impl Patience {
     /// The patience of an instance with an anchor, unless the application sets one. The ordinary
-    /// one leaves as much time again after the wait for a successor. The longest covers a recovery,
-    /// and three copies of a large tree on a slow disk.
+    /// one is twice the wait for a successor, which leaves time for the closing. The longest covers
+    /// a recovery, and three copies of a large tree on a slow disk.
     pub(crate) const DEFAULT: Self =
         Self { ordinary: SUCCESSOR_WAIT.saturating_mul(2), longest: Duration::from_secs(300) };
 
@@ -72,9 +72,10 @@ impl Protocol {
     /// Returns whether the process should go on after its ordinary patience.
     pub(in crate::member) fn is_awaited(&self, now: Duration) -> bool {
         let Some(departure) = self.departure else { return false };
-        // No turn is taken while the instance writes its tree, so the result of the last one counts
-        // until the next. After that, a quarter of the patience remains for a failed call, or for
-        // the closing.
+        // No turn is taken while the instance writes its tree, so `is_awaited` from the last turn
+        // counts until the next. Once no successor waits any longer, the process gets another
+        // quarter of its ordinary patience, to repeat a failed call to the anchor or to close the
+        // cluster.
         let reserve = departure.patience.ordinary / 4;
         departure.is_awaited || departure.awaited_at.is_some_and(|at| now < at + reserve)
     }
@@ -86,12 +87,13 @@ impl Protocol {
             Standing::Member(member) => member.status.working_leader(),
             _ => None,
         };
-        // A survivor that recovers the cluster during its stop would otherwise close it at once.
+        // The wait restarts while there is no leader that commits. A survivor that recovers the
+        // cluster during its stop would otherwise close the new cluster at once.
         if leader.is_none() && !Mutant::ClosesAfterRecovery.active() {
             departure.waits_since = facts.now;
         }
         match facts.standing {
-            // The instance has its data, but cannot rank that at present.
+            // The instance has its data, but cannot rank that at present, so the last result stays.
             Standing::InTransition | Standing::Restarting(_) => {}
             _ => departure.is_awaited = self.has_waiting_successor(facts),
         }
@@ -103,8 +105,9 @@ impl Protocol {
 
     /// Returns whether the last voter stops its node now, because it has waited long enough.
     pub(super) fn closes_now(&mut self, member: &MemberFacts<'_>, now: Duration) -> bool {
-        // If the handover fails, the successor founds from its own copy under the idle record. A
-        // closed record would make it delete that copy.
+        // The cluster is not closed beside a successor that has the tree. If the handover fails,
+        // the idle record lets the successor found a cluster from its own copy, whereas a closed
+        // record would make it delete that copy.
         if member.successor == Successor::CaughtUp && self.is_idling() {
             return false;
         }
@@ -116,12 +119,13 @@ impl Protocol {
             Successor::Missing | Successor::Waiting if !self.waits_for_successor => {
                 (Duration::ZERO, ordinary)
             }
-            // It may never join, for example because it belongs to another environment.
+            // This successor may never join, for example because it belongs to another environment.
+            // It gets only the ordinary patience, less the quarter for the closing.
             Successor::Waiting => (ordinary / 4 * 3, longest),
             Successor::Missing => (SUCCESSOR_WAIT.min(ordinary / 2), ordinary),
         };
-        // A node that has not applied its log yet would leave the positions of the schedules in
-        // doubt.
+        // While the node is `Suspending`, it may not have applied its whole log. A closed record
+        // could then not state exactly how far each schedule has run.
         let has_waited =
             now >= departure.waits_since.saturating_add(wait) && self.idling != Idling::Suspending;
         // The last quarter of the patience is left for the write to the anchor.
@@ -143,12 +147,14 @@ impl Protocol {
                 return false;
             }
             if member.status.working_leader() == Some(member.status.id) {
-                // An idle node cannot resume without the anchor, and would only be in the way.
+                // An idle node resumes only after a write to the anchor. While the anchor fails, it
+                // can therefore hand nothing over.
                 let is_stuck = self.is_idling() && self.is_anchor_failing();
                 return member.successor != Successor::Missing && !is_stuck;
             }
         }
-        // Another leader has the tree. Without any, only a recovery can pass it on.
+        // This instance does not lead. If another does, that one has the tree. Without any leader,
+        // only automatic recovery can pass the tree on.
         let may_recover = self.own_wait.is_some() && !self.is_anchor_failing();
         if facts.leader_of(record.lineage()).is_some() || !may_recover {
             return false;

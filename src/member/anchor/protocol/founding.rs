@@ -55,13 +55,14 @@ impl Protocol {
         let Some(record) = self.register.record() else { return };
         let Some(lineage) = record.lineage() else { return };
         let can_go_on = match &facts.standing {
-            // If the record has been marked since, the node may not start, and the founding begins
-            // anew.
+            // The founder has not started its node yet. If the record has been marked since its
+            // write, it must not do so, and the founding begins anew.
             Standing::Outside { .. } => record.state == State::Founding,
             Standing::Member(member) => !member.status.disk.is_full,
             Standing::InTransition | Standing::Restarting(_) | Standing::Joining(_) => true,
         };
-        // The intent is deleted once the node has a leader.
+        // The intent is deleted once the node has a leader, so a matching one shows that this
+        // instance is still founding.
         if self.intent == Some(lineage) && can_go_on && !self.is_anchor_failing() {
             self.founding = Some(lineage);
         }
@@ -72,8 +73,9 @@ impl Protocol {
         }
     }
 
-    /// Returns whether a recovery must leave the record to its founder. Writing a large tree can
-    /// take longer than the wait of the record, and would take any other survivor as long.
+    /// Returns whether the founder of the record's cluster was recently heard to be still starting,
+    /// so that no recovery may replace that cluster. Writing a large tree can take longer than the
+    /// wait of the record, and would take any other survivor as long.
     pub(super) fn is_founder_at_work(&self, now: Duration) -> bool {
         self.founder_heard_at.is_some_and(|at| now < at + FIRST_RENEWAL_MAX)
             && !Mutant::ReplacesSlowFounder.active()
@@ -94,7 +96,8 @@ impl Protocol {
             return Decision::wait(reason);
         }
 
-        // An earlier attempt may still take effect, so its lineage is kept until it has been used.
+        // An earlier attempt may still take effect, so its lineage is used again, unless the record
+        // lists that lineage already.
         let lineage = match self.intent {
             Some(lineage) if !vacant.lineages.contains(&lineage) => lineage,
             _ => Lineage::from_bytes(self.register.random_bytes()),
@@ -108,8 +111,9 @@ impl Protocol {
         if self.register.replace(record) {
             self.contested_zxid = vacant_zxid;
             self.is_recovering = is_recovery;
-            // With automatic recovery, the file is always written again, because it must have the
-            // form that release 0.6 cannot read.
+            // With automatic recovery (`own_wait`), even an unchanged intent is saved again. Its
+            // file must have a form that release 0.6 cannot read, because that release would found
+            // a cluster that ignores the record's wait.
             if self.intent != Some(lineage) || self.own_wait.is_some() {
                 self.intent = Some(lineage);
                 decision.step = Some(Step::SaveIntent(lineage));
@@ -162,7 +166,7 @@ impl Protocol {
                 needed_bytes.div_ceil(MIB)
             ));
         }
-        // No operator is involved in these two cases, which have their own rules.
+        // `recovery.rs` has the rules for the two cases that involve no operator.
         if record.is_automatic_mark() || record.idle_wait().is_some() {
             return self.reason_not_to_recover(record, reading, facts);
         }
@@ -239,8 +243,9 @@ impl Protocol {
     /// instance stopped then, the next ones would need a rescue.
     pub(super) fn may_have_won(&self) -> bool {
         let Some(intent) = self.intent else { return false };
-        // Every founding raises the zxid. A record whose zxid has not risen since this instance's
-        // attempt may be a stale read, while a higher one that names another cluster is a rival's.
+        // Every founding raises the zxid above `contested_zxid`, that of the record which this
+        // instance has tried to replace. A record without such a rise may be a stale read, while a
+        // higher one that names another cluster shows that a rival has won.
         self.register.record().is_none_or(|record| {
             let is_own = record.state == State::Founding && record.lineage() == Some(intent);
             is_own || record.zxid <= self.contested_zxid
@@ -253,7 +258,8 @@ impl Protocol {
         // A leader may have renewed leases for as long as it was heard.
         let expiry = reading.renewal_seen_at.max(self.leader_heard_at) + with_drift(wait);
         match self.closed_until {
-            // A closed cluster stays closed, so an earlier reading still counts.
+            // `shorten_closed_wait` has computed `until` from an earlier reading. That time still
+            // holds, because a closed cluster stays closed.
             Some((closed, until))
                 if record.state == State::Closed && record.lineage() == Some(closed) =>
             {
@@ -264,7 +270,8 @@ impl Protocol {
     }
 
     /// Writes the remaining part of its wait to a closed record. Otherwise an application that
-    /// gives up its start after less than that wait would begin anew after each restart.
+    /// gives up its start after less than that wait would wait for the whole time again after each
+    /// restart.
     fn shorten_closed_wait(&mut self, record: &Record, facts: &Facts<'_>) {
         let (State::Closed, Some(lineage), Some(wait)) =
             (record.state, record.lineage(), record.wait)
@@ -281,9 +288,10 @@ impl Protocol {
         self.closed_until = Some((lineage, expiry));
 
         let remaining = round_up_to_seconds(expiry.saturating_sub(facts.now));
-        // A write must save a whole interval, which limits their number.
+        // To limit the number of writes, each must shorten the wait by a whole interval.
         if remaining + RENEWAL_INTERVAL <= wait {
-            // The shorter wait counts from this write, so the write must be a new renewal.
+            // The shorter wait counts from this write, so this uses `replace`, which restarts the
+            // wait for all readers.
             self.register.replace(Record { wait: Some(remaining), ..record.clone() });
         }
     }

@@ -76,8 +76,9 @@ impl Protocol {
 
     /// Begins the suspension if this member is the last voter, and waits for a successor.
     pub(super) fn begin_idling(&mut self, member: &MemberFacts<'_>) {
-        // Without the anchor, the node could not resume for a successor. After a downgrade, a
-        // release before 0.8 would resume on this store without removing the line.
+        // The node resumes only after a write to the anchor, so the anchor must work. The upgrade
+        // to 0.8 must be finished too: after a downgrade, an earlier release would resume on this
+        // store without removing the line.
         let may_idle = !self.is_anchor_failing() && member.status.release >= Release::V0_8;
         let waits = self.departure.is_some()
             && member.is_last_voter
@@ -95,7 +96,8 @@ impl Protocol {
     ) -> Option<Step> {
         let has_successor = member.successor == Successor::CaughtUp;
         let has_line = self.has_own_line(member.status);
-        // Until the successor could break a tie, only the line spares it a recovery after a kill.
+        // The line stays until the successor could claim the offer. Before that, a kill of this
+        // instance would otherwise make the successor wait for a full recovery.
         let needs_line = !member.status.partner_can_claim && !Mutant::ResumesUnpaired.active();
         match self.idling {
             Idling::Serving => None,
@@ -135,9 +137,9 @@ impl Protocol {
             Idling::Pairing { longest_ttl } if self.has_own_line(status) => longest_ttl,
             _ => return None,
         };
-        // The tree must not be given up while this instance lives, even by a successor that cannot
-        // hear it yet. The wait therefore outlasts the time between two renewals: a read and a
-        // write, and two polls.
+        // While this instance lives, no other may replace its cluster, even one that cannot hear it
+        // yet. The wait therefore outlasts the time between two renewals: a read and a write, and
+        // two polls.
         let between_renewals = 2 * (POLL_INTERVAL + self.register.call_time());
         if Mutant::IdlesUnderLease.active() {
             return Some(round_up_to_seconds(between_renewals));
@@ -154,9 +156,11 @@ impl Protocol {
         })
     }
 
-    /// Returns whether no instance can found a cluster any longer because this one was idle.
+    /// Returns whether the line is gone for good, so that no instance can use it to found a
+    /// cluster.
     fn has_ended_idling(&self, now: Duration) -> bool {
-        // Only its own write shows this member that no earlier one is still on its way.
+        // An earlier write with the line may still take effect, until a later write of this member
+        // has succeeded.
         let is_just_written = self.register.reading().is_some_and(|last| last.is_just_written(now));
         let is_serving = |record: &Record| record.state == State::Running && record.idle.is_none();
         (is_just_written && self.register.record().is_some_and(is_serving))

@@ -41,18 +41,18 @@ impl Protocol {
         let Some(record) = &reading.record else { return false };
         let is_welcome = match &record.invitation {
             Some(invitation) => invitation.nonces.contains(&self.nonce),
-            // A record with an offer for tie-breaks is that of a cluster on release 0.8 or later,
-            // which is certain to invite. A slow process waits for that, because an anchor that has
-            // just become slow needs a write of the cluster to say so.
+            // Without an invitation, a process with fast calls applies at once. One with slow calls
+            // waits for an invitation, unless the cluster may never issue one: only a record with
+            // an offer for tie-breaks shows that the cluster runs release 0.8 or later.
             None => record.offer.is_none() || self.register.call_time() <= FAST_CALL_MAX,
         };
-        // A leader that has lost the anchor invites no process, but its followers can still admit
-        // one.
+        // Any process may apply once the renewal is overdue. A leader that has lost the anchor
+        // invites no process, but its followers can still admit one.
         is_welcome || reading.unrenewed_for() >= self.overdue_after(record)
     }
 
-    /// Returns the time after which the next renewal of `record` is overdue, even if it has lost a
-    /// race.
+    /// Returns the time after which the next renewal of `record` is overdue, even if that renewal
+    /// has lost one race against another write.
     pub(super) fn overdue_after(&self, record: &Record) -> Duration {
         let pause = record.invitation.as_ref().map_or(Duration::ZERO, |known| known.pause);
         // The four calls are a read and a write, and both again after a lost race.
@@ -76,7 +76,8 @@ impl Protocol {
         status: &Status,
         facts: &Facts<'_>,
     ) -> Option<Invitation> {
-        // Before the upgrade to release 0.8, a permit cannot be lengthened for a pause.
+        // With automatic recovery, the leader's permit must outlast the pause of the renewals. A
+        // permit can be lengthened for that only after the upgrade to release 0.8.
         if status.recovery.is_some() && status.release < Release::V0_8 {
             return None;
         }
@@ -139,7 +140,8 @@ impl Protocol {
 
 /// The number of processes in one invitation. Further ones get the next.
 const INVITED_MAX: usize = 8;
-/// The longest call at which any process may apply. The renewals then leave gaps of two calls.
+/// The longest call at which a process may apply without an invitation. Up to this time, a read and
+/// a write fit between two renewals.
 const FAST_CALL_MAX: Duration = Duration::from_millis(500);
 /// The mean delay after a write that has lost a race.
 const ROUND_DELAY: Duration = Duration::from_millis(500);

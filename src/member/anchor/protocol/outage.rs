@@ -63,8 +63,8 @@ impl Outages {
 }
 
 impl Protocol {
-    /// Notes whether the node has made a promise since the last turn. A new node counts as if it
-    /// had, because its predecessor may have.
+    /// Notes whether the node has made a promise since the last turn. A node that has just started
+    /// counts as having made one, because it may have done so before its restart.
     pub(super) fn track_promises(&mut self, facts: &Facts<'_>) {
         let Standing::Member(member) = &facts.standing else { return };
         let Some(permit) = member.status.permit else { return };
@@ -74,7 +74,8 @@ impl Protocol {
         }
     }
 
-    /// Returns the shorter wait of a listed voter, and the part of it that has passed.
+    /// If this instance is a listed voter, returns its shorter wait, and the time that has passed
+    /// since its last promise or the last renewal, whichever is later.
     pub(super) fn wait_as_voter(
         &self,
         reading: &Reading,
@@ -85,7 +86,8 @@ impl Protocol {
         if !listed.ids.contains(&member.status.id) && !Mutant::UnlistedUsesShortWait.active() {
             return None;
         }
-        // The node may have made a promise since its status, so only the time until then counts.
+        // The node may have made a promise since its status, so only the time until `as_of`, the
+        // last tick in that status, counts.
         let start = self.outages.last_promise?.seen_at.max(reading.renewal_seen_at);
         let silence = member.status.permit?.as_of.saturating_sub(start);
         Some((listed.wait, silence.min(reading.unrenewed_for())))
@@ -125,8 +127,9 @@ impl Protocol {
         let Standing::Member(member) = &facts.standing else { return None };
         let Status { permit, waiting, .. } = member.status;
         let end = permit.as_ref()?.extendable_until?;
-        // Promises matter only after the permit of the last renewal, and before the end of its
-        // extensions. A node that waits has stopped serving already.
+        // The leader serves on promises only from the end of the permit that its last renewal gave
+        // it, until `end`, beyond which no promise extends that permit. If `waiting` is set, the
+        // node has stopped serving already.
         if facts.now < self.renewals.renewed_until()? || facts.now >= end || waiting.is_some() {
             return None;
         }
@@ -164,5 +167,6 @@ impl AnnouncedTime {
     }
 }
 
-/// The change of an estimate that is not announced. An estimate moves by up to one call.
+/// The change of an estimate that is not announced. An estimate varies by up to the timeout of one
+/// call to the anchor.
 const ANNOUNCED_ERROR_MAX: Duration = Duration::from_secs(5);

@@ -6,8 +6,8 @@
 //! number of *places* for them. A *lineage* identifies one cluster from its founding on.
 //!
 //! A member takes the positions from a *survey* of its tree. Any other write copies those of the
-//! record that it replaces, and never of an earlier one: a release that drops them may have run the
-//! schedules since.
+//! record that it replaces, and never of an earlier record: an older release, which drops the
+//! positions, may have run the schedules since.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +34,8 @@ impl Protocol {
         let lineage = own.lineage().expect("a member's cluster has a lineage");
         let record = self.register.record().filter(|record| record.lineage() == Some(lineage));
         match (self.survey_of(lineage), record) {
-            // A member that lags must not put the schedules back. But a last voter that has stopped
-            // serving, and writes the line `idle`, has the final state.
+            // A survey that is older than the record must not put the schedules back. The exception
+            // is a last voter that has stopped serving (`idle`), whose survey is the final state.
             (Some(survey), Some(record))
                 if survey.zxid.as_u64() < record.zxid && own.idle.is_none() =>
             {

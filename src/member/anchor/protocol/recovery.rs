@@ -9,6 +9,11 @@
 //!
 //! An *idle* record, whose last voter has stopped serving, is replaced in the same way without a
 //! mark.
+//!
+//! `own_wait` is this instance's `recover_after`. In a node's `Status`, `recovery` is the cluster
+//! wait, and `working_leader()` is the leader unless that seems unable to commit. The `Relation`
+//! says whether the record describes this member's cluster as running (`Current`), has marked it
+//! (`Rescuing`), or names a cluster that knows nothing of it (`Unrelated`).
 
 use std::time::Duration;
 
@@ -54,14 +59,16 @@ impl Protocol {
                 Some(self.renew_for_permit(own.clone(), status, facts))
             }
             _ if status.recovery.is_none() => None,
-            // A renewal by a follower would keep a cluster alive whose leader cannot serve.
+            // A follower does not renew the record, because that would keep a cluster alive whose
+            // leader cannot serve. It marks the record like any other instance.
             Relation::Current if status.working_leader().is_some() => {
                 self.mark_if_abandoned(facts);
                 Some(Decision::default())
             }
-            // A follower cancels an operator's mark. That rescue waits only for leases, and a
-            // leader that cannot see it may have minutes of its permit left. This member does not
-            // know how many, so it writes an endless wait.
+            // A follower with a working leader cancels an operator's mark (`is_marked` is true only
+            // of an automatic one). The rescue would wait only for leases, but a leader that cannot
+            // see the mark may have minutes of its permit left. This member does not know how many,
+            // so it writes `own`, whose wait is endless.
             Relation::Rescuing
                 if status.working_leader().is_some()
                     && !self.is_marked()
@@ -87,9 +94,9 @@ impl Protocol {
             return;
         }
         let Some(record) = self.register.record() else { return };
-        // An instance without data could not found beside a leader that it hears. If the record is
-        // a copy from another environment, it must also stay as it is, so that the instance can
-        // name that cause.
+        // An instance without data does not mark while it hears a leader, because it could not
+        // found beside that leader. The record may also be a copy from another environment, and
+        // must then stay unchanged so that the instance can report that cause.
         if self.own_rank(record, facts).is_none() && facts.leader_of(record.lineage()).is_some() {
             return;
         }
@@ -111,7 +118,8 @@ impl Protocol {
             wait = self.own_wait.and_then(RecoveryWait::finite).unwrap_or(wait);
         }
         let remaining = |wait: Duration, passed: Duration| {
-            // The mark's own wait is the last part of the whole. The 2 % cover the drift of clocks.
+            // The mark is due `MARK_WAIT` before the end of `wait`, because the founder waits that
+            // long after the mark. The 2 % cover the drift of clocks.
             let silence = wait - MARK_WAIT;
             (silence + silence / 50).saturating_sub(passed)
         };
@@ -137,7 +145,7 @@ impl Protocol {
     /// Returns the reason why this instance may not replace `record` yet, which is an automatic
     /// mark or that of an idle cluster.
     ///
-    /// A leader that is still heard does not count, because its permit has run out.
+    /// A leader that is still heard is no such reason, because its permit runs out within the wait.
     pub(super) fn reason_not_to_recover(
         &self,
         record: &Record,
@@ -158,8 +166,8 @@ impl Protocol {
         let marked_for = reading.unrenewed_for();
 
         // The probes are out of date after a short pause of this process, so better data counts for
-        // a while after it was heard. An idle leader shows by its renewals that it lives, so it
-        // needs no such margin.
+        // a while after it was heard. Under an idle record, one poll interval is enough, because
+        // the last voter shows by its renewals that it lives.
         let remembered_for = if record.idle_wait().is_some() { super::POLL_INTERVAL } else { wait };
         let hears_better_data =
             self.better_data_heard_at.is_some_and(|at| facts.now < at + remembered_for);
@@ -204,11 +212,13 @@ impl Protocol {
         member: &MemberFacts<'_>,
         facts: &Facts<'_>,
     ) -> Decision {
-        // Every founding raises the zxid, so a higher one is a successor's. A lower one may come
-        // from a stale read.
+        // Every founding raises the zxid, so a record with a higher one than this cluster's is that
+        // of a successor. A record with a lower one may come from a stale read.
         if self.register.record().is_some_and(|record| record.zxid > own.zxid) {
             return Decision::step(Step::Retire);
         }
+        // This member has long had no quorum, so it moves to the record's cluster once that admits
+        // it.
         if member.is_isolated {
             if self.joinable_cluster(None, facts).is_some() {
                 return Decision::step(Step::Retire);

@@ -50,12 +50,13 @@ struct Tenure {
     first_renewed_at: Option<Duration>,
     /// The end of the permit for the last renewal.
     renewed_until: Option<Duration>,
-    /// The end of the permit in the node's last status, where it may be inherited or extended.
+    /// The end of the permit in the node's last status, which may have come from the previous
+    /// leader or been extended by the voters.
     reported_until: Option<Duration>,
     /// Whether the record lists the voters, and another member has got a vote since.
     has_unlisted_voter: bool,
-    /// The last time at which the record had no commit. Release 0.7 writes none, so a later leader
-    /// may have written that record without this one being able to tell.
+    /// The last time at which the record had no commit. The term of that commit shows a leader that
+    /// it has been deposed, but a later leader on release 0.7 would write no commit.
     doubted_at: Option<Duration>,
 }
 
@@ -129,8 +130,9 @@ impl Protocol {
         // extend that permit. If the anchor turns out to fail for it too, an earlier handover would
         // have stopped the cluster early.
         let mut permit_until = tenure.permit_until().unwrap_or_default();
-        // An unlisted voter could not recover the cluster soon. Another voter that can still read
-        // the record can probably also list it, so the handover does not wait for the extensions.
+        // A voter that the record does not list would have to wait long for a recovery, and this
+        // leader cannot even read the record. Another leader could probably list that voter, so the
+        // handover does not wait for the extensions of the permit.
         if tenure.has_unlisted_voter && self.register.cannot_read() {
             permit_until = tenure.renewed_until.unwrap_or(permit_until);
         }
@@ -147,8 +149,8 @@ impl Protocol {
     /// Returns whether this instance has begun to lead, and its first renewal is under way.
     pub(in crate::member) fn awaits_first_permit(&self, now: Duration) -> bool {
         let Some(tenure) = self.renewals.tenure else { return false };
-        // The node's status shows the pause until the permit has reached the node. A renewal that
-        // has just succeeded must not turn that into a warning about the anchor.
+        // A renewal that has just succeeded still counts as under way. The node reports that it
+        // waits for the anchor until the permit has reached it, which must not cause a warning.
         let is_under_way = tenure.first_renewed_at.is_none_or(|at| now < at + PERMIT_INTERVAL);
         is_under_way && !self.is_anchor_failing()
     }
@@ -237,9 +239,10 @@ impl Protocol {
         own.commit = request.commit;
         own.wait = request.record_wait;
         own.listed.clone_from(&request.listed);
-        // This leader may have been deposed all the same, if the record has had no commit since a
-        // quorum last confirmed it, or has a higher zxid. Its successor may then hold a longer
-        // permit, so the wait must not become shorter for any instance.
+        // This leader may have been deposed all the same: the record has a higher zxid, or was seen
+        // without a commit after a quorum last confirmed this leadership (`confirmed_at`). A later
+        // leader may then hold a longer permit, so the wait must not become shorter for any
+        // instance.
         let doubted_at = self.renewals.tenure.and_then(|tenure| tenure.doubted_at);
         let is_in_doubt = doubted_at.is_some() && request.confirmed_at <= doubted_at;
         if (is_in_doubt || own.zxid < record.zxid) && !Mutant::StaleLeaderLowersWait.active() {
@@ -258,12 +261,14 @@ impl Protocol {
 
     /// Begins a renewal if a read has just finished, unless there is time to wait for an applicant.
     fn ask_for_request(&mut self, status: &Status, facts: &Facts<'_>) -> Decision {
-        // The invitation may be that of the previous leader, whose permit was longer. The wait for
-        // it must leave time for this leader's write, and for a handover if that fails.
+        // An invitation in the record pauses the renewals, so that a new instance can write. It may
+        // be that of the previous leader, whose permit was longer. The pause must leave time for
+        // this leader's write, and for a handover if that fails.
         let reserve = self.register.call_time() * (SUCCESSION_CALLS + 1) + HANDOVER_TIME;
         let permit_until = self.renewals.tenure.and_then(|tenure| tenure.permit_until());
         let has_time = permit_until.is_some_and(|until| facts.now + reserve < until);
-        // The node's request takes a turn, so the right to write must be kept until then.
+        // Each read allows one write in the same turn. The node's request takes another turn, so
+        // `postpone_write` keeps that right. It fails if no read has just finished.
         if (has_time && self.waits_for_invited(facts)) || !self.register.postpone_write() {
             return Decision::default();
         }
@@ -272,14 +277,15 @@ impl Protocol {
 
     /// Returns the times for which the next permit should last, so that the cluster does not pause.
     fn permit_needs(&self, status: &Status, facts: &Facts<'_>) -> PermitNeeds {
-        // One slow call must not delay a recovery. The usual permit outlasts it, but not if the
-        // write of a new instance follows.
+        // A longer permit delays a recovery, so a single slow call is ignored, which the usual
+        // permit outlasts. If new instances are invited to write the record, there is no such
+        // slack, and the slowest call counts.
         let (invited, slowest) = self.processes_to_invite(facts);
         let call_time =
             if invited.is_empty() { self.register.repeated_call_time() } else { slowest };
         let mut permit_time = call_time * RENEWAL_CALLS + TURNS_TIME;
-        // The permit must also last through a handover. That delays a recovery, so an instance that
-        // is alone does without it.
+        // The permit must also last through a handover, unless no other instance exists that could
+        // take over.
         if status.members.len() > 1 || !facts.peers.is_empty() {
             permit_time += call_time * SUCCESSION_CALLS + HANDOVER_TIME;
         }
@@ -309,8 +315,8 @@ impl Protocol {
 }
 
 /// The interval at which a leader with a cluster wait renews the record, and the other members read
-/// it. The shortest permit thereby outlasts one call that hangs, which the usual interval would
-/// not.
+/// it. With it, even the shortest permit outlasts one call that hangs. With the 5 s of a cluster
+/// without recovery, it would not.
 pub(super) const PERMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time before the end of its permit at which a leader hands over. If the handover takes
 /// longer, requests wait, and there are 5 s more until a recovery begins.
@@ -322,6 +328,6 @@ const TURNS_TIME: Duration = Duration::from_secs(1);
 /// The calls for which the rest of a permit must last if another voter inherits it: a read, a write
 /// that loses against the last one of the previous leader, and both again.
 const SUCCESSION_CALLS: u32 = 4;
-/// The time by which the extensions outlast an outage. They count from up to one renewal before it,
-/// and must last for a call that still hangs after it, and for another renewal.
+/// The time by which the extensions outlast an outage. They count from the last renewal before the
+/// outage, and must last for a call that still hangs after the outage, and for another renewal.
 pub(in crate::member) const OUTAGE_MARGIN: Duration = Duration::from_secs(20);

@@ -9,6 +9,10 @@
 //! the record. A voter in a tie *claims* it by writing its boot nonce there, and the one whose
 //! write succeeds goes on alone. A *mark* in the record begins the replacement of the whole
 //! cluster.
+//!
+//! In a node's `Status`, `tie` is the offer that the node wants to claim, `synced` has the peers
+//! that keep up with a leader, and `release` is the release to which the whole cluster has
+//! upgraded.
 
 use std::time::Duration;
 
@@ -90,15 +94,17 @@ impl Protocol {
         // needs the tie to be broken.
         let is_leaving = self.departure.is_some() || self.register.activity.is_shutting_down();
         let is_unfit = is_leaving || status.disk.is_full;
-        // A voter that would soon be lost too lets its partner claim first. It could write at once,
-        // while the partner may still have to finish a call and to read.
+        // A voter that would soon be lost too lets its partner claim first. The head start includes
+        // two calls, because the partner may still have to finish one call and to read before it
+        // can write.
         let head_start = HEAD_START + 2 * self.register.call_time();
         if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
             // The claim is a renewal, so that a mark or a rescue begins its wait anew.
             let offer = Some(Offer { id: offer.id, winner: Some(boot_nonce) });
             let mut claim = Record { offer, ..record };
-            // This removes the line `idle` of a last voter that has stopped serving. Its successor
-            // is not suspended, and serves as soon as it has won.
+            // The line `idle` says that the cluster serves nothing, because its last voter is
+            // stopping. If this member is that voter's successor, it serves as soon as it has won,
+            // so its claim removes the line.
             if !Mutant::WinnerStaysIdle.active() {
                 self.set_idle_line(&mut claim, status);
             }
@@ -115,11 +121,14 @@ impl Protocol {
     }
 
     /// Returns the record with which this instance ends its cluster in place of the `closed` one,
-    /// if the loser of a tie may still have the tree. A closed record would make it delete that.
+    /// if the loser of a tie may still have the tree. A closed record would make the loser delete
+    /// that tree.
     pub(super) fn mark_for_loser(&self, closed: &Record) -> Option<Record> {
         if self.claims.won_in_term.is_none() || Mutant::ClosesBesideLoser.active() {
             return None;
         }
+        // As in an operator's rescue, the wait is the longest TTL that the cluster can have
+        // granted.
         Some(Record {
             state: State::Rescuing { allows_empty: !self.never_found },
             wait: Some(ANCHORED_TTL_MAX),
@@ -162,7 +171,8 @@ impl Protocol {
     pub(super) fn must_make_offer(&self, status: &Status) -> bool {
         // In a tie, a new offer could erase the partner's win before the partner has learned of it.
         let leads = status.working_leader() == Some(status.id) && status.tie.is_none();
-        // The write that ends a winner's offer must have a commit that its partner lacks.
+        // A write that replaces a won offer must carry a commit of the winner's term. The loser's
+        // log ends before that commit, which keeps the loser from leading.
         let has_committed = status.commit_term == status.term;
         // The record must exist: a write in place of a missing one can take effect again after the
         // next deletion, and would reopen its offer.
@@ -170,13 +180,16 @@ impl Protocol {
             record.lineage() == Some(status.lineage)
                 && record.offer.is_none_or(|offer| offer.winner.is_some())
         });
-        // A member of an earlier release drops the offer with each of its writes.
+        // The upgrade to 0.8 must be finished, because a member of an earlier release drops the
+        // offer with each of its writes.
         leads && has_committed && lacks_offer && status.release >= Release::V0_8
     }
 
     /// Notes the beginning or the end of a tie, and forgets a win once another member has the tree
     /// again.
     fn track_tie(&mut self, status: &Status, now: Duration) {
+        // The winner elects itself in a new term, so a status of a later term is from after the
+        // win.
         let is_after_win = self.claims.won_in_term.is_some_and(|term| status.term > term);
         let follows_other = status.leader.is_some_and(|leader| leader != status.id);
         if is_after_win && (follows_other || !status.synced.is_empty()) {
