@@ -50,8 +50,8 @@ impl<T: Send + 'static> BlockingTask<T> {
     }
 
     /// Takes the result. Returns `None` if the task is still running or the result was already
-    /// taken. Resumes a panic of the task, for whose result the service would otherwise wait for
-    /// ever.
+    /// taken. If the task has panicked, this resumes the panic, so that the service does not wait
+    /// for ever.
     ///
     /// As with a future, only the `waker` of the latest call is woken, so a service can move to
     /// another event loop while the task runs.

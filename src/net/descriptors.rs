@@ -40,8 +40,8 @@ impl DescriptorBudget {
         stream.descriptor() < self.zookeeper_ceiling()
     }
 
-    /// Returns whether `stream` takes a descriptor that is kept for other ZooKeeper clients than
-    /// those of its address, which has `address_connections` connections.
+    /// Returns whether `stream` takes a descriptor that is kept for ZooKeeper clients at other IP
+    /// addresses. Its own address has `address_connections` connections.
     pub(crate) fn is_kept_for_other_zookeeper_clients(
         self,
         stream: &Stream,
@@ -86,9 +86,9 @@ impl DescriptorBudget {
         self.limit - 2 * self.reserve()
     }
 
-    /// Returns the ceiling for ZooKeeper clients. It leaves room for four-letter words, for remote
-    /// clients such as an operator's commands, and for the connections of members and the files
-    /// that get a higher number when they are reopened while the ZooKeeper port is full.
+    /// Returns the ceiling for ZooKeeper clients. It leaves room for four-letter words and for
+    /// remote clients, such as an operator's commands. Files and connections of members move into
+    /// that room too, if a ZooKeeper client takes their number before they are reopened.
     fn zookeeper_ceiling(self) -> usize {
         self.client_ceiling()
             .saturating_sub((self.limit / 16).clamp(2 * PROBES_MIN, 4 * PROBES_MAX))

@@ -185,7 +185,7 @@ impl EventLoop {
                 return true;
             }
             // A service reports its own panic to its host. The loop goes on, so that the host can
-            // stop in order and the other services can send its last responses.
+            // stop in order and the other services can send the host's last responses.
             let turn = catch_unwind(AssertUnwindSafe(|| entry.service.turn()));
             let after = turn.unwrap_or(NextTurn::Over);
             entry.is_due = after == NextTurn::Again;

@@ -85,7 +85,7 @@ impl Commits {
 const KEY_BYTES: usize = 8;
 /// The part of a commit that is reserved for the header, and for the keys of removals.
 const HEADER_ROOM_BYTES: usize = 256;
-/// The smallest limit on records with which any configuration works.
+/// The smallest limit on records that a store may declare.
 const RECORD_BYTES_MIN: usize = 64 << 10;
 /// The size above which a write is split even if the store declares no limit, so that no
 /// transaction of the store becomes very large.

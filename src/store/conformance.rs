@@ -36,9 +36,9 @@ use crate::{
 /// interrupted commits, and the largest record and commit: those that the store
 /// [declares](Store::record_bytes_max), or else those of the default limits.
 ///
-/// It drops the store before it reopens it, except once, to find commits that stay in a buffer
-/// until the drop. That opening may fail, panic or wait because of a lock; the store is dropped
-/// after 3 s.
+/// The check normally drops the store before reopening it. Once it does not, to find commits that
+/// stay in a buffer until the drop. That opening may fail, panic or wait because of a lock; the
+/// first instance is dropped after at most 3 s.
 ///
 /// A commit is interrupted by unwinding out of [`Batch::next`](super::Batch), so the test must not
 /// abort on panics, and the store must tolerate a poisoned lock.
@@ -60,7 +60,8 @@ pub fn check<S: Store>(mut open: impl FnMut() -> Result<S, BoxError>) -> Result<
     let failed = |step| move |problem| CheckError { step, problem };
     let mut run = Run { open: &mut open, model: MemoryStore::new(), store_id: None, boots: 0 };
     let record_bytes = run.check_empty().map_err(failed("opening an empty store"))?;
-    // Each step reloads all records, so the largest one is left for the end.
+    // Each step reloads all records, so these steps use at most 4 MiB in one. The largest record is
+    // left for the end.
     for (step, writes) in steps(record_bytes.min(4 << 20)) {
         run.write(&writes).map_err(failed(step))?;
     }
@@ -118,7 +119,7 @@ impl<S: Store> Run<'_, S> {
     /// killed. If that instance cannot be used, the store has a lock.
     fn reopen_without_drop(&mut self) -> Result<(), BoxError> {
         let (mut log, mut model) = self.reopen()?;
-        // It is small, so that a buffer holds all of it.
+        // The write is small, so that it would fit into any buffer of the store.
         let write = entries(44..=44, 9, 10);
         log.persist(&write)?;
         model.persist(&write)?;

@@ -63,6 +63,7 @@ pub struct StoreLog {
     header: Header,
     /// A summary of each record except the header, by key.
     summaries: BTreeMap<u64, Summary>,
+    /// The snapshot that is being written, or is finished but not installed.
     staged: Option<Staged>,
     usage: DiskUse,
     /// The next commits, which `header`, `summaries` and `usage` already reflect.
@@ -170,8 +171,8 @@ impl StoreLog {
         self.usage
     }
 
-    /// Removes some obsolete records, unless there are enough writes to do so. Call this about once
-    /// per second. After an error, the next write fails.
+    /// Removes some obsolete records if the log is nearly idle. A busy log removes them with its
+    /// writes. Call this about once per second. After an error, the next write fails.
     #[cfg(any(test, feature = "driver"))]
     pub(crate) fn remove_obsolete(&mut self) {
         if mem::take(&mut self.recent_writes) > IDLE_WRITES_MAX || self.is_poisoned {
@@ -218,7 +219,8 @@ impl StoreLog {
         }
 
         if !self.commits.is_empty() || self.header != before || compact_to.is_some() {
-            // Twice what is written, so that obsolete records never accumulate.
+            // Remove at least twice as much as is written, so that obsolete records do not
+            // accumulate.
             let Amount { records, bytes } = self.commits.written;
             self.remove_up_to(Amount {
                 records: WRITE_REMOVAL.records + 2 * records,
@@ -308,7 +310,8 @@ impl StoreLog {
         }
         self.header.snapshot = Some(position);
         if reset_log {
-            // In one commit, because the next entry would leave a gap after any that remain.
+            // All entries go in one commit, because there would be a gap between any that remain
+            // and the next new entry.
             self.remove(ENTRIES);
         }
         Ok(())
@@ -494,7 +497,8 @@ fn random<const N: usize>() -> Result<[u8; N], StoreError> {
     crate::random::bytes().map_err(|reason| StoreError::Entropy { reason })
 }
 
-/// The obsolete records that any write removes. They must cost little beside its own fsync.
+/// The obsolete records that even the smallest write removes. Their removal must cost little beside
+/// the write's fsync.
 const WRITE_REMOVAL: Amount = Amount { records: 6, bytes: 256 << 10 };
 /// The obsolete records that a nearly idle log removes at once.
 #[cfg(any(test, feature = "driver"))]

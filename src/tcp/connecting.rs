@@ -54,8 +54,9 @@ struct Attempt {
 
 /// The socket addresses at which earlier dials have failed, beginning with the oldest failure.
 ///
-/// The kernel of a frozen process still accepts connections, and so does a member that cannot
-/// serve. At the first address of a name, either would otherwise win every dial.
+/// They are tried last. The kernel of a frozen process still accepts connections, and so does a
+/// member that cannot serve. If either is at the first address of a name, it would otherwise win
+/// every dial.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedAddresses(VecDeque<SocketAddr>);
 

@@ -120,7 +120,8 @@ impl OutboundHandshake {
                     return Err(DialFault::Unproven);
                 }
             }
-            // The peer sent no challenge, which is allowed only during a migration to a secret.
+            // The peer sent no challenge, and so has not proven the secret. `accept_unproven`
+            // allows that while a running cluster introduces a secret.
             (Some(_), None) if !options.accept_unproven => return Err(DialFault::Unproven),
             _ => {}
         }

@@ -4,8 +4,8 @@
 //! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`] or
 //! [`ANY_HOST`]. The response returns on the same connection. Both are opaque to this module.
 //!
-//! A `Member` uses the first of these ids, and other hosts use the second. The *name* of a peer is
-//! its `host:port`, which may resolve to several socket addresses. See docs/design/frames.md,
+//! A `Member` uses `ANY_NODE`, and other hosts use `ANY_HOST`. The *name* of a peer is its
+//! `host:port`, which may resolve to several socket addresses. See docs/design/frames.md,
 //! "Discovery".
 
 use std::{
@@ -67,7 +67,8 @@ pub(crate) struct ProbeError {
     pub(crate) why: String,
     /// The member at the address, if it does not support discovery, as in release 0.1.
     pub(crate) member: Option<NodeId>,
-    /// Whether a process of this cluster runs at the address. It may have the cluster's data.
+    /// Whether a process of this cluster has responded at the address, but authentication has
+    /// failed. That process may have the cluster's data.
     pub(crate) is_running: bool,
 }
 
@@ -123,8 +124,8 @@ impl InboundDiscovery {
                     Ok(Some(request)) if request.is_empty() => {}
                     Ok(Some(request)) if self.unsent.len() < PROBE_BYTES_MAX => {
                         let answer = (discovery_handler.answer)(self.address, &request);
-                        // The response has the format of a frame that returns on the peer's own
-                        // connection: a tag, the length and the bytes.
+                        // Like every frame that travels back to the side that has dialed, the
+                        // response consists of a tag, the length and the bytes.
                         self.unsent.put_u8(RETURNED_FRAME_TAG);
                         self.unsent.put_u32_le(u32::try_from(answer.len()).unwrap_or(0));
                         self.unsent.put_slice(&answer);

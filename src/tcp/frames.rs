@@ -236,7 +236,7 @@ const EAGER_BYTES: usize = 1 << 20;
 const COPY_BYTES_MAX: usize = 2 << 10;
 /// The size at which a batch is full. The batch takes no further frames beyond it.
 const BATCH_BYTES: usize = 1 << 20;
-/// This is below the limit of 1,024 slices in a vectored write.
+/// The number of slices at which a batch is full. A vectored write takes at most 1,024.
 const BATCH_PARTS: usize = 512;
 /// The number of frames at which a batch is full, however small they are.
 const BATCH_FRAMES: usize = 4_096;

@@ -41,8 +41,8 @@ use crate::{
 pub(super) struct Handshakes {
     listener: Listener,
     /// The time of the next `accept`, or `Duration::MAX` until the event loop reports a new
-    /// connection. It does not report that file descriptors have become available again, so that
-    /// needs a time.
+    /// connection. After a lack of file descriptors it is the time of the retry, because no event
+    /// reports that some are free again.
     accepts_at: Duration,
     /// The budget of file descriptors, as it was when a connection last arrived.
     budget: DescriptorBudget,
@@ -213,16 +213,17 @@ impl Handshakes {
     ) {
         *self.status.refused.entry(refusal).or_default() += 1;
         let is_misdirected = refusal == TcpRefusal::OtherReceiver;
-        // The owner learns from these that peers have an outdated address. The limit bounds the
-        // memory.
+        // The hello was addressed to another member id. This member's host learns from that which
+        // peers have an outdated address. The limit bounds the memory.
         if is_misdirected && self.misdirected.len() < MEMBERS_MAX {
             if let Some(hello) = hello {
                 self.misdirected.insert((hello.from, hello.to), address.ip());
             }
         }
         let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
-        // A claimed identity or one of these refusals suggests that the initiator can decode a
-        // welcome.
+        // `claimed` describes the initiator's hello or its TLS error, if there was one. That, or
+        // one of these refusals (`Clear`: TLS is required), suggests that the initiator speaks this
+        // protocol and can decode a welcome.
         if !claimed.is_empty() || protocol_refusals.contains(&refusal) {
             let welcome = Welcome { from: local.id, verdict: Err(refusal) };
             // The send buffer of a new socket has room for the welcome, so this fails only if the
@@ -239,10 +240,11 @@ impl Handshakes {
         }
         let logger = &local.options.logger;
         if refusal == TcpRefusal::Late {
-            // TCP health checks connect without sending anything.
+            // No warning, because TCP health checks connect without sending anything.
             debug!(logger, "incoming handshake was not completed"; "address" => %address);
         } else if is_misdirected && local.discovery_receiver() == Some(ANY_NODE) {
-            // A `Member` learns addresses by itself, and has a temporary id while it starts.
+            // Only a `Member` answers discovery requests under `ANY_NODE`. It needs no warning,
+            // because it learns addresses by itself, and has a temporary id while it starts.
             debug!(logger, "a connection was meant for another member"; "address" => %address);
         } else if self.log_limiter.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
             warn!(logger, "connection refused: {}", refusal.remedy(); "address" => %address,
@@ -267,7 +269,7 @@ impl Handshakes {
         self.budget
     }
 
-    /// Returns the limit of the handshakes that are not known to be from members.
+    /// Returns the limit that is shared by all handshakes not known to be from members.
     fn shared_max(&self, options: &TcpOptions) -> usize {
         let descriptors = self.listener.descriptors_per_connection();
         options.handshakes_max.min(self.budget.handshakes_max().div_ceil(descriptors))

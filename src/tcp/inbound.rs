@@ -185,7 +185,7 @@ impl Inbound {
         if frame.len() > RETURNED_FRAME_BYTES_MAX {
             return;
         }
-        // The newer connection may come from a copy of the member.
+        // Use the older connection, because the newer one may come from a copy of the member.
         let oldest = self.members.get(&to).and_then(|numbers| numbers.first());
         let connection = oldest.and_then(|number| self.connections.get_mut(number));
         if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
@@ -198,8 +198,8 @@ impl Inbound {
     /// Drops the frames that wait to be returned on the incoming connections of `to`, because that
     /// member is dialed from now on.
     ///
-    /// Such a connection may come from a copy of the member. The copy's reply to a `Hello` that was
-    /// still queued would pass for that of the original.
+    /// Such a connection may come from a copy of the member. If the node's greeting (`wire::Hello`)
+    /// were still queued, the copy's reply would pass for that of the original.
     pub(super) fn drop_returned_frames(&mut self, to: NodeId) {
         for number in self.members.get(&to).into_iter().flatten() {
             if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) =
@@ -386,7 +386,7 @@ impl Connection {
                 let mut silence_max = local.options.silence_max;
                 if peer_connection.is_superseded {
                     // The peer has usually restarted or reconnected without closing this
-                    // connection.
+                    // connection, so two missed probes suffice to close it.
                     silence_max = silence_max.min(local.options.probe_interval.saturating_mul(2));
                 }
                 let silent_at = peer_connection.last_received.saturating_add(silence_max);
@@ -432,7 +432,8 @@ impl PeerConnection {
                     Err(fault) => break Err(End::Fault(fault)),
                 }
             };
-            // On a saturated link, the peer's probes wait behind its frames.
+            // Respond even without a probe. On a saturated link, the peer's probes wait behind its
+            // frames, and it would take this member for dead.
             if now.saturating_sub(self.last_probe_response) >= local.options.probe_interval {
                 self.queue_probe_response(now);
             }

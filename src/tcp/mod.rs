@@ -133,8 +133,9 @@ impl TcpTransport {
         Self::bind_answering(id, cluster, listen, inbox, options, discovery::ANY_HOST)
     }
 
-    /// Like [`bind_with`](Self::bind_with). Discovery requests for `receiver` get an empty response
-    /// from the first connection on, because a refusal would count as a sign of another cluster.
+    /// Like [`bind_with`](Self::bind_with). Discovery requests that are addressed to the id
+    /// `receiver` are answered from the start, at first with an empty response. A requester would
+    /// take a refusal for a sign of another cluster.
     pub(crate) fn bind_answering(
         id: NodeId,
         cluster: ClusterId,
@@ -248,7 +249,8 @@ fn checked_address(address: impl ToString) -> Result<String, TcpError> {
 
 impl Transport for TcpTransport {
     fn made_for(&self) -> MadeFor {
-        // A driver calls this to take the sockets over from the transport's own thread.
+        // A driver calls the closure below to take the sockets over from the transport's own
+        // thread.
         let served = Arc::clone(&self.network);
         let sockets = Sockets::new(move |driver| LoopService::move_to(&served, driver));
         let network = self.network.lock();
@@ -396,8 +398,8 @@ impl TcpHandle {
         self.network.lock().probe(address, probe_request.into());
     }
 
-    /// Returns the source of a connection that was meant for another member, if one has arrived
-    /// since the last call.
+    /// Returns the source of an incoming connection whose hello named another member as its
+    /// receiver, if one has arrived since the last call.
     pub(crate) fn take_misdirected(&self) -> Option<std::net::IpAddr> {
         self.network.lock().take_misdirected().values().next().copied()
     }

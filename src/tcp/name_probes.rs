@@ -49,8 +49,8 @@ struct ProbedMember {
     asked_at: Duration,
 }
 
-/// Makes a transport answer name probes, with an empty presence until its host has set one. Returns
-/// the host's side.
+/// Makes a transport answer the requests that are addressed to the id `receiver`, with an empty
+/// presence until its host has set one. Returns the handle with which the host asks others.
 pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> NameProbes {
     let network = Arc::clone(network);
     let shared = Arc::<Mutex<State>>::default();
@@ -118,9 +118,10 @@ impl State {
         let mut asked = Vec::new();
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
         {
-            // A process of this cluster with which authentication has failed may have the cluster's
-            // data, so the member is pending again. An empty presence does settle the address,
-            // because its host may be opened much later.
+            // `is_running` means that a process of this cluster has responded, but authentication
+            // has failed. It may have the cluster's data, so the member is pending again. Any other
+            // outcome settles the address. That includes an empty presence, from a transport that
+            // has no host yet, because that may last long.
             if outcome.result.as_ref().is_err_and(|error| error.is_running) {
                 member.settled.get_or_insert_default().remove(&outcome.socket);
             } else if let Some(settled) = &mut member.settled {
@@ -129,6 +130,7 @@ impl State {
                     member.settled = None;
                 }
             }
+            // The error names a member only if its release does not support these requests.
             let is_refused = outcome.result.as_ref().is_err_and(|error| error.member.is_some());
             // With several addresses, a pause would also delay the requests to the others.
             member.is_earlier_release = is_refused && outcome.sockets.len() <= 1;

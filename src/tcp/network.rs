@@ -160,6 +160,8 @@ impl Network {
         if id == self.local.id {
             return Err(TcpError::Itself { id });
         }
+        // Frames that were queued while the peer's address was unknown must no longer travel back
+        // on an incoming connection. See `send`.
         inbound.drop_returned_frames(id);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.redirect(address, &self.local, self.local.clock.now());
@@ -249,7 +251,8 @@ impl Network {
         match (self.peers.get_mut(&message.to), &mut self.inbound) {
             (Some(peer), _) => peer.offer(message.bytes, &self.local.options),
             // An incoming connection with a parked peer's id may come from a process that runs on a
-            // copy of that peer's store. Such a process must not get a `Hello` to answer.
+            // copy of that peer's store. The frame is dropped, because that process could answer
+            // the node's greeting in the peer's place.
             (None, _) if self.parked.contains_key(&message.to) => {}
             // The peer's address is unknown, so the frame can only travel back on the peer's own
             // connection.
@@ -305,6 +308,8 @@ impl Network {
         for accepted_client in inbound.take_clients() {
             self.clients.admit(accepted_client, &self.local, now);
         }
+        // A peer that has connected to this member is running, so dialing it need not wait for the
+        // backoff.
         for contact in inbound.take_contacts() {
             if let Some(peer) = self.peers.get_mut(&contact.peer) {
                 peer.contacted(contact.has_moved, &self.local, now);

@@ -27,8 +27,8 @@ use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 /// | clients | `clients_max` | new ones are refused, and try another member |
 /// | members | `connections_max` | new ones are refused |
 ///
-/// With certificates, a member can be told from a client only after the TLS handshake, so at the
-/// first limit it waits in the same queue as the clients.
+/// With certificates, a member can be told from a client only after the TLS handshake, so at
+/// `handshakes_max` it waits in the same queue as the clients.
 ///
 /// All listeners of a process also refuse clients while three quarters of its limit of open files
 /// are in use, for whatever purpose. The rest is for handshakes, members and the store; below a
@@ -48,9 +48,9 @@ pub struct TcpOptions {
     pub peers_max: usize,
     /// The maximum number of incoming connections from members. Default: 128.
     pub connections_max: usize,
-    /// Connections from remote clients ([`Client::connect`]); 0 refuses all of them. They are also
-    /// refused while three quarters of the process's limit of open files are in use. Default:
-    /// 16,384.
+    /// The maximum number of connections from remote clients ([`Client::connect`]); 0 refuses all
+    /// of them. They are also refused while three quarters of the process's limit of open files are
+    /// in use. Default: 16,384.
     ///
     /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
     /// there are free places.
@@ -59,16 +59,16 @@ pub struct TcpOptions {
     pub clients_max: usize,
     /// The local IP addresses at which remote clients may connect without a secret or certificate,
     /// if the port accepts such clients at all. Members are not affected. An unspecified address
-    /// (`0.0.0.0` or `::`) matches every connection, and no other matches one over
+    /// (`0.0.0.0` or `::`) matches every connection. Only such an address matches a connection over
     /// [`streams`](Self::streams). Default: `None`, for all.
     pub unproven_clients_at: Option<Vec<IpAddr>>,
     /// The identities of remote clients that bypass ACLs and may change the membership. Default:
     /// none.
     #[doc(alias = "admin")]
     pub superusers: Vec<crate::Identity>,
-    /// Concurrent handshakes of clients and of connections that have not sent a hello yet. Members
-    /// have a separate limit. At most an eighth of the process's limit of open files is used for
-    /// them. Default: 4,096.
+    /// The maximum number of concurrent handshakes of clients and of connections that have not sent
+    /// a hello yet. Members have a separate limit. At most an eighth of the process's limit of open
+    /// files is used for them. Default: 4,096.
     pub handshakes_max: usize,
     /// The timeout for establishing a TCP connection. Default: 2 s.
     pub connect_timeout: Duration,
@@ -81,7 +81,9 @@ pub struct TcpOptions {
     /// The time after which a connection that receives nothing is closed. It must be at least twice
     /// `probe_interval`. Default: 10 s.
     ///
-    /// A peer that may have restarted gets at most `probe_interval` plus `handshake_timeout`.
+    /// If a peer may have restarted, because it has reconnected or changed its address, the
+    /// connection to it is closed after a silence of at most `probe_interval` plus
+    /// `handshake_timeout`.
     #[doc(alias = "idle_timeout")]
     pub silence_max: Duration,
     /// The initial delay between connection attempts. It doubles after each failure. Default: 20

@@ -162,7 +162,8 @@ impl Peer {
             let local_ip = self.state.stream().and_then(|stream| stream.local_ip());
             return Some(Ok(Answer { bytes: bytes.into(), local_ip }));
         }
-        // With `accept_unproven`, try both with and without TLS.
+        // `accept_unproven` allows peers that have no certificates yet, so try both with and
+        // without TLS.
         let tries = 1 + u64::from(local.options.accept_unproven);
         let has_failed = self.status.failures >= tries;
         // The lookup and the handshake may have taken long, and have their own limits.
@@ -325,8 +326,9 @@ impl Peer {
                 let progress = connecting.step(options.connect_timeout, &local.registration, now);
                 self.fallback.dialed(connecting);
                 match progress? {
-                    // The attempt is probably waiting for an address that the peer has left, but
-                    // a distant peer must have had time to respond.
+                    // The peer has made contact, so it runs, and this attempt probably waits at an
+                    // address that the peer has left. Start over, but only once a distant peer has
+                    // had time to respond at each address.
                     Progress::Waiting(timeout) if self.was_contacted && connecting.is_open() => {
                         let stale_at =
                             self.attempt_started_at + STALE_ATTEMPT + connecting.stagger();
@@ -431,8 +433,9 @@ impl Peer {
     fn fail(&mut self, fault: &DialFault, local: &LocalContext, now: Duration) {
         let options = &local.options;
         let status = &mut self.status;
-        // A peer that has no certificates yet closes a connection that starts with TLS. During a
-        // migration, failed attempts therefore alternate between TLS and plain text.
+        // A peer that has no certificates yet closes a connection that starts with TLS. With
+        // `accept_unproven`, which allows such peers, failed attempts therefore alternate between
+        // TLS and plain text.
         self.omits_tls = options.accept_unproven && !status.connected && !self.omits_tls;
         status.connected = false;
         status.failures += 1;
@@ -444,6 +447,7 @@ impl Peer {
         status.dropped_unreachable += status.queued_frames as u64;
         status.queued_frames = 0;
         status.queued_bytes = 0;
+        // Unlike `clear`, this frees the memory of a queue that has grown large.
         self.queue = VecDeque::new();
         // A long-lived connection resets the backoff, regardless of which side closed it.
         let lifetime = now.saturating_sub(self.attempt_started_at);
@@ -561,7 +565,8 @@ fn next_returned_frame(returned: &mut BytesMut) -> Option<Bytes> {
         returned.iter().position(|byte| *byte == RETURNED_FRAME_TAG).unwrap_or(returned.len());
     returned.advance(start);
     let length = returned.get(1..RETURNED_PREFIX_BYTES)?.get_u32_le() as usize;
-    // No peer returns more than a discovery response, so this is garbage, and must not be buffered.
+    // No peer returns more than a discovery response (`PROBE_BYTES_MAX`), so this is garbage, and
+    // must not be buffered.
     if length > PROBE_BYTES_MAX {
         returned.clear();
         return None;

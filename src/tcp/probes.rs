@@ -37,7 +37,8 @@ struct Name {
     lookup: Option<Lookup>,
     /// The result of the latest lookup.
     sockets: Vec<SocketAddr>,
-    /// The addresses that wait for a free socket. `None` is a name that the application dials.
+    /// The addresses that wait for a free socket. `None` stands for the whole name if the
+    /// application dials it (`Streams`), in which case it is not resolved here.
     due: BTreeSet<Option<SocketAddr>>,
     /// The connection to each address that is being asked.
     in_flight: SmallMap<Option<SocketAddr>, Peer>,
@@ -122,6 +123,7 @@ impl Name {
         self.sockets.clear();
         match found {
             Ok(sockets) if sockets.is_empty() => self.failure = Some(DialFault::NoAddress),
+            // No cluster has more members than that, so further addresses are ignored.
             Ok(sockets) => self.sockets.extend(sockets.into_iter().take(MEMBERS_MAX)),
             Err(error) => self.failure = Some(DialFault::Resolve(error)),
         }

@@ -76,7 +76,8 @@ struct RemoteConnection {
     identities: Vec<Identity>,
     /// The received part of an incomplete frame.
     partial_frame: BytesMut,
-    /// The messages that wait to be sent. It also decides whether more requests are read.
+    /// The messages that wait to be sent. It also counts the requests that have been `received` but
+    /// not answered, and so decides whether more are read (`takes_more`).
     backlog: Backlog,
     /// The bytes being written, of which `written` have been sent.
     out: Vec<u8>,
@@ -303,7 +304,8 @@ impl RemoteConnection {
             || (self.written == self.out.len() && self.backlog.has_sendable())
     }
 
-    /// Returns the reason to close a connection that is silent or does not read its responses.
+    /// Returns the reason to close a connection that is silent, or whose backlog has too many
+    /// unsent messages.
     fn idle_reason(&self, now: Duration) -> Option<&'static str> {
         if now.saturating_sub(self.last_received) >= CLIENT_SILENCE_MAX {
             Some("idle timeout")
@@ -325,8 +327,8 @@ impl RemoteConnection {
     ) -> io::Result<()> {
         self.write(WRITES_PER_TURN)?;
         self.read(number, buffer, connection_events, local, now)?;
-        // Queued events keep old values in memory. The client resumes its watches on a new
-        // connection.
+        // Queued events keep old values in memory, so too many close the connection. The client
+        // then resumes its watches on a new one.
         if self.backlog.has_too_many_events() {
             return Err(io::Error::other("the client is not reading its watch events"));
         }

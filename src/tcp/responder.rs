@@ -91,6 +91,8 @@ impl Responder {
     ) -> Result<Option<Vec<u8>>, Rejection> {
         let options = &local.options;
         let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
+        // No proof is needed if this member has no secret, or accepts peers that have none yet
+        // while the cluster introduces one.
         if options.secret.is_none() || (!hello.has_secret && options.accept_unproven) {
             check_unproven_client(hello, stream, options)?;
             return Ok(Some(welcome.to_vec()));

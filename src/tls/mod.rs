@@ -239,8 +239,9 @@ impl MemberCertificates {
         self
     }
 
-    /// Skips the check of this member's own name, which only its peers know. It is not part of the
-    /// API: `quorate serve` needs it for a server that lists itself with a wildcard address.
+    /// Skips the check that this member's certificate has a member's name, because only its peers
+    /// know the host under which they accept it. It is not part of the API: `quorate serve` needs
+    /// it for a server that lists itself with a wildcard address.
     #[doc(hidden)]
     #[must_use]
     pub fn with_unknown_own_name(self) -> Self {

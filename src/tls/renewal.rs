@@ -43,7 +43,8 @@ impl CertificateReloader {
         }
     }
 
-    /// Reports the expiry to the member that has this `mailbox`, as that of its `port`.
+    /// Makes each check report the expiry to a member's `mailbox`, for its status. `port` names the
+    /// port that presents the certificate.
     pub(crate) fn of_port(self, port: &'static str, mailbox: &Arc<Mailbox>) -> Self {
         Self { port: Some((port, Arc::clone(mailbox))), ..self }
     }
@@ -62,6 +63,7 @@ impl CertificateReloader {
         if let Some((_, mailbox)) = &self.port {
             mailbox.set_certificate(expiry);
         }
+        // There is a warning from `renew_by` on.
         let warning = expiry.warning(now);
         if warning != self.warning {
             if let Some(warning) = &warning {

@@ -52,7 +52,8 @@ impl Window {
     }
 
     /// Removes the oldest entry if the window is too large, and the entry is committed and not the
-    /// last one. A later batch may replace an uncommitted entry, and is checked against the last.
+    /// last one. The others must stay, because a later batch of the log may replace an uncommitted
+    /// entry, and must follow on from the last one.
     pub(super) fn release(&mut self, commit: u64) -> Option<LogEntry> {
         let is_releasable = self.entries.len() > 1 && self.entries[0].index <= commit;
         if self.bytes <= self.bytes_max || !is_releasable {
@@ -96,8 +97,9 @@ pub(super) fn backlog(
                 take(mem::take(&mut piece));
             }
         };
-        // An empty window releases every entry as soon as it is committed. The watermark was
-        // checked when the store was opened.
+        // An empty window releases every entry as soon as it is committed. Opening has already
+        // checked that no durable batch is missing, so this pass needs no watermark (the last batch
+        // known to be durable).
         let no_watermark = 0;
         let rest = recover::recover(&*fs, &dir, &manifest, no_watermark, Window::new(0), &mut add);
         // Recovery never releases the last entry or uncommitted ones, so they are still in its

@@ -120,7 +120,8 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Resul
     let temporary = dir.join(format!("{name}{}", snapshot::TEMPORARY_SUFFIX));
     let path = dir.join(name);
 
-    // Check free space first, rather than filling the disk and failing.
+    // Check free space first, rather than filling the disk and failing. The log leaves
+    // `KEPT_FREE_BYTES` to other processes.
     if fs.free_bytes(dir).is_ok_and(|free| free < length.saturating_add(KEPT_FREE_BYTES)) {
         return Err(WalError::no_space("make", &temporary));
     }

@@ -68,7 +68,7 @@ pub struct Wal {
     /// the last synced batch.
     lock: Box<dyn FsFile>,
     manifest: Manifest,
-    /// The space for the next manifest.
+    /// The temporary file that holds disk space for the next manifest.
     reservation: Option<Reservation>,
     /// Computes the stamp with which each sector names the batch that wrote it.
     stamps: Stamps,
@@ -89,7 +89,8 @@ pub struct Wal {
     snapshot_writer: Option<SnapshotWriter>,
     /// The snapshot that is finished but not installed.
     staged: Option<SnapshotFile>,
-    /// Whether the manifest on disk may refer to the staged snapshot, although not durably.
+    /// Whether the manifest on disk may list the staged snapshot, because an installation has
+    /// failed after the manifest was renamed.
     staged_may_be_listed: bool,
     spares: Vec<Spare>,
     /// The number of names that spare segments were given in this boot.
@@ -109,7 +110,8 @@ pub struct Wal {
     scrub_next: Option<Scrub>,
     /// Whether the last attempt to create a spare segment failed for lack of space.
     spare_lacked_space: bool,
-    /// Whether preparing and verifying are paused until the next scrub, after a transient error.
+    /// Whether preparing spares and verifying snapshots are paused after a transient error, until
+    /// the next call of `scrub` or a successful removal.
     chores_paused: bool,
     /// The free disk space when it was last measured, or `u64::MAX` if no limit is known.
     free_bytes: u64,
@@ -193,8 +195,8 @@ impl Wal {
         staged: Option<SnapshotFile>,
         spares: Vec<Spare>,
     ) -> Result<Self, WalError> {
-        // The manifest was written before this snapshot was begun, and would issue its serial
-        // again.
+        // The manifest may be older than the staged snapshot, and would then give that snapshot's
+        // serial number to another file.
         if let Some(staged) = &staged {
             manifest.next_serial = manifest.next_serial.max(staged.serial + 1);
         }
@@ -284,7 +286,8 @@ impl Wal {
             self.append(write)?;
             progress.appended = true;
         }
-        // The compaction relies on the snapshot, so it is skipped together with that.
+        // If `skip_snapshot` has abandoned the write's snapshot, the compaction that relies on it
+        // is skipped too.
         match write.compact_to {
             Some(index) if !progress.without_snapshot => self.compact(index),
             _ => Ok(()),
@@ -545,8 +548,9 @@ impl Wal {
         }
         if let Some(local) = &write.local {
             self.carried.local = Some(local.clone());
-            // If opening has truncated a batch that may have been acknowledged, the node's local
-            // record now says that it must not vote, so the manifest no longer has to.
+            // `tail_cut_lsn` marks that opening has truncated a batch that may have been
+            // acknowledged, so that the member must not vote yet. The node has now saved that fact
+            // in its local record, so the manifest can drop the mark.
             self.manifest.tail_cut_lsn = 0;
         }
         watermark::write(&*self.lock, &self.dir, &self.manifest, self.next_lsn - 1)

@@ -37,7 +37,8 @@ pub(super) struct Manifest {
     /// The LSN of the last batch known to be durable.
     pub(super) synced_lsn: u64,
     /// The LSN of a damaged last batch that opening has truncated although it may have been
-    /// acknowledged, or 0. It is kept until the node has recorded that it must not vote.
+    /// acknowledged, or 0. The member must not vote after such a loss, so this stays set until the
+    /// node has recorded that in the log.
     pub(super) tail_cut_lsn: u64,
     /// The serial number for the next snapshot file.
     pub(super) next_serial: u64,

@@ -72,7 +72,8 @@ pub(super) fn open(
         manifest.tail_cut_lsn = recovered.next_lsn;
         manifest.write(&*fs, dir)?;
     } else if recovered.local_after_cut {
-        // The node's own record of an earlier cut is in the log, and takes over from the manifest.
+        // The node has written its local record (its own unreplicated data) since an earlier cut.
+        // That record says whether it may vote, so the manifest can drop its mark.
         manifest.tail_cut_lsn = 0;
     }
     make_tail_durable(&*fs, dir, &manifest, &recovered)?;
@@ -92,8 +93,8 @@ pub(super) fn open(
     restored.snapshot = snapshot;
     restored.tail_cut = manifest.tail_cut_lsn != 0;
     restored.entries = std::mem::take(&mut recovered.window.entries).into();
-    // The node applies the released entries in pieces, which should add little to the window's
-    // memory.
+    // The released entries are read again in pieces (`backlog`) while the node applies them. A
+    // piece should add little to the window's memory.
     let piece_bytes = options.window_bytes() / 4;
     let released = recovered.window.last_released;
     restored.backlog =
@@ -222,8 +223,9 @@ fn read_snapshot(
     Ok(Some(RestoredSnapshot::new(current.index, current.term, chunks)))
 }
 
-/// Checks that the log, snapshot and manifest are consistent: nothing below a watermark is missing.
-/// `first` is the index of the log's first entry.
+/// Checks that the log, snapshot and manifest are consistent: nothing is missing up to the
+/// snapshot's index, the commit index or the last batch known to be durable. `first` is the index
+/// of the log's first entry.
 fn check_state(
     dir: &Path,
     manifest: &Manifest,
@@ -398,7 +400,8 @@ fn verified_staged_snapshot(
     path: &Path,
 ) -> Result<Option<SnapshotFile>, WalError> {
     let current = manifest.snapshots.first().map_or(0, |file| file.serial);
-    // Later serials continue from this one, so leave them enough range.
+    // A serial number tells the order in which snapshots were begun. Later ones continue from this
+    // file's, so it must leave them enough range.
     let is_newer = |file: &SnapshotFile| file.serial > current && file.serial < NUMBER_END / 2;
     let Some(file) = snapshot::peek(fs, path, manifest.store)?.filter(is_newer) else {
         return Ok(None);

@@ -21,8 +21,8 @@ pub struct WalOptions {
     /// the committed entries. [`Node::open`](crate::node::Node::open) then reads and applies the
     /// earlier ones in pieces, so that a restart needs no more memory than the running member.
     ///
-    /// Open the node before writing to the log. Default: false, but a `Member`, and a `Host` that
-    /// is given a directory, set it.
+    /// If this is set, open the node before writing to the log. Default: false, but a `Member`, and
+    /// a `Host` that is given a directory, set it.
     pub stream_entries: bool,
 }
 
@@ -59,8 +59,8 @@ pub struct WalStatus {
 }
 
 impl WalOptions {
-    /// Returns the size above which recovery does not keep committed entries in memory. Small
-    /// segments lower it, so that a short log can be streamed too.
+    /// Returns the size above which recovery does not keep committed entries in memory. A small
+    /// `segment_bytes` lowers it, so that a short log can be read in pieces too.
     pub(super) fn window_bytes(&self) -> usize {
         if self.stream_entries { self.segment_bytes.min(WINDOW_BYTES) as usize } else { usize::MAX }
     }

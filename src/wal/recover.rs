@@ -11,7 +11,7 @@
 //!
 //! Only the last batch can be torn. It is certainly torn if one of its sectors was never written.
 //! If all its sectors were written but the checksum fails, or if a sector has an invalid stamp, the
-//! batch may have been acknowledged. It is truncated, and `tail_cut` reports this.
+//! batch may have been acknowledged. It is truncated, and `is_cut_ambiguous` reports this.
 //!
 //! The *watermark*, an LSN that is recorded outside the segments after each sync, can prove that a
 //! batch was durable although it looks torn or was never written.
@@ -68,8 +68,8 @@ pub(super) struct Recovered {
     pub(super) cut_sectors: Vec<u64>,
     /// Whether the truncated batch may have been acknowledged.
     pub(super) is_cut_ambiguous: bool,
-    /// Whether the node has written its local record since the truncation that the manifest
-    /// records. That record then says whether the member may vote.
+    /// Whether the node has written its local record since the truncation that the manifest records
+    /// in `tail_cut_lsn`. That record then says whether the member may vote.
     pub(super) local_after_cut: bool,
 }
 
@@ -225,6 +225,7 @@ impl Recovered {
     /// Checks that a batch with a valid checksum is consistent with the preceding batches.
     fn check(&self, batch: &Batch, header: &BatchHeader) -> Result<(), String> {
         let last = self.window.last_index();
+        // Each batch records the index of the entry that was last before it.
         if last.is_some_and(|last| last != header.synced_index) {
             return Err(format!(
                 "batch {} follows entry {}, but the last entry is {last:?}",
@@ -253,6 +254,7 @@ impl Recovered {
         self.window.append(batch.entries);
         self.last_index = self.window.last_index().unwrap_or(0);
         self.carried.hard_state = batch.hard_state.or(self.carried.hard_state);
+        // A local record is new if the node wrote it, and not if a new segment only repeats it.
         if batch.local_is_new && header.lsn >= manifest.tail_cut_lsn {
             self.local_after_cut = true;
         }

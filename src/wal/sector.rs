@@ -26,7 +26,8 @@ pub(super) struct Stamps {
 
 impl Stamps {
     pub(super) fn new(key: u64) -> Self {
-        // The high bit keeps every stamp from being 0, which marks an unwritten sector.
+        // `mix` maps only 0 to 0, so the high bit keeps every stamp from being 0, which marks an
+        // unwritten sector.
         Self { key: key | 1 << 63 }
     }
 

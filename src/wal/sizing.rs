@@ -33,10 +33,12 @@ impl Sizing {
         // Only the default size adapts. A value that the application has chosen is used as it is.
         if options.segment_bytes == SEGMENT_BYTES_DEFAULT {
             let snapshot_bytes = manifest.snapshots.first().map_or(0, |file| file.length);
-            // Half a snapshot keeps the unused space of segments in proportion to the state.
+            // Half the size of the current snapshot keeps the unused space of segments in
+            // proportion to the state. `usual_batch_bytes` is a moving average of recent batches.
             let suitable_bytes = (snapshot_bytes / 2).max(usual_batch_bytes * BATCHES_PER_SEGMENT);
             // A power of two changes rarely, so that obsolete segments can be reused.
             length_max = 1 << suitable_bytes.clamp(SMALL_SEGMENT_BYTES, length_max).ilog2();
+            // Small segments also get fewer spares, unless the application has chosen a number.
             if length_max == SMALL_SEGMENT_BYTES && spares_max == WalOptions::default().spares_max {
                 spares_max = SMALL_SPARES_MAX;
             }

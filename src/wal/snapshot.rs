@@ -31,7 +31,7 @@ pub(super) struct SnapshotWriter {
     /// Its length and checksum cover the chunks written so far.
     snapshot: SnapshotFile,
     unsynced_bytes: u64,
-    /// Whether a sync has failed, so that staged data may be lost.
+    /// Whether a sync has failed, so that written chunks may be lost.
     is_lost: bool,
 }
 
@@ -68,14 +68,14 @@ impl SnapshotWriter {
         if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
             return self.sync();
         }
-        // Log writes wait for the next periodic sync of this file, so that sync should find little
-        // left to write.
+        // Log writes run on this thread, and so wait during each periodic sync. Starting the
+        // writeback now leaves little for that sync to do.
         self.file.start_writeback();
         Ok(())
     }
 
-    /// Durably turns the staged data into a finished snapshot file. Can be retried after a
-    /// transient error.
+    /// Durably turns the written chunks into a finished snapshot file. Can be retried after a lack
+    /// of space or descriptors.
     pub(super) fn finish(
         &mut self,
         fs: &dyn Fs,
@@ -287,7 +287,7 @@ pub(super) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 const MAGIC: &[u8; 8] = b"QRSNAPS1";
 const HEADER_BYTES: usize = 512;
-/// The number of staged bytes between syncs.
+/// The number of bytes that are written between syncs.
 const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 /// The size of a read at startup. The decoder needs a buffer of this size beside the tree.
 const PIECE_BYTES: u64 = 256 << 10;

@@ -24,7 +24,8 @@ pub(super) fn write(
     }
 }
 
-/// Returns the LSN that the boot in `manifest` recorded last, or 0 if there is no valid record.
+/// Returns the last LSN that was recorded during the store's previous boot, which `manifest` names,
+/// or 0 if there is no valid record.
 ///
 /// A record from another boot is ignored, because a release that does not maintain the watermark
 /// may have truncated the log since.

@@ -25,8 +25,8 @@ pub(crate) enum Body {
         reason: Refusal,
         /// The store and the boot that the sender has recorded for the receiver, if any.
         known: Option<Pin>,
-        /// The term, vote and entry that the receiver had reported as durable, and its boot has
-        /// lost.
+        /// The term, vote and entry that the receiver had reported as durable, and that its present
+        /// boot lacks.
         promise: Promise,
         /// The boot nonce in the rejected frame. Releases before 0.6 do not send it.
         answers: Option<u64>,
@@ -38,7 +38,8 @@ pub(crate) enum Body {
     /// A request for the commit index that a linearizable read must wait for.
     ReadIndex {
         context: [u8; 16],
-        /// Whether the request may wait for a round that the leader starts for another reason.
+        /// Whether the request may wait until the leader has another reason to confirm its
+        /// leadership with a quorum.
         is_deferrable: bool,
         /// The sender's answer, if the leader has asked it to put off an automatic recovery.
         promise: Option<PermitPromise>,
@@ -107,7 +108,8 @@ pub(crate) struct PeerProbe {
     pub(crate) is_restored: bool,
     /// Whether the sender is empty and waits to be added to a cluster.
     pub(crate) is_joining: bool,
-    /// Whether the sender is empty, and has met a cluster or is a founder that must not bootstrap.
+    /// Whether the sender is empty and will not bootstrap a cluster, because it has met one or is
+    /// forbidden to.
     pub(crate) only_joins: bool,
     /// Whether the sender knows of no leader.
     pub(crate) lacks_leader: bool,
@@ -131,8 +133,8 @@ pub(crate) struct Forward {
     pub(crate) commands: Bytes,
     /// The leader's term. The commands are accepted only in this term.
     pub(crate) term: u64,
-    /// A sequence number that increases with each such frame within one boot of the sender, by
-    /// which the leader recognizes a duplicate.
+    /// A sequence number that increases with each `Forward`, `ChangeAsk` and `TransferAsk` within
+    /// one boot of the sender, by which the leader recognizes a duplicate.
     pub(crate) number: u64,
 }
 

@@ -175,7 +175,8 @@ fn checksum(frame: &[u8]) -> u32 {
 }
 
 /// Returns an upper bound for the size of a log entry with its headers, if all members have these
-/// limits. An entry has one command, one forwarded message, or commands up to its own limit.
+/// limits. An entry holds one large command (`pending_bytes_max`), the commands of one forwarded
+/// message (`message_bytes_max`), or a batch of up to `entry_bytes_max`.
 pub(crate) fn record_bytes_max(limits: &crate::config::Limits) -> usize {
     let command_bytes = limits.pending_bytes_max.min(COMMAND_BYTES_MAX);
     // The last term is a generous allowance for the headers and fields around the commands.
@@ -194,8 +195,9 @@ pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * RECORD_BYTES;
 /// and operations.
 pub(crate) const COMMAND_BYTES_MAX: usize =
     COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * RECORD_BYTES;
-/// The maximum size of the payloads and paths in a command. It allows three paths (as in a list
-/// operation) of the first release's maximum length for each guard and operation.
+/// The maximum size of the payloads and paths in a command. Beyond the largest payload, it has room
+/// for the paths of any transaction that release 0.1 accepts: up to three (as in a list operation)
+/// for each guard and operation.
 pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
     + (Release::FIRST_GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
 /// An upper bound on the encoding overhead of a field or a record.

@@ -39,15 +39,15 @@ pub(crate) struct Hello {
     pub(crate) release: Release,
     /// Whether the sender's disk is full.
     pub(crate) disk_full: bool,
-    /// If the sender is not hearing from [`receiver`](Self::receiver), the time at which the sender
-    /// became a member, in milliseconds since the Unix epoch. Otherwise 0. It tells a receiver that
-    /// has founded a second cluster which of the two is older.
+    /// If the sender has no contact with the store in [`receiver`](Self::receiver), the time at
+    /// which the sender became a member, in milliseconds since the Unix epoch. Otherwise 0. It
+    /// tells a receiver that has founded a second cluster which of the two is older.
     pub(crate) member_since_ms: u64,
     /// Between founders, whether the receiver has reported exactly the stores in `pins` to the
     /// sender.
     pub(crate) agrees: bool,
-    /// The boot nonce in the frame to which this responds, which proves that it is not an old
-    /// frame. Releases before 0.6 do not send it.
+    /// The boot nonce in the frame to which this responds, which proves that this response is not
+    /// from before that boot. Releases before 0.6 do not send it.
     pub(crate) answers: Option<u64>,
 }
 
@@ -205,8 +205,9 @@ impl Openings {
         self.earlier.push(boot);
         if self.earlier.len() > EARLIER_MAX {
             let evicted = self.earlier.remove(0);
-            // `since` must not go back. It can be beyond the oldest boots already, if recovery has
-            // cut a damaged tail off the log, and with it the record of a later boot.
+            // `since` must not go back. It may already exceed the evicted counter: it is raised
+            // when recovery cuts a damaged tail off the log, because the record of a boot may be
+            // lost with that tail.
             self.since = self.since.max(evicted.counter.saturating_add(1));
         }
     }

@@ -13,7 +13,8 @@ use crate::{id::Zxid, proto, time::as_micros};
 /// The state of the leader's permit when it responds to a read round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PermitNotice {
-    /// The transaction that has set the cluster wait under which the permit was granted.
+    /// The zxid of the transaction that set the cluster wait. It tells under which value of that
+    /// wait the permit was granted.
     pub(crate) cluster_wait_zxid: Zxid,
     /// The time for which the permit still lasts.
     pub(crate) remaining: Duration,

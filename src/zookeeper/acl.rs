@@ -102,7 +102,8 @@ pub(super) fn user_of(identity: &Identity) -> (&'static str, String) {
 /// identities.
 ///
 /// As in ZooKeeper, no password is wrong: each yields the identity with its hash, the Base64 of the
-/// SHA-1 of `user:password`, and ACLs decide what that identity may do.
+/// SHA-1 of `user:password`, and ACLs decide what that identity may do. If `user:HASH` equals
+/// `super_digest`, the client also becomes the superuser.
 pub(super) fn with_proof(
     current: &Identities,
     (scheme, proof): (&str, &[u8]),
@@ -197,8 +198,8 @@ pub(super) fn code_of_op(error: &OpError) -> Option<ErrorCode> {
         OpError::Quota { .. } => ErrorCode::QuotaExceeded,
         OpError::Limit { limit, .. } => code_of_limit(*limit),
         OpError::InTxn { cause, .. } => return code_of_op(cause),
-        // These mean that the connection can no longer use its session. The client finds out more
-        // when it reconnects.
+        // The session has ended or moved, or its sequence numbers are out of step (the last two),
+        // so the connection can no longer use it. The client finds out more when it reconnects.
         OpError::SessionEnded { .. }
         | OpError::Moved { .. }
         | OpError::BadSecret { .. }

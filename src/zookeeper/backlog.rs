@@ -127,8 +127,8 @@ impl Backlog {
                 self.push(Entry::Change(event));
             }
             for id in lag_candidates {
-                // Making such a connection lag would save little work, and its reads would wait for
-                // the whole queue.
+                // A connection with only a few one-shot watches does not lag. That would save
+                // little work, and its reads would wait for the whole queue.
                 if watches.can_fire_only_a_few_times(id) {
                     continue;
                 }
@@ -155,8 +155,9 @@ impl Backlog {
         if let GatewayAnswer::Reply { zxid, result: Ok(_) } = &answer {
             self.charge_writer(id, *zxid, connection, now);
         }
-        // A connection whose renewals waited would be closed as if the member were partitioned.
-        // `Replaceable` only says how far a renewal may be trusted, so it passes too.
+        // `Renewed` confirms a keep-alive. If it waited, the connection would be closed as if the
+        // member were partitioned. `Replaceable` only says how far the client may trust a renewal,
+        // so it passes the queue too.
         let is_renewal =
             matches!(answer, GatewayAnswer::Renewed(_) | GatewayAnswer::Replaceable(_));
         if connection.lags() && !is_renewal {
@@ -321,12 +322,14 @@ impl Entry {
     }
 }
 
-/// Returns whether the response carries a view, which may be slow to read.
+/// Returns whether the member's response carries a view of the tree, from which the connection
+/// builds its own response. That may be slow.
 pub(super) fn reads_view(answer: &GatewayAnswer) -> bool {
     matches!(answer, GatewayAnswer::Read { result: Ok(ReadOutcome::View(_)), .. })
 }
 
-/// Half of the notifications that the listener can queue in its time for responses in a turn.
+/// The default of `busy_threshold`: half of the notifications that the listener can pass to
+/// connections within one turn's time for responses.
 const BUSY_NOTIFICATIONS: usize = 1 << 16;
 /// The number of notifications in a busy turn at which a connection begins to lag. A client that
 /// only waits for a lock or a setting gets fewer.

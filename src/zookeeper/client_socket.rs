@@ -47,7 +47,7 @@ impl ClientSocket {
     /// the rest of its input.
     ///
     /// Reading up to the end can take several turns. The member could resume the session meanwhile,
-    /// and apply these writes after those of the client's next connection.
+    /// and apply the writes in that input after those of the client's next connection.
     pub(super) fn discard_if_abandoned(&mut self) {
         if self.stream.has_ended() && self.connection.is_resuming() {
             self.connection.hang_up();

@@ -30,6 +30,7 @@ pub(super) struct PacketCursor {
 impl ClientTls {
     /// Begins the handshake on `stream`.
     pub(super) fn accept(stream: &mut Stream, port: &SecurePort) -> io::Result<Self> {
+        // With `takes_anybody`, a client needs no certificate.
         let session = port.certificates.accept(port.takes_anybody).map_err(io::Error::other)?;
         stream.secure(session);
         Ok(Self::Uncertified)

@@ -109,7 +109,8 @@ pub struct Connection {
     listing_permit: Permit,
     /// Whether this connection's responses and notifications wait in the listener's backlog.
     lags: bool,
-    /// Whether the next write waits until the notifications of earlier ones have been queued.
+    /// Whether the next write waits, because earlier ones have left very many notifications in the
+    /// listener's backlog.
     holds_writes: bool,
     /// Whether an automatic recovery may replace this cluster once the session can have expired.
     /// See [`withholds_output`](Self::withholds_output).
@@ -236,9 +237,10 @@ impl Connection {
                 self.unconfirmed_since = None;
                 self.respond_to_auth(xid, ErrorCode::Ok);
             }
+            // `Over` means that the session has ended, or has moved to another connection.
             (phase, GatewayAnswer::Over(cause)) if phase.has_session() => self.handle_detach(cause),
-            // Neither this nor `Replaceable` answers a request, so no further input can be
-            // processed.
+            // `Renewed` confirms a keep-alive. Like `Replaceable`, it frees no slot, so there is no
+            // need to `advance`.
             (_, GatewayAnswer::Renewed(until)) => return self.renewed(until),
             (_, GatewayAnswer::Replaceable(is_replaceable)) => {
                 self.is_replaceable = is_replaceable;
@@ -259,9 +261,11 @@ impl Connection {
     /// Queues an event for one of this connection's watches, if the ACL lets the client see it.
     pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
         let (kind, path) = notification;
+        // The identities depend on the path only with the option `skips_acls`.
         let who = &self.identities_at(path.as_str());
         let is_readable = match kind {
-            // This notification is about the parent of the znode that has changed.
+            // This notification is about the parent of the znode that has changed, so the parent's
+            // ACL applies.
             EventType::NodeChildrenChanged => event.shows_above_to(who),
             _ => event.shows_to(who),
         };
@@ -284,6 +288,8 @@ impl Connection {
             }
             Phase::Serving | Phase::Identifying { .. } | Phase::Reconfiguring => {
                 self.keep_alive(now);
+                // The client is cut off if this member cannot renew its session, which is about to
+                // expire. It must then try another member.
                 if silence > timeout || self.is_cut_off(now) {
                     self.abort();
                 }
@@ -343,8 +349,8 @@ impl Connection {
 
     /// Closes the connection immediately. The session survives until it times out.
     pub fn abort(&mut self) {
-        // Output is withheld only while there is a session, so it must be dropped together with the
-        // session, or it would be sent after all.
+        // Output is withheld if it would let the client trust its session beyond the last renewal.
+        // That check needs the session, so the output must be dropped with it.
         if self.withholds_output() {
             self.outbox = Outbox::default();
         }
@@ -355,8 +361,8 @@ impl Connection {
         if session.is_some() && self.last_activity > self.last_keep_alive {
             self.member_requests.push(GatewayRequest::KeepAlive);
         }
-        // The member may be about to attach a session that has been requested, and must release
-        // that too.
+        // `Leave` tells the member that the client has disconnected. It is also needed during the
+        // handshake, because the member may be about to attach the session.
         if session.is_some() || is_opening {
             self.member_requests.push(GatewayRequest::Leave);
         }
@@ -596,7 +602,7 @@ impl Connection {
     }
 
     /// Queues an event. The events that a client missed while it was disconnected are sent without
-    /// a zxid: a client that recorded it and then disconnected before receiving the rest would not
+    /// a zxid: a client that recorded one and then disconnected before receiving the rest would not
     /// request them again.
     fn send_event(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
         // Advance only to the zxid before this transaction. A ping may be answered before its other

@@ -319,7 +319,8 @@ fn replace_state(
         wal.persist(&Write { snapshot: std::mem::take(&mut steps), ..Write::default() })?;
     }
     steps.push(SnapshotWrite::Finish { length, crc });
-    // Without the old log, neither recovery nor a joining member can arrive at the empty tree.
+    // Replaying the old log would yield the empty tree, so it is discarded. A restart and a joining
+    // member must then use the snapshot.
     steps.push(SnapshotWrite::Install { index, term, reset_log: true });
     // The commit index must not be below the index of the snapshot.
     let committed = |old: HardState| HardState::new(old.term, old.vote, old.commit.max(index));
@@ -391,7 +392,8 @@ fn unsupported(entry: &AclEntry<'_>) -> ImportError {
 const STEP_BYTES: usize = 1 << 20;
 /// The path `/zookeeper`.
 const SYSTEM_ROOT: &str = reserved::ZOOKEEPER[0];
-/// The predecessor of every imported cluster, by which it counts as restored.
+/// The lineage of the empty backup. It becomes the predecessor of every imported cluster, which
+/// therefore counts as restored.
 const LINEAGE: [u8; 16] = *b"ZooKeeper import";
 /// The highest zxid that can be imported, which leaves room for the later ones. ZooKeeper counts
 /// its elections in the upper 32 bits, so it gets there after 2^29 of them.

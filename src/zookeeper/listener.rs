@@ -84,6 +84,8 @@ pub struct Listener {
     serves: Receiver<()>,
     /// The listener's own thread, if there is no driver event loop to run on.
     thread: Option<JoinHandle<()>>,
+    /// The members' addresses: those to publish (`known`), and those in `/zookeeper/config`
+    /// (`found`).
     servers: Arc<Mutex<Servers>>,
     monitor: Monitor,
 }
@@ -120,8 +122,8 @@ impl Listener {
         let mut ports: Vec<Port> = Vec::new();
         #[cfg(feature = "tls-no-provider")]
         if let Some(secure) = &options.secure {
-            // TLS clients may use only the plaintext ports. Otherwise, an empty list of addresses
-            // is an error, which `bind` reports.
+            // TLS needs no port of its own if the plaintext ports accept it too. Otherwise, an
+            // empty list of addresses is an error, which `bind` reports.
             if !(secure.shares_plain_ports && secure.addresses.is_empty()) {
                 ports.extend(sockets::bind(&secure.addresses)?.into_iter().map(port(true)));
             }
@@ -226,7 +228,8 @@ impl Listener {
     fn join(&mut self) {
         self.stopping.store(true, Ordering::Release);
         self.service_waker.wake();
-        // Waits for the sender to be dropped. The timeout covers a call from the event loop itself.
+        // Waits for the sender to be dropped. The timeout prevents a deadlock if this is called on
+        // the event loop's own thread.
         let _ = self.serves.recv_timeout(self.drain_max.saturating_add(STOP_GRACE));
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -261,7 +264,8 @@ struct Server {
     /// The options that all connections share.
     connection_options: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
-    /// The numbering that the connections have been given.
+    /// The mapping from member ids to the server numbers that clients see, as the connections have
+    /// been given it.
     numbering: Numbering,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// The number of open connections from each IP address, without those in `overflow`.
@@ -273,10 +277,12 @@ struct Server {
     watches: Watches,
     /// The order in which connections may start reads that visit many znodes.
     listings: Listings,
+    /// The four-letter words that wait for the member's status.
     status_queries: StatusQueries,
     /// The requests for metrics from other threads. It also has the flag that tells them whether
     /// the listener is established.
     scrapes: Scrapes,
+    /// The membership changes that clients have requested, and that are in progress.
     reconfigs: Reconfigs,
     /// Connections that are being sent the response to a four-letter word.
     word_connections: BTreeSet<u64>,
@@ -473,6 +479,7 @@ impl Service for Server {
     }
 
     fn turn(&mut self) -> NextTurn {
+        // A panic here must stop the member's host, which would otherwise run on without this port.
         let _guard = self.client.signal().panic_guard();
         let now = self.client.now();
         if self.may_accept {
@@ -523,8 +530,8 @@ const FIRST_CONNECTION: u64 = 1;
 /// The size of one read from a socket.
 const READ_BYTES: usize = 64 << 10;
 /// The time in each turn for the member's responses, and again for reading sockets. Unlike the
-/// member's own budget, it is measured with a clock and not counted, because TLS and system calls
-/// take much of it.
+/// member's own budget, which counts work, it is measured with a clock, because TLS and system
+/// calls take much of it.
 const STAGE_TIME_MAX: Duration = Duration::from_millis(20);
 /// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);

@@ -50,10 +50,10 @@ impl Listings {
         loop {
             let id = self.waiting.pop_front()?;
             self.waiting_ids.remove(&id);
-            // A connection that waits for a commit may only start while half of the places are
-            // free, to leave room for connections that do not. A lagging connection may only have
-            // one listing in flight. A connection that is skipped for either reason is queued again
-            // when the response that it waits for arrives.
+            // Behind a pending write or `sync`, a listing keeps its place until a quorum has
+            // responded. It may therefore start only while more than half of the places are free. A
+            // lagging connection may only have one listing in flight. A connection that is skipped
+            // for either reason is queued again when the response that it waits for arrives.
             let may_start = |connection: &Connection| {
                 connection.awaits_listing()
                     && (count < IN_FLIGHT_MAX / 2 || !connection.awaits_quorum())

@@ -37,8 +37,8 @@
 //! second client must therefore repeat that until the session is reported as expired.
 //!
 //! As with ZooKeeper, a delayed handshake can resume a session after its client has moved on to
-//! another server. That costs a reconnect. A server discards the writes behind such a handshake
-//! only if it sees the connection end before the session is resumed.
+//! another server. That costs a reconnect. A server discards the writes that follow such a
+//! handshake on its connection only if it sees the connection end before the session is resumed.
 //!
 //! # Membership
 //!

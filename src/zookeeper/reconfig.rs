@@ -245,16 +245,17 @@ impl Plan {
 
     /// Adds an observer, which must stay a learner.
     ///
-    /// With self-healing, the leader promotes a learner whose server it knows as a voter, because
-    /// it takes it for a voter that has lost its disk. A marker prevents that.
+    /// With self-healing, which is in use if the modulus is `numbered::MODULUS`, the leader
+    /// promotes a learner whose server it knows as a voter. It takes that learner for a voter that
+    /// has lost its disk. A marker (see `markers`) prevents that.
     fn add_observer(&mut self, id: NodeId, status: &Status) {
         let marker = match status.id_modulus {
             Some(numbered::MODULUS) => observer_marker(id, numbered::MODULUS),
             _ => None,
         };
         let Some(marker) = marker else { return self.add.push(id) };
-        // This member's configuration lists the server as a voter, or the server was removed
-        // earlier and another member's configuration may still list it.
+        // The server waits to be added again after its removal, so another member's configuration
+        // may still list it as a voter. Or this member's own configuration does.
         let may_be_promoted = status.removed_applicants.contains(&id)
             || status.configured.contains(&status.server_number(id));
         if may_be_promoted {
@@ -322,7 +323,8 @@ async fn make_plan(
         }
         let plan = Plan::of(request, &status, &servers::addresses(&text));
         let plan = plan.ok_or(Some(ErrorCode::BadArguments))?;
-        // A running server keeps its sockets, and would publish its old addresses again.
+        // Only a stopped server may get new addresses. A running one keeps its sockets, and would
+        // publish its old addresses again.
         if !plan.moved.iter().any(|id| is_running(&status, *id)) {
             return Ok((plan, status));
         }
@@ -415,7 +417,8 @@ impl Change {
         let own_id = self.client.status().await.map_err(refusal)?.id;
         self.remove(plan.remove.iter().copied().filter(|&id| id != own_id).collect(), &plan)
             .await?;
-        // A removed member cannot write, so write the configuration first.
+        // If this member leaves too, it is removed last. It cannot write afterwards, so it first
+        // writes the configuration without itself.
         let omitted = if plan.remove.contains(&own_id) { Some(own_id) } else { None };
         let written = self.write(&plan.addresses, omitted).await?;
         if omitted.is_some() {
@@ -476,7 +479,9 @@ impl Change {
             };
             let is_late = self.client.now() >= self.deadline;
             match (why, step) {
-                // The server must take a new id. Until it has, an unused id holds its address.
+                // The id was used before, so the server must take a new one. Until it has, a
+                // stand-in with the same server number is added, under which its address is
+                // published: the marker for an observer, or else a random id.
                 (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !is_late => {
                     let random = crate::random::bytes().map_err(|_| None)?;
                     let unused = numbered::replacement(id, u64::from_le_bytes(random));
@@ -609,7 +614,8 @@ fn refusal(error: Error) -> Option<ErrorCode> {
 
 /// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The time after which a transfer of the leadership counts as failed: four election timeouts.
+/// The time after which a transfer of the leadership counts as failed: four election timeouts at
+/// the default.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 /// The time within which a member's status shows that a connection has closed.
 const DISCONNECT_NOTICE_MAX: Duration = Duration::from_secs(2);

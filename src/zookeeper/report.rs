@@ -52,15 +52,16 @@ pub(super) struct Report<'a> {
     pub(super) wall_ms: u64,
 }
 
-/// Returns whether the member is active in a cluster that has a leader.
+/// Returns whether the member knows a leader, has not stopped, and waits for nothing that keeps it
+/// from taking part.
 pub(super) fn is_serving(status: &Status) -> bool {
     status.leader.is_some() && status.ended.is_none() && status.waiting.is_none()
 }
 
 /// Returns whether the member answers `word`, instead of reporting that it does not serve.
 ///
-/// The words that scripts use as probes require readiness. The others help to find out why a member
-/// lags or has a full disk, so they do not.
+/// The words that scripts use as probes require readiness. The others are answered without it,
+/// because they help to find out why a member lags or has a full disk.
 ///
 /// `is_established` tells whether the listener has created `/zookeeper/config`.
 pub(super) fn can_answer(word: Word, status: &Status, is_established: bool) -> bool {
@@ -190,6 +191,7 @@ impl Report<'_> {
         put("minSessionTimeout", connection.timeout_min.as_millis().to_string());
         put("maxSessionTimeout", connection.timeout_max.as_millis().to_string());
         put("clientPortListenBacklog", "-1".into());
+        // A server's number (`myid`) stays the same when it takes a new member id.
         let numbering = Numbering(status.id_modulus);
         put("serverId", numbering.number(status.id).to_string());
         if status.members.len() > 1 {
@@ -216,7 +218,7 @@ impl Report<'_> {
     /// which they expire, and other members list their timeouts.
     fn dump(&self) -> String {
         let leases = self.leases();
-        // Each session has a lease with its own id. The others are additional leases.
+        // Each session has one lease whose id equals the session's. Other leases are not sessions.
         let is_session = |stat: &&LeaseStat| stat.lease == stat.session.lease();
         let sessions: Vec<&LeaseStat> = leases.iter().filter(is_session).collect();
         let mut out = String::from("SessionTracker dump:\n");
@@ -381,6 +383,7 @@ impl Report<'_> {
         let status = self.status;
         let voters = status.members.values().filter(|member| member.voter).count();
         let is_voter = |id| status.members.get(id).is_some_and(|member| member.voter);
+        // On the leader, `status.synced` has the peers that have caught up.
         let synced = status.synced.iter().filter(|id| is_voter(id)).count();
         let observers = status.synced.len() - synced;
         let peer_state = match status.role {
@@ -394,7 +397,7 @@ impl Report<'_> {
             format!("zk_peer_state\t{peer_state} - broadcast\nzk_quorum_size\t{voters}\n");
         if status.role == Role::Leader {
             for (name, value) in [
-                // The name up to 3.5, and the one since then.
+                // ZooKeeper calls this value `followers` up to 3.5, and `learners` since then.
                 ("followers", status.synced.len()),
                 ("learners", status.synced.len()),
                 ("synced_followers", synced),
@@ -421,7 +424,7 @@ enum Detail {
 /// Appends the line for one connection.
 fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     let traffic = &socket.traffic;
-    // A connection that is waiting for a session or a word is not reported as throttled.
+    // A connection without a session is never reported as throttled, even if it takes no input.
     let is_unthrottled = socket.connection.session().is_none() || socket.connection.wants_input();
     // ZooKeeper prints the socket's interest set here, which is 1 while it is being read.
     let interest = u8::from(is_unthrottled);

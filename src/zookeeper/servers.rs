@@ -26,8 +26,8 @@ pub(super) struct Server {
     pub(super) address: ServerAddress,
 }
 
-/// The mapping from member ids to the numbers that ZooKeeper's clients see. It has the modulus of
-/// the ids, if servers can take new ones.
+/// The mapping from member ids to the numbers that ZooKeeper's clients see. It holds the modulus,
+/// or `None` if servers never take new ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Numbering(pub(super) Option<NonZeroU64>);
 
@@ -195,6 +195,7 @@ pub(super) fn rewritten(
         let is_own_new_address = |address: &&ServerAddress| {
             id == own && !address.is_wildcard() && written.is_none_or(|old| !address.is_at(old))
         };
+        // Prefer this member's own new address, then the existing entry, then the options.
         known.filter(is_own_new_address).or(written).or(known).cloned()
     };
     // Compare without the version, which differs with every write.

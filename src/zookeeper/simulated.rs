@@ -29,7 +29,8 @@ impl Administration {
         let before = self.znodes.config().to_owned();
         self.znodes.tick(now);
         if self.znodes.config() != before {
-            // A real listener learns of the change from its watch on the tree.
+            // A real listener calls `notice` when its watch on the tree reports the change, so that
+            // the configuration is compared with the members again.
             self.znodes.notice(&Path::new(CONFIG).expect("it is a valid path"));
         }
         for (_, result) in self.reconfigs.poll() {

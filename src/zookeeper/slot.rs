@@ -3,7 +3,8 @@
 //! Responses must be sent in the order of the requests, so each request takes a *slot* in the
 //! queue. A *view* is an immutable copy of the tree, from which the connection itself answers the
 //! reads that the member has no operation for. A *part* is one request within a `multi`, and
-//! becomes up to two *steps* of the transaction.
+//! becomes up to two *steps* of the transaction. A transaction is marked `for_zookeeper`, which
+//! gives it ZooKeeper's 32-bit versions and sequence numbers.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -223,8 +224,8 @@ fn steps_of(
                 )?,
                 _ => create(request, None, origin)?,
             };
-            // Only a plain persistent znode sets a quota. The cluster deletes other kinds without
-            // removing it, and a sequential one gets another name.
+            // Only a plain persistent znode sets a quota. The cluster deletes other kinds by
+            // itself, which would leave the quota behind, and a sequential one gets another name.
             let is_persistent = matches!(step.op, Op::Create { mode: CreateMode::Persistent, .. });
             let data = Some(request.data.unwrap_or_default());
             with_quota_step(
@@ -244,6 +245,7 @@ fn steps_of(
         Request::Delete(VersionRequest { path, version }) => {
             let quota = quota::implied_op(path, None)?;
             let path = checked_path(path)?;
+            // The root, `/zookeeper` and its two children cannot be deleted.
             if path.is_root() || reserved::ZOOKEEPER.contains(&path.as_str()) {
                 return Err(ErrorCode::BadArguments);
             }

@@ -29,7 +29,8 @@ pub(super) struct StatusQueries {
 struct StatusQuery {
     words: Vec<(u64, Word)>,
     status: Fetch<Status>,
-    /// Only fetched for words that need it, because views make writes more expensive.
+    /// A view is an immutable copy of the tree. It is fetched only for `dump`, because writes cost
+    /// more while one exists.
     view: Option<Fetch<View>>,
 }
 

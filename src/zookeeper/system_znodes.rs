@@ -53,7 +53,8 @@ pub(super) struct SystemZnodes {
     /// The `mzxid` of the last configuration whose origin is known, and whether it was inherited
     /// from a backup.
     classified: Option<(Zxid, bool)>,
-    /// Known from the first status, which precedes the first use of a configuration.
+    /// The mapping from member ids to the server numbers that clients see. It is known from the
+    /// first status, which precedes the first use of a configuration.
     numbering: Numbering,
     /// The time of the next check for a change of the membership.
     next_check: Duration,
@@ -278,7 +279,8 @@ impl SystemZnodes {
         self.config = String::from_utf8_lossy(data).into_owned();
         let mut servers = self.servers.lock();
         servers.found = servers::addresses(&self.config);
-        // Without known addresses, this listener would have nothing to write.
+        // The setup is done once there is a configuration. Without known addresses, this listener
+        // has nothing to write, so it does not wait for one.
         if !self.config.is_empty() || servers.known.is_empty() {
             self.setup = Setup::Done;
         }
@@ -291,7 +293,8 @@ impl SystemZnodes {
         self.begin(now)
     }
 
-    /// Handles a failed write. Clients do not wait for one that a quota or a full disk prevents.
+    /// Handles a failed write. If a retry would fail too, as with a quota, a limit or a full disk,
+    /// the setup counts as done, so that clients do not wait for ever.
     fn failed(&mut self, error: &Error) {
         self.setup = match error {
             _ if self.is_established() => return,
@@ -345,8 +348,9 @@ impl SystemZnodes {
     }
 }
 
-/// Returns whether a znode that was last changed at the zxid `written` comes from a backup. A
-/// restore makes the zxids jump, so the distance tells.
+/// Returns whether a znode that was last changed at the zxid `written` comes from a backup. Only a
+/// cluster with predecessors can have been restored. A restore makes the zxids jump by 2^40, so the
+/// distance to the current zxid tells.
 fn is_inherited(written: Zxid, status: &Status) -> bool {
     !status.predecessors.is_empty() && may_have_been_restored(written, status.zxid)
 }

@@ -1,7 +1,8 @@
 //! Reads that are served from a view: children, ACLs, `multiRead` and the restoration of watches.
 //!
 //! A view is an immutable copy of the tree, which the member takes at the request's place among the
-//! responses. It checks ACLs for the identities that it was taken for.
+//! responses. It checks ACLs for the identities that it was taken for. A `Numbering` maps member
+//! ids to the server numbers that clients see in `/zookeeper/config`.
 
 use bytes::Bytes;
 
@@ -60,7 +61,7 @@ pub(super) fn read(
             }
         }
         // A single znode is read through a view if it holds the statistics of a quota, which are
-        // computed, or if it is one of quorate's own znodes, whose ACLs apply in spite of
+        // computed, or if it is below `/quorate`, where ACLs apply in spite of the option
         // `skips_acls`.
         Request::Exists(request) => {
             let path = parse_path(request.path)?;
@@ -99,7 +100,8 @@ pub(super) fn read(
 }
 
 /// Answers a `getChildren` or `getChildren2` of the missing znode `path` as if the znode were
-/// empty, and watches its children.
+/// empty, and watches its children. This is for the parent of a lock, which a release has removed
+/// since the client saw it.
 pub(super) fn watch_no_children(
     request: &Request<'_>,
     path: &str,

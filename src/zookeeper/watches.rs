@@ -260,7 +260,8 @@ impl Watches {
         self.by_connection.get(&connection).map_or(0, |own| own.held_bytes)
     }
 
-    /// Returns the number of watches as ZooKeeper counts them, summed over both tables.
+    /// Returns the number of watches as ZooKeeper counts them, summed over its data and child
+    /// tables.
     pub(super) fn len_in_tables(&self) -> usize {
         self.in_table.iter().sum()
     }

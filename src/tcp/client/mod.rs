@@ -221,8 +221,10 @@ fn run(mut host: LinkLoop, context: &HostContext, event_loop: EventLoop, shared:
 fn serve(host: &mut LinkLoop, context: &HostContext, mut event_loop: EventLoop, shared: &Shared) {
     let clock = context.clock;
     let signal = &context.shared.signal;
+    // The client is wanted while it has a handle, a queued call or a caller that waits.
     while host.is_wanted() && !signal.has_panicked() {
-        // This only acknowledges the wake-up. The loop ends with the last handle.
+        // This acknowledges the wake-up. Its result, whether a host must stop, is ignored, because
+        // a remote client ends only with its last handle.
         signal.poll_stopped();
         let now = clock.now().mono;
         host.begin_turn(now);

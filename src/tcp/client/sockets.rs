@@ -30,7 +30,8 @@ pub(super) struct Sockets {
     dialer: Dialer,
     dials: SmallMap<SocketId, Dial>,
     connection: Option<Box<Connection>>,
-    /// The dialer knows only names, so the choice among the addresses of a name is made here.
+    /// The socket addresses that later dials try last. They are kept here, because the dialer knows
+    /// only names.
     failed: FailedAddresses,
     /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
@@ -157,7 +158,8 @@ impl Sockets {
             }
             DialAction::Close(id) => {
                 self.dials.remove(&id);
-                // The dialer closes the connection only if the link has left its member.
+                // The dialer closes the connection only if the link has given up on the member, so
+                // the next dial should prefer another address.
                 if let Some(connection) = self.connection.take_if(|connection| connection.id == id)
                 {
                     self.note_failure(connection.address);
@@ -176,7 +178,8 @@ impl Sockets {
     fn disconnect(&mut self, error: &io::Error, link: &mut Link, now: Duration) {
         let Some(connection) = self.connection.take() else { return };
         if let Some(address) = connection.address {
-            // A member that has served until now may only be restarting.
+            // The link is up if the member has served requests on this connection. Such a member
+            // may only be restarting, so its address is not avoided.
             if link.is_up() {
                 self.failed.remove(address);
             } else {
@@ -215,7 +218,8 @@ impl Sockets {
         now: Duration,
     ) -> Result<(Dial, Duration), DialFault> {
         if let Dial::Connecting { connecting, timeout } = &mut dial {
-            // The handshake adds this timeout to its own if the application dials.
+            // `OutboundHandshake::new` reads this option: with `Streams`, the application may still
+            // be dialing during the handshake, whose timeout is extended by this time.
             self.options.connect_timeout = *timeout;
             match connecting.step(*timeout, &self.registration, now) {
                 Ok(Progress::Waiting(timeout_at)) => return Ok((dial, timeout_at)),
@@ -228,7 +232,8 @@ impl Sockets {
                     dial = Dial::Handshake(Box::new(handshake), address);
                 }
                 Err(fault) => {
-                    // A name may have more addresses than one dial tries.
+                    // A name may have more addresses than one dial tries, so the next dial must
+                    // begin with the others.
                     for address in connecting.tried() {
                         self.failed.insert(address);
                     }
@@ -240,7 +245,8 @@ impl Sockets {
             return Ok((dial, Duration::MAX));
         };
         let timeout_at = handshake.until;
-        // A client dials no particular member, so it has no use for the id in a refusal.
+        // The last argument would receive the id of a member that refuses a hello for another id. A
+        // client dials no particular member, so it has no use for that.
         let fault = match handshake.advance(&self.options, &mut None) {
             Ok(Some(_)) => {
                 self.dialer.established(id, now);

@@ -102,7 +102,8 @@ impl Wal {
             )));
         }
         if self.manifest.snapshots.len() >= SNAPSHOTS_MAX {
-            // No maintenance task has run. Verify inline, or old snapshots would accumulate.
+            // Old snapshots are dropped only once the newest is verified, and no maintenance task
+            // has done that. Verify it here, because the manifest has no room for another.
             let newest = self.manifest.snapshots[0];
             snapshot::verify(&*self.fs, &self.dir, self.manifest.store, &newest)?;
             self.forget_older_snapshots();
@@ -129,7 +130,8 @@ impl Wal {
         if let Err(error) = self.write_manifest() {
             self.manifest = before;
             self.last_index = last_index;
-            // If only the directory sync failed, the new manifest is already in place.
+            // An error on the directory itself comes from its sync, after the rename. The new
+            // manifest is then already in place.
             self.staged_may_be_listed |= error.is_shortage_at(&self.dir);
             return Err(error);
         }
@@ -137,6 +139,7 @@ impl Wal {
         self.staged_may_be_listed = false;
         self.is_snapshot_verified = false;
         if reset_log {
+            // The old value refers to the log that was just replaced.
             self.compact_to = 0;
             self.drop_segments();
         }

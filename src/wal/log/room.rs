@@ -58,7 +58,8 @@ impl Wal {
     }
 
     /// Reserves space for the next manifest, without which a spare segment is unusable on a full
-    /// disk. Does nothing if the file system reports no limit, or if a resource is already lacking.
+    /// disk. Does nothing if the file system reports no limit, or if space, descriptors or memory
+    /// are already lacking.
     pub(super) fn reserve_manifest(&mut self) -> Result<(), WalError> {
         if self.free_bytes == u64::MAX {
             return Ok(());
@@ -148,7 +149,8 @@ impl Wal {
         if free >= bytes as u64 + KEPT_FREE_BYTES {
             return Ok(());
         }
-        // The final size is unknown, so require more free space for each new attempt.
+        // The snapshot's final size is unknown. `has_room` now requires half as much again as this
+        // attempt needed, so the estimate grows with each failure.
         self.failed_snapshot_bytes = (snapshot_writer.length() + bytes as u64) * 3 / 2;
         Err(WalError::no_space("write", snapshot_writer.path()))
     }

@@ -154,7 +154,8 @@ impl Connection {
         op: OpCode,
         result: Result<Outcome, Error>,
     ) {
-        // Remember what the client learns about the path, for a later create below it.
+        // Remember what the client learns about the path. That decides whether a later create below
+        // it restores parents that the release of a lock has removed (see `seen_paths`).
         match &result {
             Ok(Outcome::Created { path, .. }) => self.seen_paths.record_creation(path.as_str()),
             Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
@@ -195,7 +196,8 @@ impl Connection {
         }
     }
 
-    /// Responds to a `multi` with one result for each of its parts.
+    /// Responds to a `multi` with one result for each of its parts, the requests in it. `plan.ops`
+    /// maps each operation of the transaction to its part.
     fn respond_to_multi(
         &mut self,
         reply_ids: (i32, i64),
@@ -210,8 +212,9 @@ impl Connection {
                     return self.abort();
                 };
                 let code = match &**cause {
-                    // The plan has the code for a guard, and for the deletion of the root that it
-                    // has put in place of an invalid part.
+                    // The plan has the code for a failed guard. It also has the code for an invalid
+                    // part, which it has replaced with a deletion of the root, so that the
+                    // transaction fails there.
                     OpError::GuardFailed { .. } | OpError::Root => Some(planned_code),
                     cause => code_of_op(cause),
                 };
@@ -267,6 +270,7 @@ impl Connection {
                 }
             }
             (Awaited::Data(path, watch), ReadOutcome::Node { data, stat }) => {
+                // In `/zookeeper/config`, clients see the numbers of servers instead of member ids.
                 let (data, stat) = self.numbering.znode(&path, data, stat);
                 let watch_result =
                     if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
@@ -306,8 +310,9 @@ impl Connection {
             // The client keeps requesting large responses without reading them.
             return self.abort();
         }
-        // With `skips_acls`, the view is a superuser's. ACLs still apply to quorate's own znodes,
-        // so restrict it to the identities that the client has proven.
+        // With the option `skips_acls`, the view is a superuser's. ACLs still apply to quorate's
+        // own znodes, below `/quorate`, so restrict the view to the identities that the client has
+        // proven.
         let needs_own_acl_check = self.needs_own_acl_check(&request);
         let tree = &if needs_own_acl_check { tree.seen_by(self.identities.clone()) } else { tree };
         let watcher = self.id_and_watch_limit();
@@ -331,7 +336,8 @@ impl Connection {
             view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body);
         if let Request::GetChildren(asked) | Request::GetChildren2(asked) = &request {
             // Curator's `PathChildrenCache` stops for good if a path that it has just checked is
-            // missing. A lock's path that a release has removed therefore counts as empty.
+            // missing. If this client saw the path as a transient container, a parent that is
+            // removed with its last lock, the missing path therefore counts as empty.
             let is_missing = result == Err(ErrorCode::NoNode);
             if is_missing && asked.watch && self.seen_paths.was_transient(asked.path) {
                 result = view::watch_no_children(&request, asked.path, &mut watch, &mut body);

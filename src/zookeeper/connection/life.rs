@@ -125,8 +125,10 @@ impl Connection {
     /// Returns whether the client is active but the member cannot renew its session. The client
     /// must be disconnected before the session expires in the cluster.
     ///
-    /// It can then resume the session on another member in time.
+    /// It then has time to resume the session on another member.
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
+        // `unconfirmed_since` is the time of the oldest keep-alive that the member has not
+        // confirmed, and `until` is the session's earliest expiry.
         let margin = self.timeout() / KEEP_ALIVES_PER_TIMEOUT;
         let is_overdue =
             self.unconfirmed_since.is_some_and(|since| now.saturating_sub(since) >= margin);
@@ -139,9 +141,9 @@ impl Connection {
     /// "ZooKeeper clients").
     ///
     /// A client trusts its session for two thirds of the timeout after each packet. With automatic
-    /// recovery, another cluster may grant the same locks once the session can have expired. If
-    /// this process paused, it could not close the connection before that. A packet is therefore
-    /// sent only if the trust that it gives ends before the session can.
+    /// recovery (`is_replaceable`), another cluster may grant the same locks after `session.until`,
+    /// the earliest expiry. If this process paused, it could not close the connection by then. A
+    /// packet is therefore sent only if the trust that it gives ends by `session.until`.
     pub(super) fn withholds_output(&self) -> bool {
         let Some(session) = &self.session else { return false };
         self.is_replaceable && self.now.saturating_add(session.ttl / 3 * 2) > session.until
@@ -170,7 +172,7 @@ impl Connection {
 const KEEP_ALIVES_PER_TIMEOUT: u32 = 6;
 /// The longest interval between the keep-alives for an active client.
 ///
-/// A crash of the member can lose the keep-alive for the client's last packet, so the session must
-/// not depend on it. This interval plus the listener's tick (100 ms) stays within the renewal
-/// interval (500 ms) by which a leader delays expiry.
+/// A crash of the member can lose the keep-alive for the client's last packet. The session must
+/// then still last for its timeout after that packet. A leader delays expiry by its renewal
+/// interval (500 ms by default), which covers this interval plus the listener's tick (100 ms).
 const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_millis(400);

@@ -32,6 +32,8 @@ impl Connection {
         debug_assert!(self.slots.is_empty(), "`auth` waits for all earlier requests");
         let digest = self.options.super_digest.as_deref();
         let proven = with_proof(&self.identities, proof, digest);
+        // With the option `skips_acls`, the session also needs a place for the superuser's
+        // identity.
         let Some(identities) = proven.filter(|proven| self.has_room_for_superuser(proven)) else {
             self.respond_to_auth(xid, ErrorCode::AuthFailed);
             return self.leave();
@@ -50,7 +52,8 @@ impl Connection {
             session,
             secret: self.secret,
             identities,
-            // The session stays on this member, which cannot be behind the client.
+            // `seen` makes a member refuse a client that has seen a later state. The session stays
+            // on this member, so that check is not needed.
             seen: Zxid::ZERO,
         });
     }
@@ -107,6 +110,7 @@ impl Connection {
         let reply_ids = (header.xid, self.wire_zxid());
         match result {
             Reconfigured::Done(data, stat) => {
+                // Clients see the numbers of servers instead of member ids.
                 let (data, stat) = self.numbering.config_znode(data, stat);
                 self.outbox.node(reply_ids, Some(&data), &stat_of(&stat));
             }

@@ -68,12 +68,14 @@ impl Connection {
                 self.has_tried_sasl = true;
                 Ok(Awaited::Local(LocalRequest::Sasl))
             }
-            // With `skips_acls`, the session is a superuser's, so the member would let it change
-            // quorate's own znodes. The connection must refuse that itself.
+            // With the option `skips_acls`, the session is a superuser's, so the member would let
+            // it change quorate's own znodes, such as those below `/quorate`. The connection must
+            // refuse that itself.
             request if request.op().is_write() && self.needs_own_acl_check(request) => {
                 Err(ErrorCode::NoAuth)
             }
-            // `request` has already dispatched a `reconfig` if the connection's owner handles them.
+            // A `reconfig` gets here only on a connection without a listener, which alone can carry
+            // it out.
             Request::Reconfig(_) => Err(ErrorCode::Unimplemented),
             Request::CloseSession => {
                 self.member_requests.push(GatewayRequest::Close);
@@ -116,12 +118,13 @@ impl Connection {
     /// Queues a read for the member. Returns what its slot waits for.
     fn submit_read(&mut self, request: &Request<'_>, packet: &Bytes) -> Result<Awaited, ErrorCode> {
         // A read behind a pending sync must see every write that the sync waits for, so it is
-        // linearizable too. The two can share one read round.
+        // linearizable too. Both can share one request to the leader for its commit index.
         let follows_sync = self.slots.syncs > 0;
         let consistency = if follows_sync { Consistency::Linearizable } else { Consistency::Local };
         let (read, awaited) = if self.needs_own_acl_check(request) {
-            // The member would read as a superuser. On a view of the tree, the connection can check
-            // the ACLs against the identities that the client has proven.
+            // With `skips_acls`, the member would read one of quorate's own znodes as a superuser.
+            // On a view of the tree, the connection can check the ACLs against the identities that
+            // the client has proven.
             view_of(packet, consistency)
         } else {
             read_of(request, packet, consistency)?

@@ -43,8 +43,8 @@ impl Connection {
         self.skips_acls() && concerns_own_znode(request)
     }
 
-    /// Returns whether the option applies. It does not to a client that has authenticated as the
-    /// superuser, which may also change quorate's own znodes.
+    /// Returns whether the option applies. It does not apply to a client that has authenticated as
+    /// the superuser, which may also change quorate's own znodes.
     fn skips_acls(&self) -> bool {
         self.options.skips_acls && !self.identities.is_super()
     }
@@ -69,7 +69,8 @@ fn concerns_own_znode(request: &Request<'_>) -> bool {
         | Request::GetChildren2(request) => is_own(request.path),
         Request::GetAcl(request) | Request::GetAllChildrenNumber(request) => is_own(request.path),
         Request::Multi(parts) | Request::MultiRead(parts) => parts.iter().any(concerns_own_znode),
-        // Events are checked when they are sent.
+        // The events of watches are checked when they are sent. None of the other requests reads or
+        // writes a znode that the client names.
         Request::AddWatch(_)
         | Request::CheckWatches(_)
         | Request::RemoveWatches(_)

@@ -33,7 +33,8 @@ impl Connection {
         Self { listing_permit, ..self }
     }
 
-    /// Returns whether the next request is a listing that only waits for its turn.
+    /// Returns whether the next request is a listing that only waits for its turn: its packet is
+    /// complete, and no limit of the connection holds it back.
     pub(crate) fn awaits_listing(&self) -> bool {
         self.listing_permit == Permit::None
             && self.complete_bytes > 0
@@ -42,7 +43,7 @@ impl Connection {
             && self.next_op().is_some_and(OpCode::is_listing)
     }
 
-    /// Submits the listing that waits for its turn, and the requests up to the next one.
+    /// Submits the listing that waits for its turn, and the requests up to the next listing.
     pub(crate) fn start_listing(&mut self, watches: &mut Watches, now: Duration) {
         self.now = now;
         self.listing_permit = Permit::One;

@@ -55,6 +55,7 @@ impl Server {
         let budget = DescriptorBudget::current();
         let limit = self.limit_reached(peer.ip(), &stream, budget);
         if limit.is_some() {
+            // The overflow has at most `probes_max` connections, a small share of the descriptors.
             self.make_room_in_overflow(budget.probes_max(), now);
         }
         // The secret becomes the password of a new session. Without a gateway to the member, or
@@ -79,6 +80,7 @@ impl Server {
                 let Ok(tls) = ClientTls::accept(&mut stream, secure) else { return };
                 tls
             }
+            // This port takes both TLS and plaintext, and the client's first byte will decide.
             Some(secure) if secure.shares_plain_ports => ClientTls::Undecided,
             _ => ClientTls::Plain,
         };
@@ -87,6 +89,8 @@ impl Server {
         let id_and_address = (id, peer.ip());
         let connection =
             Connection::new(Arc::clone(&self.connection_options), id_and_address, secret, now);
+        // The listener carries out `reconfig`, and makes connections take turns for large reads.
+        // The numbering maps member ids to the server numbers that clients see.
         let mut connection = connection.with_reconfig().with_listings_in_turn();
         connection.set_numbering(self.numbering);
         // Clients must not see an incomplete `/zookeeper/config`. `await_system_znodes` releases

@@ -39,6 +39,7 @@ impl Server {
         let mut has_gateway_ended = false;
         while let Some(event) = self.gateway_events.pop_front() {
             match event {
+                // A response for the connection with this id.
                 GatewayEvent::Guest(id, answer) => {
                     let is_slow = reads_view(&answer);
                     backlog.answer(id, answer, &mut sockets, watches, now);
@@ -47,11 +48,13 @@ impl Server {
                     }
                 }
                 GatewayEvent::Changes(changes) => {
+                    // The listener keeps a copy of `/zookeeper/config`, which a change makes stale.
                     for event in &changes.events {
                         self.system_znodes.notice(&event.path);
                     }
                     backlog.notify(changes, &mut sockets, watches);
                 }
+                // The member has stopped, or changes were lost.
                 GatewayEvent::Gone(_) => has_gateway_ended = true,
             }
         }

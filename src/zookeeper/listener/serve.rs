@@ -73,6 +73,7 @@ impl Server {
             }
             return;
         }
+        // On a port that takes both TLS and plaintext, the client's first byte decides.
         #[cfg(feature = "tls-no-provider")]
         if client_socket.tls == ClientTls::Undecided {
             if let Some(secure) = &self.options.secure {
@@ -84,6 +85,7 @@ impl Server {
         }
         let mut reads_left = READS_PER_TURN;
         let mut word = None;
+        // `drain_deadline` is set while the listener is stopping. It then takes no new requests.
         while client_socket.stream.is_readable()
             && self.drain_deadline.is_none()
             && client_socket.connection.wants_input()
@@ -98,10 +100,12 @@ impl Server {
                 // The client has closed its side.
                 Ok(0) => client_socket.connection.hang_up(),
                 Ok(count) => {
+                    // The subject of a client's certificate becomes one of its identities.
                     #[cfg(feature = "tls-no-provider")]
                     client_socket.certify();
                     client_socket.connection.receive(&self.buffer[..count], &mut self.watches, now);
-                    // Take the word now: the client may close its side right after sending it.
+                    // A four-letter word, a command for monitoring, may take the place of the
+                    // handshake. Take it now: the client may close its side right after sending it.
                     word = client_socket.connection.take_word();
                 }
                 // The stream now reports that it is not readable, which ends the loop.
@@ -122,6 +126,8 @@ impl Server {
                 Err(_) => client_socket.connection.abort(),
             }
         }
+        // If the client has hung up while it resumes a session, its unread writes are dropped. They
+        // could otherwise follow those of its next connection.
         client_socket.discard_if_abandoned();
         client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
         self.follow_up(id);

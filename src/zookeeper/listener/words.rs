@@ -30,6 +30,7 @@ impl Server {
             return;
         };
         let status = status.ok();
+        // The listener is established, and serves requests, once `/zookeeper/config` exists.
         let is_established = self.scrapes.is_established();
         let not_serving_reason =
             status.as_ref().and_then(|status| report::not_serving_reason(status, is_established));
@@ -122,6 +123,7 @@ impl Server {
 
     /// Handles the word that a connection has sent. An unknown one closes the connection.
     pub(super) fn take_word(&mut self, id: u64, letters: [u8; 4]) {
+        // A connection that was accepted beyond a limit is now known to be a health check.
         self.overflow.word_received(id);
         let known = std::str::from_utf8(&letters).ok().and_then(Word::from_letters);
         let Some(word) = known else {
@@ -152,7 +154,7 @@ impl Server {
     }
 }
 
-/// The id under which monitors ask for the status. No connection has it.
+/// The id that stands for a scrape among the connection ids of a query. No connection has it.
 const SCRAPE: u64 = FIRST_CONNECTION - 1;
 /// The limit on unsent responses to four-letter words, in bytes, for all clients together.
 const WORDS_BYTES_MAX: usize = 64 << 20;
