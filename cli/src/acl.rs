@@ -104,8 +104,9 @@ impl AclCommand {
         // has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
-            // A container may be deleted together with its ACL when no job runs, and a put makes it
-            // persistent.
+            // An empty container, such as the path of a lock, is deleted with its ACL once it has
+            // no children. A put makes it persistent. One with data is left alone: the put would
+            // erase that.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }
@@ -129,7 +130,7 @@ impl AclCommand {
             txn = txn.guard(Guard { path: path.clone(), check });
         }
         let written = match client.txn(txn).wait() {
-            // The path of a lock comes and goes with its holders.
+            // This is common: the path of a lock comes and goes with its holders.
             Err(error) if has_changed(&error) => return Ok(None),
             written => written.map_err(|error| self.explain_refusal(error))?,
         };
@@ -232,7 +233,8 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
             }
             Principal::Digest(DigestId::of_password(user, &password).map_err(Failure::usage)?)
         }
-        // A masked hash, or a password in place of its hash, would lock the user out.
+        // A masked hash (the `x` that a client without `ADMIN` reads), or a password in place of
+        // its hash, would lock the user out.
         "digest" if !crate::import::is_digest_id(id) => {
             return Err(invalid(
                 "HASH must be the SHA-1 of USER:PASSWORD in Base64; \
@@ -262,8 +264,8 @@ fn has_changed(error: &Error) -> bool {
     }
 }
 
-/// The most tries to set the ACL of one znode. Beside a lock in constant use, about three in four
-/// fail, so all of these fail less than once in a billion times.
+/// The most tries to set the ACL of one znode. On the path of a lock in constant use, about three
+/// in four fail, so all fail less than once in a billion times.
 const TRIES_MAX: u32 = 100;
 
 #[cfg(test)]

@@ -110,8 +110,9 @@ fn most_recent_member(cluster: &Cluster) -> Result<(&str, Status), Failure> {
     })
 }
 
-/// Returns whether the member has a state that is safe to back up. A quarantined member's state
-/// differs from that of the majority.
+/// Returns whether the member has a state that is safe to back up. One that has not joined a
+/// cluster (`belongs`) has none, and a quarantined member's state differs from that of the
+/// majority.
 fn has_state(status: &Status) -> bool {
     status.belongs && !matches!(status.divergence, Some(Divergence::Quarantined(_)))
 }

@@ -56,7 +56,7 @@ impl Clients {
         let names = fleet.names(&status);
         let mut before = fleet.loads()?;
         let start = Instant::now();
-        // A server that has not joined a cluster lists no members, so it has no error either.
+        // No member has answered. The map is empty if the server has not joined a cluster.
         if before.values().all(Result::is_err) {
             let failure = before.pop_first().and_then(|(_, loads)| loads.err());
             return Err(failure.unwrap_or(Failure::failed("this server has not joined a cluster")));
@@ -75,7 +75,8 @@ impl Clients {
             }
         }
         // A local read works even if the cluster is too busy for a linearizable one, which is when
-        // this command is needed most. Without the names of instances, it shows their sessions.
+        // this command is needed most. If it fails, the output shows session ids in place of the
+        // names of instances.
         let instances =
             Instances::read(&fleet.client, quorate::Consistency::Local).unwrap_or_default();
         let mut rates = rates(&before, &after, elapsed);
@@ -115,7 +116,7 @@ pub(crate) fn rates(before: &Loads, after: &Loads, elapsed: Duration) -> Vec<Rat
         }
     }
     rates.retain(|rate| rate.load != Load::default());
-    // A request costs about as much as a kilobyte.
+    // A message, which is a request or an event, costs about as much as a kilobyte.
     let weight = |load: Load| {
         load.messages().saturating_add(load.read_bytes.saturating_add(load.written_bytes) >> 10)
     };
@@ -158,7 +159,8 @@ impl Rate {
         ["CLIENT", "KIND", "ADDRESS", "READS/S", "WRITES/S", "EVENTS/S", "IN/S", "OUT/S", "MEMBER"];
 
     /// Returns the row under [`HEADS`](Self::HEADS). The client gets the most specific name that is
-    /// known.
+    /// known, preferably that in the record, the znode in which one of its sessions describes
+    /// itself.
     pub(crate) fn cells(&self, instances: &Instances, names: &MemberNames) -> Vec<String> {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
         let named = sessions.iter().find(|session| instances.record(**session).is_some());

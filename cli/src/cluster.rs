@@ -37,6 +37,7 @@ pub(crate) struct Cluster {
     /// Name of the cluster; members of other clusters are rejected
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CLUSTER")]
     cluster: Option<String>,
+    // A member's certificate normally has the DNS name `member.` plus the name of its cluster.
     /// Host names or IP addresses in the members' certificates, if those lack `member.CLUSTER`
     #[arg(long, global = true, value_name = "HOST,..", value_delimiter = ',')]
     #[arg(env = "QUORATE_MEMBER_HOSTS")]
@@ -91,8 +92,8 @@ impl Cluster {
             let secret: Result<ClusterSecret, _> = crate::serve::server::trust::read_secret(file);
             connect = connect.secret(secret.map_err(Failure::usage)?);
         }
-        // With certificates, the TLS handshake already checks the cluster's name, and that also
-        // works with members of older releases.
+        // With certificates, the TLS handshake already checks the cluster's name. Unlike the check
+        // that `Connect::cluster` asks for, it also works with members of older releases.
         if self.certificate.is_none() {
             if let Some(name) = &self.cluster {
                 connect = connect.cluster(name);
@@ -136,7 +137,7 @@ impl Cluster {
 
 /// Reads a password without its line ending, and warns of invisible characters that it keeps.
 pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
-    // The file is read again for the client of each member.
+    // A command may start one client for each member, and reads the file for each.
     static WARNED: Once = Once::new();
     let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
     let text =

@@ -49,6 +49,7 @@ impl Merged<'_> {
     /// Returns one line that says when which leader was lost, and which member has followed it.
     pub(crate) fn summary(&self) -> String {
         let Election { at_ms, previous, term, .. } = self.first();
+        // `successor` is the next leader that a member has seen, with the time until then.
         let outcome = match self.accounts.iter().find_map(|(_, election)| election.successor) {
             Some((leader, outage)) => {
                 let again = if leader == *previous { " again" } else { "" };

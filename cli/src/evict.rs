@@ -33,6 +33,7 @@ pub(crate) struct Evict {
     /// id
     #[arg(long, value_name = "NAME")]
     instance: Option<String>,
+    // The wait is the time for which the placeholders keep the next holder out.
     /// Wait at least as long as for a holder with this TTL; required if the member runs a release
     /// before 0.6, which does not tell the TTL
     #[arg(long, value_name = "TIME", value_parser = time)]
@@ -85,6 +86,7 @@ impl Evict {
         let instances = &survey.instances;
         // A placeholder belongs to the session of another evictor, and is never evicted.
         let session_of = |claim: &Claim| if claim.is_placeholder() { None } else { claim.session };
+        // With a selector, waiters count too. Without one, the target is the job's holder.
         let sessions: BTreeSet<SessionId> = match &self.instance {
             Some(selector) => {
                 let sessions = jobs.iter().flat_map(|job| job.claims()).filter_map(session_of);
@@ -134,7 +136,8 @@ impl Evict {
         instances: &Instances,
     ) -> Result<(), Failure> {
         let connection = instances.connection(session).map(|(kind, _)| kind);
-        // quorate's own clients stop when their claim is removed. Only they write records.
+        // quorate's own clients stop when their claim is removed. Only they write records, and only
+        // they run in a member's process (`Local`) or connect to its member port (`Remote`).
         let is_native = instances.record(session).is_some()
             || matches!(connection, Some(ClientKind::Local | ClientKind::Remote));
         if is_native || self.force {
@@ -191,7 +194,8 @@ impl Evict {
             Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
             None => Eviction::Place(claim.path.clone(), claim.czxid),
         };
-        // The group's assignment would otherwise give the partitions back to the same member.
+        // The owner of partitions also loses its membership in their group, which would otherwise
+        // assign them to it again.
         let members = job.members.iter().filter(is_selected);
         let members = members.map(|claim| Eviction::Membership(claim.path.clone(), claim.czxid));
         members.chain(job.holders.iter().chain(waiters).filter(is_selected).map(replace)).collect()

@@ -126,7 +126,9 @@ const NOT_FOUND: u8 = 3;
 const OUTCOME_UNKNOWN: u8 = 4;
 const UNREACHABLE: u8 = 5;
 const PROBLEMS_FOUND: u8 = 6;
-/// As in `timeout`. The exit codes of the program that `lock` runs are usually far lower.
+/// The code with which the Unix program `timeout` reports a timeout. The exit codes of the program
+/// that `lock` runs are usually far lower.
 const NOT_HELD: u8 = 124;
-/// The exit code if the processes that run the command of `lock` or `lead` fail, as in `timeout`.
+/// The exit code if the processes that run the command of `lock` or `lead` fail. The program
+/// `timeout` uses it for its own failures too.
 pub(crate) const SUPERVISION_FAILED: u8 = 125;

@@ -33,7 +33,7 @@ pub(crate) struct Fleet<'a> {
 pub(crate) struct Statuses {
     /// The status of the member that the command is connected to.
     pub(crate) asked: Status,
-    /// Those of the other members that have answered.
+    /// The statuses of the other members that have answered.
     pub(crate) others: Vec<Status>,
     pub(crate) names: MemberNames,
 }
@@ -83,6 +83,7 @@ impl<'a> Fleet<'a> {
         // The client may have failed over since the status, so the answer's own id counts.
         answers.insert(own.as_ref().map_or(status.id, |loads| loads.member), Some(own));
         let explain = |answer: Option<Result<ClientLoads, Error>>| match answer {
+            // The only `OpError` of this request is the denial by an ACL.
             Some(Err(error)) if error.op().is_some() => Err(Failure::failed(
                 "permission denied: the list of clients requires the ADMIN permission on /",
             )),
@@ -186,8 +187,8 @@ impl Statuses {
         [&self.asked].into_iter().chain(&self.others)
     }
 
-    /// Returns the address of `member` for display. A server of `quorate serve` that no peer knows
-    /// gets none, because its number already names it and the address would only repeat
+    /// Returns the address of `member` for display. A standalone server of `quorate serve` gets
+    /// none: its id is a small number that the operator knows, and the address would only repeat
     /// `--connect`.
     pub(crate) fn address(&self, member: NodeId) -> Option<&str> {
         let has_peer = self.all().any(|status| status.peers.contains_key(&member));

@@ -35,6 +35,7 @@ impl Health {
         let names = names.unwrap_or_default();
         let troubles = known.map(|status| status::troubles(status, &names)).unwrap_or_default();
         let leader = current.as_ref().ok().and_then(|status| status.leader);
+        // Unlike the health, readiness concerns only this member, which may for example lag.
         let is_ready = current.as_ref().is_ok_and(|status| status.check_ready().is_ok());
         if cluster.json {
             let line = json!({
@@ -66,8 +67,8 @@ impl Health {
 }
 
 /// Returns the addresses that the output needs. A status lacks the member's own address, and
-/// finding it costs further connections. A frequent probe therefore does so only if it may be
-/// shown.
+/// finding it costs further connections. This command may run often as a probe, so it looks for
+/// that address only if the output may show it: if the member is the leader, or reports a trouble.
 fn member_names(cluster: &Cluster, client: &Client, status: &Status) -> MemberNames {
     let peers = MemberNames::of_peers([status]);
     // The text shows a server of `quorate serve` by its number alone, but JSON has the address.

@@ -192,7 +192,7 @@ fn facts(
         ("cluster", cluster.to_string()),
         ("member", node.to_string()),
         ("store", restored.store.to_string()),
-        // Exclude the boot that opened the copy.
+        // The counter includes this command's own opening of the copy.
         ("openings", (restored.boot.counter - 1).to_string()),
         ("log", format!("{} bytes in {} segments", log.bytes, log.segments)),
         ("entries", entries),
@@ -207,6 +207,7 @@ fn facts(
         let term = snapshot.term;
         facts.push(("snapshot", format!("{bytes} bytes, up to entry {index} of term {term}")));
     }
+    // Opening has cut off a damaged last record, which may have been acknowledged.
     let verdict = if restored.tail_cut {
         "the last batch is damaged: the member catches up before it votes"
     } else {

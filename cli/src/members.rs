@@ -145,14 +145,16 @@ impl Add {
         let name = names.brief(id);
         let member = status.members.get(&id).copied();
         if member.is_some_and(|member| member.voter) {
-            // A restored cluster adds and promotes its configured servers by itself.
+            // A restored cluster adds and promotes its configured servers by itself, so this is no
+            // error. An address is refused, because it may be meant for another server.
             if self.address.is_none() {
                 print::note(format_args!("member {name} is already a voter"));
                 return Ok(());
             }
             return Err(Failure::failed(format!("member {name} is already a voter")));
         }
-        // Reject an address that cannot be published before the id is used up.
+        // This only checks that the address can be published. An id can be added only once, so that
+        // must be known first.
         self.edited_config(client)?;
         if member.is_none() {
             retry(TIMEOUT, || client.add_learner(id).wait())
@@ -290,7 +292,8 @@ fn transfer(client: &Client, to: NodeId, names: &MemberNames) -> Result<(), Fail
     Ok(())
 }
 
-/// Chooses a voter to replace the leader. One with a full disk would hand over again.
+/// Chooses a voter to replace the leader. One with a full disk is excluded, because it would at
+/// once give up the leadership.
 fn successor(status: &Status) -> Result<NodeId, Failure> {
     status
         .next_leader(&status.full_disks)

@@ -56,7 +56,8 @@ impl Rescue {
                     self.data.display()
                 )));
             }
-            // The request is a word, because an instance takes an empty file for an unfinished one.
+            // Without addresses the request is a keyword, because an instance takes an empty file
+            // for an unfinished request.
             return Ok(if self.allow_empty { "allow-empty" } else { "anchor" }.to_owned());
         }
         // The instance repeats the addresses sorted and in lower case, and `follow` compares them.

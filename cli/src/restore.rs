@@ -99,6 +99,7 @@ impl Restore {
     fn member_id(&self) -> Result<NodeId, Failure> {
         let given = self.id.unwrap_or(NodeId::new(1).expect("1 is a valid id"));
         let file = self.data.with_file_name("myid");
+        // Without a `myid` beside it, the directory does not belong to a zoo.cfg.
         let Ok(Some(myid)) = read_myid(&file) else { return Ok(given) };
         if !self.data.ends_with(STORE_DIR) {
             print::note(format_args!(
@@ -108,8 +109,9 @@ impl Restore {
             ));
             return Ok(given);
         }
-        // `--name` suggests a new name, but a server opens only the store of the cluster that its
-        // zoo.cfg names. `--cluster-name` shows that the user knows this.
+        // The help of `--name` suggests a new name, but a server opens only a store of the cluster
+        // that its zoo.cfg names. So only `--cluster-name`, whose help says so, may change the
+        // name.
         if self.name != CLUSTER {
             return Err(Failure::usage(format!(
                 "--name {0}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
@@ -135,6 +137,7 @@ impl Restore {
     fn bootstrap(&self, id: NodeId, backup: Vec<Bytes>, dir: &Path) -> Result<(), Failure> {
         let bytes: usize = backup.iter().map(Bytes::len).sum();
         let cluster = ClusterId::named(self.name());
+        // No other member can exist yet, so this one skips the time of listening for a cluster.
         let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
         let config = config.map_err(|error| self.failure(&error))?;
         let inbox = Inbox::new();

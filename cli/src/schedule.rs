@@ -100,8 +100,9 @@ fn show(job: &Job, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 impl Target {
-    /// Fails if a candidate may ignore the command. Every release that obeys it also publishes a
-    /// record with its name, so a claim without a record is the evidence.
+    /// Fails if a candidate may ignore the command. Since release 0.5, a candidate obeys it and
+    /// also publishes its name in a znode, its record, so a claim without a record is the evidence.
+    /// The placeholder of an evicted claim is no candidate.
     fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         let instances = &survey.instances;
         if !self.force {
@@ -150,8 +151,9 @@ impl Action {
                 (was_paused, "resumes, and skips the times of the pause", "was not paused")
             }
             Self::Resume { catch_up: true, .. } => {
-                // `resume` rewrites the znode of the pause, so that the leader skips its times.
-                // Without that znode, the leader sees them as merely late.
+                // `control.resume` would rewrite the znode of the pause, which tells the leader to
+                // skip the due times within it. If the znode is deleted instead, they are merely
+                // late.
                 let deleted = has_effect(client.delete(&paths.paused, None).wait())?;
                 (deleted, "resumes, and runs the times of the pause", "was not paused")
             }
@@ -159,8 +161,8 @@ impl Action {
                 control.run(*due).wait()?;
                 (true, RUNS, ALREADY_REQUESTED)
             }
-            // This request takes its time from the cluster, so it does not depend on the clock of
-            // the operator's machine. Instances of release 0.5 obey it too.
+            // The creation time of this znode becomes the run's due time, so that does not depend
+            // on the clock of the operator's machine. Instances of release 0.5 obey it too.
             Self::Run { due: None, .. } => {
                 let created = client.create(&paths.request, "", CreateMode::Persistent).wait();
                 (has_effect(created)?, RUNS, ALREADY_REQUESTED)

@@ -80,8 +80,9 @@ impl Status {
             None => "none is known".to_owned(),
         };
         let lineage = match predecessors.first() {
-            // This says "successor" and not "restored from", because a cluster with an anchor has
-            // predecessors even if it has started with an empty tree.
+            // The predecessors are the lineages that this cluster has replaced, newest first. The
+            // text avoids "restored from", because with an anchor it may have started with an empty
+            // tree.
             Some(parent) => format!("{}, successor of {parent}", status.lineage),
             None => status.lineage.to_string(),
         };
@@ -117,7 +118,8 @@ impl Status {
     }
 }
 
-/// Returns whether a quorum has answered a linearizable read. A denial by an ACL is an answer too.
+/// Returns whether a quorum has answered a linearizable read. An `OpError`, such as a denial by an
+/// ACL, is an answer too.
 pub(crate) fn is_answered<T>(result: &Result<T, quorate::Error>) -> bool {
     result.as_ref().err().is_none_or(|error| error.op().is_some())
 }
@@ -169,7 +171,8 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
     );
     let voters = status.members.iter().filter(|(_, member)| member.voter);
     let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
-    // A member that has not joined yet does not know the voters.
+    // `configured` has the voters that this member's configuration lists, if any. A member that has
+    // not joined yet (`belongs`) does not know the actual ones.
     if status.belongs && !status.configured.is_empty() && status.configured != voters {
         let voters = names.brief_list(&voters);
         let configured = names.brief_list(&status.configured);
@@ -179,7 +182,7 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
         ));
     }
     for warning in &status.warnings {
-        // A pause for the anchor is both a wait and a warning.
+        // A pause while the anchor is unreachable is both in `waiting` and in `warnings`.
         if !troubles.contains(warning) {
             troubles.push(warning.clone());
         }

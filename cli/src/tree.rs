@@ -68,7 +68,7 @@ impl Set {
             (None, None) => read_input()?,
         };
         let client = cluster.client()?;
-        // Unlike `set`, a put also creates the znode and its missing parents.
+        // Unlike `Client::set`, a put also creates the znode and its missing parents.
         match self.version {
             Some(version) => drop(client.set(&self.path, data, Some(version)).wait()?),
             None => Service::new(client).put(self.path.as_str(), data).wait()?,

@@ -46,7 +46,8 @@ impl Watch {
         loop {
             match watcher.next_timeout(POLL_INTERVAL) {
                 Some(Ok(changes)) => print_changes(&changes, cluster.json)?,
-                // The next changes are no longer in the history.
+                // The member's history no longer has the next changes. Start again from the
+                // present.
                 Some(Err(Error::WatchEnded(_))) => {
                     print::note("warning: the watch fell too far behind; some changes were missed");
                     watcher = client.watch_with(watch.clone()).wait()?;

@@ -5,8 +5,8 @@ use std::{ops::Deref, sync::Arc};
 use crate::op::Event;
 
 /// A list of events. A long one is shared by all watches that select the same events, so that the
-/// turn takes no time for each pair of event and watch. Each recipient copies the list only when it
-/// reads it.
+/// host's work does not grow with the events times the watches. Each recipient copies the list only
+/// when it reads it.
 #[derive(Clone, Debug)]
 pub(crate) enum EventList {
     Own(Vec<Event>),

@@ -50,13 +50,15 @@ pub struct List {
     pub(crate) range: NameRange,
     pub(crate) is_recursive: bool,
     pub(crate) with_count: bool,
-    /// The most znodes that a scan yields, or `u32::MAX` for all. It is not encoded.
+    /// The most znodes that a scan yields, or `u32::MAX` for all. Only the client uses it, so it is
+    /// not sent.
     pub(crate) scan_limit: u32,
 }
 
 /// The rarely used names that narrow a list. Invariant: it is `None` unless one of them is set.
 ///
-/// Boxed, because a list is the largest operation and so sets the size of all of them.
+/// It is boxed, because `List` is the largest variant of `Op` and so determines the size of that
+/// type.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct NameRange(Option<Box<RangeNames>>);
 
@@ -204,8 +206,8 @@ impl List {
     }
 
     /// Allows the member to omit the names that a *contender*, the znode `name` in the queue of a
-    /// lock or an election, does not need to find its position. Only a read carries this, and a
-    /// member before release 0.6 ignores it.
+    /// lock or an election, does not need to find its position. The name is sent with a read, but
+    /// not in a transaction, and a member before release 0.6 ignores it.
     #[cfg(feature = "driver")]
     pub(crate) fn for_contender(mut self, name: &str) -> Self {
         self.range.0.get_or_insert_default().contender = Some(name.into());

@@ -16,7 +16,8 @@ pub(crate) const STOPPING: &str = "/quorate/stopping";
 pub(crate) const SUCCEEDED: &str = "/quorate/succeeded";
 /// In a cluster with an anchor, holds its lineage and the origin of its data.
 pub(crate) const FOUNDED: &str = "/quorate/founded";
-/// Holds the period in which no job could run before the tree last started empty.
+/// In a cluster that has started again with an empty tree, holds the preceding period in which no
+/// job could run.
 pub(crate) const DOWNTIME: &str = "/quorate/founded/downtime";
 /// Has the records in which services describe their sessions, each named by its session.
 pub(crate) const SESSIONS: &str = "/quorate/sessions";
@@ -55,7 +56,7 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
             return Some(path.as_str());
         }
         Op::DeleteRange(range) => return touched_by_range(range),
-        // With an owner or a TTL, the znode would be deleted later.
+        // With an owner or a TTL, such a znode would be deleted later.
         Op::PutLeased { path, lease: Some(_), .. } | Op::PutWithTtl { path, .. }
             if ZOOKEEPER.contains(&path.as_str()) =>
         {
@@ -84,7 +85,8 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
 
 /// Returns the path of `op` if it changes the data of the record of a session other than `writer`.
 ///
-/// ACLs cannot prevent that: a record inherits the permission that all services need for their own.
+/// ACLs cannot prevent that: all services must be allowed to write below `SESSIONS`, and each
+/// record inherits that ACL.
 pub(super) fn foreign_record(op: &Op, writer: Option<SessionId>) -> Option<&str> {
     let (Op::Set { path, .. }
     | Op::Put { path, .. }
@@ -123,7 +125,8 @@ pub(super) fn deletes_root(op: &Op) -> bool {
     matches!(op, Op::DeleteTree { path } if path.as_str() == ROOT)
 }
 
-/// Returns the guards that hold while the members have no znode below [`ROOT`].
+/// Returns the guards that hold while the members have no znode below [`ROOT`]. They make a
+/// client's deletion of that subtree safe.
 pub(super) fn absence_guards() -> [Guard; 3] {
     [STOPPING, SUCCEEDED, FOUNDED].map(|path| Guard {
         path: Path::new(path).expect("reserved paths are valid"),

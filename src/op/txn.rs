@@ -187,8 +187,8 @@ pub struct Txn {
     guards: Vec<Guard>,
     body: Body,
     /// Whether a ZooKeeper client sent it. If so, counters are 32 bits wide: versions are compared
-    /// by their low 32 bits, and a sequential name uses the signed 32-bit value even if it is
-    /// taken.
+    /// by their low 32 bits, and a sequential name uses the signed 32-bit value, even if a
+    /// wrap-around makes it that of an existing znode.
     zookeeper: bool,
     /// Whether a member submits it for itself, and so may change reserved znodes. It is never
     /// encoded, so a remote client cannot set it.
@@ -290,8 +290,8 @@ impl Txn {
     }
 
     /// Makes the transaction fail unless `fence`, the guard on a lock's fencing token, is
-    /// satisfied, whichever branch is taken. The flag is `true` if this adds an extra result at the
-    /// start of the outcome.
+    /// satisfied, whichever branch is taken. The returned flag is `true` if this adds a result at
+    /// the start of the outcome, which the caller must remove.
     #[cfg(feature = "driver")]
     pub(crate) fn fenced(mut self, fence: Guard) -> (Self, bool) {
         match &mut self.body {
@@ -337,7 +337,8 @@ impl Txn {
         Self { creates_parents, ..self }
     }
 
-    /// Removes the options that a cluster with the rules of `release` must not find in its log.
+    /// Removes the options that the state machine of `release` does not know, and that must
+    /// therefore stay out of the log.
     pub(crate) fn under_rules_of(mut self, release: Release) -> Self {
         self.creates_parents &= release >= Release::V0_6;
         self
@@ -364,7 +365,8 @@ impl Txn {
     }
 
     /// Returns the first path that this transaction must not change, because it belongs to the
-    /// members or is the record of a session other than `writer`, the one that submits it.
+    /// members or is the record of a session other than `writer`, the one that submits it. A
+    /// session's *record* is its znode below `/quorate/sessions`.
     ///
     /// A deletion of the whole subtree `/quorate` is let through if guards can make it safe. The
     /// caller must add those with [`sparing_reserved`](Self::sparing_reserved).
@@ -438,7 +440,8 @@ impl Txn {
     /// Returns the oldest release that can apply this transaction, given its guards, the operations
     /// of both branches, their number and the length of their paths.
     pub(crate) fn min_release(&self) -> Release {
-        // Release 0.2 has raised these two limits, and release 0.4 the one on guards.
+        // The `FIRST_*` constants are the limits of the first release. Release 0.2 has raised those
+        // on paths and operations, and release 0.4 the one on guards.
         let is_long = self.path_bytes() > Release::FIRST_PATH_BYTES_MAX
             || self.ops().count() > Release::FIRST_TXN_OPS_MAX;
         let by_size = if self.guards.len() > Release::FIRST_GUARDS_MAX {

@@ -2,8 +2,9 @@
 //!
 //! A drained instance gives up its leaderships, schedules and partitions, which are the jobs that
 //! *can move*. A drain is stored as a znode, its *marker*, which names the instance and whose place
-//! gives its scope (docs/design/operating.md, "The authority for a drain"). A *claim* is the znode
-//! with which an instance holds or waits for a job, and its session's *record* has its name.
+//! gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the jobs that are
+//! open to all clients (docs/design/operating.md, "The authority for a drain"). A *claim* is the
+//! znode with which an instance holds or waits for a job, and its session's *record* has its name.
 
 mod placement;
 
@@ -128,7 +129,8 @@ impl Drain {
             )));
         }
         // An owner without a record counts as available: it has no name by which it could be
-        // drained.
+        // drained. The placeholder of an evicted claim runs nothing. `job.drained` has the names
+        // that are already drained of the job.
         let is_available = |claim: &Claim, job: &Job| {
             let record = survey.instances.record_of(claim);
             !claim.is_placeholder()
@@ -153,7 +155,8 @@ impl Drain {
         )))
     }
 
-    /// Returns the jobs that need a marker.
+    /// Returns the jobs that need a marker: those in which the instance has a claim or, if there
+    /// are none, those for which it may contend later.
     fn targets<'a>(&'a self, survey: &'a Survey) -> Result<Vec<Target<'a>>, Failure> {
         let movable = || survey.jobs.iter().filter(|job| job.can_move());
         let mut targets = Vec::new();
@@ -172,7 +175,8 @@ impl Drain {
         if targets.is_empty() {
             // The instance may start later, and then contend for any job, including a new one.
             targets.extend(movable().map(|job| Target::Possible(&job.path)));
-            // A marker for the whole subtree is a last resort if ACLs hide jobs in it.
+            // The whole subtree is a target too, for the new jobs. If ACLs hide a part of it, that
+            // marker could drain jobs that the caller cannot see, so it is only a last resort.
             if targets.is_empty() || survey.hidden.count == 0 {
                 targets.push(Target::Possible(&self.path));
             }
@@ -180,7 +184,8 @@ impl Drain {
         Ok(targets)
     }
 
-    /// Fails if the only marker that release 0.5 knows would drain more than was asked for.
+    /// Fails if the only marker that release 0.5 knows, which drains an instance of all its jobs,
+    /// would cover jobs outside the path or hidden ones.
     fn check_release_0_5(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         if self.force || (self.path.is_root() && survey.hidden.count == 0) {
             return Ok(());
@@ -224,7 +229,8 @@ impl Undrain {
         let (selected, wider): (Vec<_>, Vec<_>) =
             markers.partition(|marker| is_within(&marker.scope, &self.path));
         let mut paths: Vec<&Path> = selected.iter().map(|marker| &marker.path).collect();
-        // An ACL may hide the list of these markers, and still allow deleting one.
+        // An ACL may hide the list of `/quorate/drained`, and still allow deleting a marker there.
+        // So the deletion is tried unless the marker is known to be absent.
         if self.path.is_root() && !paths.contains(&&open_scope_marker) {
             let stat = fleet.client.exists(&open_scope_marker, Consistency::Linearizable).wait();
             if stat != Ok(None) {
@@ -237,13 +243,15 @@ impl Undrain {
             match fleet.client.delete(path, None).wait() {
                 Ok(_) => was_drained = true,
                 Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {}
-                // The marker of another tenant must not keep the caller from removing its own.
+                // A marker that the caller may not delete must not keep it from deleting the
+                // others.
                 Err(error) => refusal = Some(error),
             }
         }
         if let Some(error) = refusal {
             return Err(error.into());
         }
+        // An ACL may have hidden the marker, and "was not drained" would then be false.
         if !was_drained {
             survey.require_complete()?;
         }
@@ -260,7 +268,8 @@ impl Undrain {
     }
 }
 
-/// Returns whether `scope` has no jobs outside the subtree at `root`.
+/// Returns whether `scope` has no jobs outside the subtree at `root`. The open scope, which has no
+/// znode, has jobs anywhere.
 fn is_within(scope: &DrainScope, root: &Path) -> bool {
     scope.znode().map_or(root.is_root(), |znode| root.contains(znode))
 }

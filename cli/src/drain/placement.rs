@@ -126,7 +126,7 @@ impl<'a> Placement<'a> {
                 return Ok(Some((index, cause)));
             }
         }
-        // Every instance must be able to read a marker. Only the ACL of its parent protects it.
+        // Every instance must be able to read a marker. Who may delete it depends on its parent.
         let everyone = Grant { principal: Principal::World, rights: Rights::READ };
         let acl = Acl::new([everyone]).expect("one entry is a valid ACL");
         let mut ops = Vec::new();

@@ -42,9 +42,10 @@ impl Slots {
             let Some(oldest) = open.front() else { break };
             let mut pause = GRACE.saturating_sub(oldest.accepted_at.elapsed());
             if pause.is_zero() {
-                // A request that has already arrived is still answered.
+                // The oldest connection has had its grace. Its reads end, but a request that has
+                // already arrived is still answered.
                 oldest.connection.end_input();
-                // Its client does not read the response, so the write is ended too.
+                // No slot was freed in time, so its client does not read. End the write too.
                 if has_had_response_time {
                     let _ = oldest.connection.socket.shutdown(Shutdown::Both);
                 }

@@ -19,6 +19,7 @@ pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result
     // Only the second traversal reports its errors, so that each is counted once.
     let first = read(source, options, |_, _| {});
     let second = read(source, options, |path, error| {
+        // The user may accept the loss of a znode that is itself the cause, as by its ACL.
         if error.is_about_znode() {
             tally.abandon(&options.policy, path, &error.to_string(), || source.descendants(path));
         } else {
@@ -43,8 +44,9 @@ fn read(
 ) -> Result<Tree, Failure> {
     source.sync()?;
     let below = &options.below;
-    // A tree needs the parent of each znode, and the new store must see a skipped znode to count
-    // it. Empty znodes stand in for the ancestors of the subtree and for the skipped ones.
+    // A tree needs the parent of each znode, and the summary counts a `--skip` subtree only if its
+    // top is in the tree. Empty znodes stand in for the ancestors of the subtree and for the
+    // skipped ones.
     let placeholder = |path: &str| (path.to_owned(), Box::new(Znode::open()));
     let ancestors: Vec<_> = if below == "/" {
         Vec::new()
@@ -82,6 +84,6 @@ fn revisions(tree: &Tree) -> impl Iterator<Item = (String, i64, i32)> {
     persistent.map(|(path, znode)| (path, znode.stat.mzxid, znode.stat.aversion))
 }
 
-/// The owner for all ephemeral znodes. ZooKeeper's files also use the owner field to mark a TTL
-/// znode, and a real session id can look like that marker.
+/// The owner for all ephemeral znodes. `Tree` follows ZooKeeper's files, in which the owner field
+/// also marks a TTL znode, and a real session id can look like that marker.
 const ANY_SESSION: i64 = 1;

@@ -65,8 +65,8 @@ impl Import {
         let Some((id, data)) = options.id.zip(options.data.as_deref()) else {
             return Err(Failure::usage("name the target with --config, --data and --id, or --to"));
         };
-        // The importing server becomes the new cluster's first voter, and an observer does not
-        // vote.
+        // The importing server becomes the new cluster's first voter, so it must not be an
+        // observer, which is ZooKeeper's word for a learner.
         if options.is_observer(id) {
             return Err(Failure::usage("this server is an observer: import on a participant"));
         }

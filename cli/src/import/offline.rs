@@ -73,7 +73,8 @@ pub(super) fn import(
     built
 }
 
-/// Builds the store in the subdirectory [`RESTORED`] of `staging`.
+/// Builds the store in the subdirectory [`RESTORED`] of `staging`. The tree of a running server is
+/// first read into memory.
 fn build(
     options: &Options,
     source: Source,
@@ -95,6 +96,7 @@ fn build(
         console::log("writing the store");
         let describe = || "writing the store".to_owned();
         progress::report(describe, || builder.finish(tree.zxid, &staging.join(RESTORED)))?;
+        // The summary has a row for verified znodes, but a new store needs no verifying pass.
         tally.count_made_as_equal();
     }
     // The process is about to exit, which frees millions of znodes much faster.

@@ -34,6 +34,7 @@ pub(crate) fn job(job: &Job, survey: &Survey) -> Value {
         }
         Kind::Schedule(schedule) => {
             line["paused"] = json!(schedule.paused_ms.is_some());
+            // An operator has requested a run that has not started.
             line["requested"] = json!(schedule.is_requested);
             line["next_due_ms"] = json!(schedule.upcoming.first());
             line["runs"] = schedule.runs.iter().map(run).collect();
@@ -72,9 +73,12 @@ fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
         "data": claim.data,
         // 0 stands for a cluster without a wall clock.
         "since_ms": Some(claim.since_ms).filter(|since| *since > 0),
+        // Otherwise `since_ms` is the time at which the holder began to wait.
         "since_is_exact": claim.is_exact,
+        // It was granted so recently that its holder has not published the time yet.
         "new": claim.is_new,
         "partition": claim.partition,
+        // The age of a schedule's current run, and the time for which a job has not yielded.
         "running_ms": claim.running.map(format::millis),
         "stalled_ms": claim.stalled.map(format::millis),
         // An eviction replaces the claim with a placeholder until its lease has run out.

@@ -1,6 +1,7 @@
 //! The `jobs` command, which shows what runs where.
 //!
-//! It prints a [`Survey`], which is one reading of all jobs in a subtree.
+//! It prints a [`Survey`], which is one reading of all jobs in a subtree. `Survey::hidden` counts
+//! the znodes whose subtrees an ACL keeps it from reading.
 
 pub(crate) mod json;
 mod terminal;

@@ -1,4 +1,4 @@
-//! Jobs as tables.
+//! Jobs as tables. A *claim* is the znode of a holder, a waiter or a group's member.
 //!
 //! A terminal gets the jobs with problems first, and a coloured row for each problem. A pipe gets
 //! them in the order of their paths. The page of `quorate ui` reuses the cells.
@@ -22,6 +22,7 @@ pub(crate) fn table(jobs: &[&Job], survey: &Survey) -> Result<(), Failure> {
         return print::table(&JOB_HEADS, &rows);
     };
     let mut jobs = jobs.to_vec();
+    // The kinds of problems, and a job's problems, are ordered by urgency.
     jobs.sort_by_key(|job| (job.problems.is_empty(), job.problems.first().map(|first| first.kind)));
     let mut rows = Vec::new();
     for job in jobs {
@@ -84,7 +85,8 @@ fn holder_rows(job: &Job, survey: &Survey) -> Vec<Vec<String>> {
         ));
     }
     if rows.is_empty() {
-        // An idle lock is normal, but a leadership, a schedule or a partition should have a holder.
+        // An idle lock is normal, but a leadership, a schedule or a partition (the jobs that
+        // `can_move`) should have a holder.
         let nobody = if job.can_move() { "NOBODY" } else { "-" };
         rows.push(row(nobody.to_owned(), String::new(), String::new()));
     }

@@ -92,6 +92,7 @@ impl DynamicConfig {
         if self.unwritten.is_empty() {
             return;
         }
+        // After a complete write, the warning is forgotten, so that it is printed if it recurs.
         let problem = match self.write() {
             Ok(()) if self.unwritten.is_empty() => return self.reported.clear(),
             Ok(()) => "their addresses are not known".to_owned(),
@@ -130,7 +131,8 @@ impl DynamicConfig {
                     .is_some_and(|id| server.ids.contains(&id));
             let pending = self.unwritten.get(&number).and_then(Option::as_ref);
             let was_participant = pending.map(|edit| edit.votes).or(listed_as_voter);
-            // A participant that is still a learner keeps its role, as the invariant requires.
+            // A server that is listed as a participant, but is a learner and was not seen to be
+            // demoted, may have yet to be promoted. Its line keeps that role.
             let votes = server.voter.is_some() || was_participant == Some(true) && !is_demoted;
             let needs_address = listed_as_voter.is_none();
             if needs_address || listed_as_voter != Some(votes) {

@@ -57,7 +57,8 @@ pub(super) fn spawn(address: &ListenAddress, stop: &AtomicBool) -> Result<Arc<En
     Ok(endpoints)
 }
 
-/// Binds the addresses that are available. A dual-stack wildcard socket covers the IPv4 one.
+/// Binds the addresses that are available, and fails only if none is. `0.0.0.0`, for example, is
+/// taken once a dual-stack `[::]` is bound.
 fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut error = io::ErrorKind::AddrNotAvailable.into();
@@ -73,7 +74,8 @@ fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
 impl Endpoints {
     /// Records the status of the member, or that there is no member at the moment.
     pub(super) fn observe(&self, seen: Option<server::Observation<'_>>) {
-        // Without this, samples accumulate until the next scrape, which may never come.
+        // Without this, the samples of histograms accumulate until the next scrape, which may never
+        // come.
         self.metrics.run_upkeep();
         let observation = seen.map(|seen| Observation {
             at: Instant::now(),

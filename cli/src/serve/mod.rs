@@ -51,6 +51,7 @@ impl Serve {
             // enforce.
             let enforced = cfg.check_restrictions(http.is_some());
             enforced.map_err(|why| Failure::in_file(file, why))?;
+            // The remaining restrictions concern features that are off, so a warning is enough.
             for warning in cfg.unused_restrictions() {
                 console::log(format_args!("{}: {warning}", file.display()));
             }

@@ -32,12 +32,14 @@ pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error>
     let mut jobs = Vec::new();
     for (path, znode) in candidates.iter().zip(read_all(client, &candidates)?) {
         let data = znode.map(|(data, _)| data).unwrap_or_default();
-        // No recipe fits below a path that is too long for the names of its parts.
+        // This only checks the length: no recipe fits below a path that is too long for the names
+        // of its parts.
         if SchedulePaths::of(path).is_ok() {
             jobs.extend(described(client, path, &data, &mut index)?);
         }
     }
-    // Curator's own semaphores do not describe themselves.
+    // A semaphore that Curator has created has no data that names its kind, so it is recognized by
+    // the names of its permits.
     let has_permits = |(parent, claims): &(&Path, &Vec<Claim>)| {
         Part::parse(parent.name()) == Some(Part::Leases)
             && claims.iter().any(|claim| claim.path.name().contains("-lease-"))
@@ -48,7 +50,8 @@ pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error>
         jobs.push(curator_semaphore(&path, None, &mut index)?);
     }
     jobs.extend(index.claims.into_iter().filter_map(|(path, claims)| lock(path, claims)));
-    // The last candidate of an election is in no queue while it waits to restart.
+    // A failed candidate leaves the queue while it waits to restart. If it was the last one, the
+    // failure is the only trace of its election.
     for path in index.failed {
         if jobs.iter().all(|job| job.path != path) {
             jobs.push(Job::new(path, Kind::Election));
@@ -116,7 +119,8 @@ fn semaphore(path: &Path, limit: Option<u32>, mut holders: Vec<Claim>, places: V
 /// Returns the lock or election whose queue is `claims`, or `None` if none of them is a contender.
 fn lock(path: Path, claims: Vec<Claim>) -> Option<Job> {
     let kinds = claims.iter().filter_map(|claim| Contender::parse(claim.path.name()));
-    // Any name can look like that of a plain lock, so the most specific kind decides.
+    // Any name can look like that of a plain lock, so the most specific kind, which is the
+    // greatest, decides.
     let kind = match kinds.map(|contender| contender.kind).max()? {
         QueueKind::Lock => Kind::Lock,
         QueueKind::Election => Kind::Election,
@@ -129,7 +133,8 @@ fn lock(path: Path, claims: Vec<Claim>) -> Option<Job> {
 fn sort_queue(claims: Vec<Claim>) -> Vec<(Contender, Claim)> {
     let parse = |claim: Claim| Some((Contender::parse(claim.path.name())?, claim));
     let mut queue: Vec<_> = claims.into_iter().filter_map(parse).collect();
-    // A writer that downgrades has a reader with its own number, which must come second.
+    // When Curator downgrades a write lock, it creates a reader with the writer's sequence number.
+    // That reader must come second.
     queue.sort_by_key(|(contender, _)| (contender.number, contender.is_reader));
     queue
 }
@@ -159,10 +164,12 @@ fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Erro
     let pause = paused.as_ref().filter(|(data, _)| data != RESUME);
     let runs = Run::parse_all(data_of(runs));
     Ok(ScheduleState {
+        // `last` has the last recorded due time, and `notes` the rest of the leader's record.
         upcoming: upcoming_times(data_of(last), data_of(notes)),
         entries: schedule_entries(data_of(outcomes), &runs),
         runs,
         paused_ms: pause.map(|(_, stat)| stat.mtime_ms),
+        // An operator requests a run for now in `request`, and for a given time in `rerun`.
         is_requested: request.is_some() || rerun.is_some(),
     })
 }

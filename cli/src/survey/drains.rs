@@ -1,4 +1,4 @@
-//! The drain markers, and the claims for which they count.
+//! The drain markers, and the jobs for which they count.
 //!
 //! A marker's place gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the
 //! jobs that are open to all clients. It has *authority* over a job only if everyone who could have
@@ -51,7 +51,8 @@ impl<'a> Acls<'a> {
     }
 
     /// Returns whether the instances of `job` obey a marker with this scope, as far as the ACLs
-    /// that this client may read show that.
+    /// that this client may read show that. The marker must have authority, and the instances must
+    /// be able to read the scope's ACL to check that.
     pub(crate) fn is_obeyed(&mut self, scope: &DrainScope, job: &Path) -> Result<bool, Error> {
         let Some(job) = self.of(job)? else { return Ok(false) };
         let Some(znode) = scope.znode() else { return Ok(DrainScope::has_authority(None, &job)) };
@@ -78,7 +79,7 @@ pub(super) fn read(client: &Client, root: &Path, found: &[Path]) -> Result<Vec<M
     for scope in DrainScope::all_for(root) {
         let (parent, prefix) = match scope {
             DrainScope::Open => (drain_markers(), ""),
-            // The scan has already covered this scope.
+            // `found` already has the markers of this scope.
             DrainScope::Subtree(path) if path == *root => continue,
             DrainScope::Subtree(path) => (path, SCOPED_MARKER_PREFIX),
         };
@@ -96,7 +97,8 @@ pub(super) fn read(client: &Client, root: &Path, found: &[Path]) -> Result<Vec<M
     Ok(markers)
 }
 
-/// Flags the claims whose instances are drained of their job. `markers` must be sorted by name.
+/// Fills `Job::drained` with the names of the instances that are drained of each job. `markers`
+/// must be sorted by name.
 pub(super) fn apply(
     client: &Client,
     markers: &mut [Marker],
@@ -118,8 +120,8 @@ pub(super) fn apply(
                 of_name.filter(|marker| scopes.contains(&marker.scope)).collect();
             let mut is_drained = false;
             for marker in &in_scope {
-                // A lock does not move in any case, so the flag only informs, and is not worth a
-                // request for its ACL.
+                // A drain does not move a lock or the like, so for those the name only informs, and
+                // is not worth a request for the ACL.
                 is_drained |= !job.can_move() || acls.is_obeyed(&marker.scope, &job.path)?;
             }
             if is_drained {

@@ -57,15 +57,17 @@ impl FailureZnode {
     }
 }
 
-/// Groups `znodes` by recipe, without those that a client with no access to it could have created.
+/// Groups `znodes` by recipe, without those that a client with no access to the recipe could have
+/// created.
 pub(super) fn trusted(
     client: &Client,
     znodes: Vec<FailureZnode>,
 ) -> Result<BTreeMap<Path, Vec<FailureZnode>>, Error> {
     let mut trusted: BTreeMap<Path, Vec<FailureZnode>> = BTreeMap::new();
     for znode in znodes {
-        // A leader's failure is a sibling of its election, so its parent's ACL governs it. That of
-        // a partition is a child of the recipe.
+        // A leader's failure is a sibling of its election, so it counts only if it inherits the
+        // same ACL as the election has. A partition's failure is a child of the recipe, whose ACL
+        // protects it.
         if znode.is_of_leader() {
             match znode.job.shares_acl(client, &znode.recipe).wait() {
                 Ok(true) => {}
@@ -112,8 +114,8 @@ fn latest(znodes: &[FailureZnode]) -> &FailureZnode {
     znodes.iter().max_by_key(|znode| znode.stat.mzxid).expect("a recipe is listed for a znode")
 }
 
-/// Returns the failures in the records of sessions. There is no other trace of those on release
-/// 0.5, or of one that has no znode because of a quota or an ACL.
+/// Returns the failures in the records of sessions. They are the only trace if the instance runs
+/// release 0.5, or if a quota or an ACL has refused the znode.
 fn from_records(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Path, Failing> {
     let recorded = instances.recent_failures(now_ms);
     let describe = |job: &Job| {

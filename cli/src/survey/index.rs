@@ -19,8 +19,8 @@ pub(super) struct Index {
     pub(super) claims: BTreeMap<Path, Vec<Claim>>,
     /// The znodes whose data may describe a recipe.
     pub(super) candidates: BTreeSet<Path>,
-    /// The checksums of the paths whose jobs have failed. The records of sessions have no paths,
-    /// which could be secret.
+    /// The checksums of the paths whose jobs have failed. They come from the znodes in which
+    /// sessions describe themselves, which omit the paths because those could be secret.
     failed_checksums: BTreeSet<u32>,
     /// The paths of the jobs that have failed.
     pub(super) failed: Vec<Path>,
@@ -121,13 +121,16 @@ impl Index {
         self.note_if_failed(&path);
         let name = path.name();
         let parent = || path.parent().expect("a child has a parent");
+        // A part is a child of a recipe with a fixed name, such as `owners`. Its parent is a
+        // candidate if its data has the size of a recipe's description.
         if Part::parse(name).is_some() && DESCRIPTION_BYTES.contains(&parent_bytes) {
             self.candidates.insert(parent());
         }
         self.failures.extend(FailureZnode::new(&path, stat));
         let is_ephemeral = stat.owner.is_some();
         let is_contender = Contender::parse(name).is_some();
-        // A permit of kazoo is named by a UUID, and its parent's data is the limit.
+        // A permit of kazoo is named by a UUID, and its parent's data is the limit. An eviction may
+        // have replaced it with a placeholder.
         let is_kazoo_permit = is_ephemeral
             && !is_contender
             && KAZOO_LIMIT_BYTES.contains(&parent_bytes)
@@ -135,7 +138,7 @@ impl Index {
         if is_kazoo_permit {
             self.candidates.insert(parent());
         }
-        // A part is a child of a recipe, such as `owners`, whose ephemeral children are claims.
+        // The ephemeral children of a part are claims.
         let is_in_part = is_ephemeral && Part::parse(parent().name()).is_some();
         if is_contender || is_kazoo_permit || is_in_part {
             self.claims.entry(parent()).or_default().push(Claim::new(path.clone(), stat));

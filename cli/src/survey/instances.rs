@@ -43,7 +43,8 @@ impl Instances {
         let records = children.into_iter().filter_map(|child| {
             let stat = child.stat?;
             let session = SessionId::new(stat.owner?.as_u64())?;
-            // Any client can create a znode there, but only with its own session.
+            // Any client can create a znode there, but only its own session can own it. A record is
+            // thus genuine if it is named after its owner.
             if SessionRecord::path(session).name() != child.name {
                 return None;
             }
@@ -58,8 +59,8 @@ impl Instances {
         self.are_all_hidden || self.hidden.contains(&session.to_string())
     }
 
-    /// Fails if an ACL hides the record of the owner of one of `claims`. A command must not take
-    /// that owner for one without a name.
+    /// Fails if an ACL hides the record of the owner of one of `claims`. A command would otherwise
+    /// mistake that owner for one without a name.
     pub(crate) fn require_readable<'a>(
         &self,
         claims: impl IntoIterator<Item = &'a Claim>,
@@ -125,6 +126,7 @@ impl Instances {
 
     /// Returns the best name for the owner of a claim.
     pub(crate) fn label_of(&self, claim: &Claim) -> String {
+        // A placeholder replaces an evicted claim, and belongs to the evictor's session.
         if claim.is_placeholder() {
             return "(being evicted)".to_owned();
         }
@@ -153,6 +155,7 @@ impl Instances {
         let aged = |age: &Duration| age.saturating_add(since(*written_ms, now_ms));
         claim.running = record.running.get(&claim.czxid).map(aged);
         claim.stalled = record.stalled.get(&claim.czxid).map(aged);
+        // Otherwise `since_ms` is so far only the time at which the holder began to wait.
         if claim.is_exact {
             return;
         }
@@ -161,12 +164,13 @@ impl Instances {
             claim.is_exact = true;
             return;
         }
-        // Such a record does not tell a claim that has not waited from one that was just granted.
+        // `held` has no age for this claim, so it has either never waited or was just granted. A
+        // truncated record, or one of release 0.5, does not tell which, so the age stays inexact.
         if record.is_truncated || record.version.starts_with("0.5.") {
             return;
         }
-        // At a path where the service has waited, a claim without an age was granted after the
-        // record was written. Anywhere else, it was granted when its znode was created.
+        // At a path where the service has waited (`contended`), a claim without an age was granted
+        // after the record was written. Anywhere else, it was granted when its znode was created.
         claim.is_new = record.contended.contains(&RecentFailure::checksum_of(job));
         claim.is_exact = !claim.is_new;
     }
@@ -185,6 +189,7 @@ impl Instances {
         failures
     }
 
+    /// Returns the checksums of the paths of the jobs that have recently failed.
     pub(super) fn failed_checksums(&self) -> BTreeSet<u32> {
         self.recent_failures(format::now_ms()).into_keys().collect()
     }
@@ -198,6 +203,6 @@ pub(super) fn since(then_ms: u64, now_ms: u64) -> Duration {
 
 /// The length after which a name is cut in the output.
 const NAME_CHARS: usize = 48;
-/// The age up to which a failure is shown: twice the longest delay of a restart, so that a job that
-/// keeps failing is always shown.
+/// The age up to which a failure is shown: twice the longest default delay of a restart. A job that
+/// keeps failing is thus shown without a gap, unless its own delay is longer.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);

@@ -23,7 +23,7 @@ pub(crate) struct Job {
     pub(crate) holders: Vec<Claim>,
     /// In the order in which they are served.
     pub(crate) waiters: Vec<Claim>,
-    /// The members of a group.
+    /// The members of the group that shares the partitions. Empty for other kinds.
     pub(crate) members: Vec<Claim>,
     pub(crate) problems: Vec<Problem>,
     /// The names of the instances that have a claim, and are drained of this job.
@@ -34,7 +34,7 @@ pub(crate) enum Kind {
     Lock,
     ReadWriteLock,
     Election,
-    /// Curator does not store the limit.
+    /// The limit is `None` if Curator, ZooKeeper's library for Java, has created it.
     Semaphore {
         limit: Option<u32>,
     },
@@ -80,6 +80,7 @@ pub(crate) struct Claim {
     pub(crate) stalled: Option<Duration>,
     /// The data of the znode, if nothing else names its owner.
     pub(crate) data: Option<String>,
+    /// Whether it stands in for a claim that is being evicted.
     is_placeholder: bool,
 }
 
@@ -144,7 +145,8 @@ impl Job {
                 }
             }
         }
-        // The candidates of an election are meant to wait for ever, so their time says nothing.
+        // The candidates of an election are meant to wait for ever, so only other jobs show the
+        // wait.
         if !self.can_move() {
             if let Some(wait) = self.waiters.iter().filter_map(|claim| claim.age(now_ms)).max() {
                 remarks.push(format!("longest wait {}", format::duration(wait)));

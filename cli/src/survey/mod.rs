@@ -116,7 +116,8 @@ impl Surveyor {
             roots.extend(FailedJob::Leader.znode(&self.root));
             index.scan(&client, &roots)?;
             if index.hidden.example.as_ref() == Some(&self.root) {
-                // The next survey must not report the jobs that were known before as all there is.
+                // An ACL hides the root. The next survey must scan again, or it would report the
+                // jobs that were known before as all there is.
                 self.last_scan = None;
                 return Err(Failure::unreadable(&self.root));
             }
@@ -136,6 +137,7 @@ impl Surveyor {
         let found_markers = mem::take(&mut index.drain_markers);
         let failure_znodes = failures::trusted(&client, mem::take(&mut index.failures))?;
         let of_leaders = failure_znodes.values().flatten().filter(|znode| znode.is_of_leader());
+        // An election whose only candidate has failed has no claim, but must still be listed.
         index.failed.extend(of_leaders.clone().map(|znode| znode.recipe.clone()));
         let mut jobs = assemble::jobs(&client, index)?;
         self.add_vacant_elections(&mut jobs, &instances);
@@ -149,6 +151,7 @@ impl Surveyor {
         let failures = failures::read(&client, &failure_znodes, &jobs, &instances, now_ms)?;
         for job in &mut jobs {
             for claim in &mut job.holders {
+                // This adds the times from the holder's record: held, running and stalled.
                 instances.describe(claim, &job.path, now_ms);
             }
             job.problems = problems::find(job, &instances, failures.get(&job.path), now_ms);
@@ -177,7 +180,8 @@ impl Surveyor {
 
     /// Adds the elections that an earlier survey has seen, and that now have no candidate.
     fn add_vacant_elections(&mut self, jobs: &mut Vec<Job>, instances: &Instances) {
-        // A leader whose job has returned has left its election on purpose.
+        // A leader whose job has returned has left its election on purpose, so that is no vacancy.
+        // `finished` has the czxids of the claims of such leaders.
         let finished: BTreeSet<&Zxid> =
             instances.records().flat_map(|(_, record)| record.finished.keys()).collect();
         self.elections.retain(|_, (claim, _)| !finished.contains(&*claim));

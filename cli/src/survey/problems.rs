@@ -1,4 +1,5 @@
-//! The conditions of a job that need an operator.
+//! The conditions of a job that need an operator. A *record* is the znode in which a session
+//! publishes the name of its instance.
 
 use std::time::Duration;
 
@@ -88,8 +89,8 @@ pub(super) fn find(
     problems
 }
 
-/// Finds a job or partitions without a holder. One that waits for its restart has no claim either,
-/// but is reported as failed, because it needs another remedy.
+/// Finds a job or partitions without a holder. One that has failed and waits for its restart has no
+/// holder either, but is reported as failed instead, because it needs another remedy.
 fn vacancy(job: &Job, failing: Option<&Failing>) -> Option<Problem> {
     match job.kind {
         Kind::Election if failing.is_some() => None,
@@ -133,6 +134,7 @@ fn stall(job: &Job, instances: &Instances) -> Option<Problem> {
 /// due time of that run is not late, but the next one is if it has to wait for the run.
 fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Option<String> {
     let started_ms = running.map_or(0, |age| now_ms.saturating_sub(format::millis(age)));
+    // The due time of a run in progress stays in `upcoming` until the run has ended.
     let is_running = schedule.upcoming.first().is_some_and(|first| *first <= started_ms);
     let due = schedule.upcoming.get(usize::from(is_running))?;
     let delay = Duration::from_millis(now_ms.saturating_sub(*due));
@@ -143,6 +145,8 @@ fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Op
 /// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor the
 /// records that name instances, so a missing record is the evidence.
 fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String> {
+    // A missing record proves nothing if an ACL hides it, if the claim is the placeholder of an
+    // eviction, or if the claim is so new that the record may still come.
     let is_nameless = |claim: &&Claim| {
         instances.record_of(claim).is_none()
             && claim.session.is_some_and(|session| !instances.is_hidden(session))
@@ -163,7 +167,8 @@ fn loss(schedule: &ScheduleState) -> Option<String> {
         match entry.outcome {
             ScheduleOutcome::Done => latest_success = latest_success.max(Some(entry.times.end())),
             ScheduleOutcome::Paused => {}
-            // A repetition of the first time of an outage does not make up for the later ones.
+            // An entry is a range of due times. Its end counts, because a successful repetition of
+            // its first time does not make up for the later ones.
             _ if latest_success < Some(entry.times.end()) => return Some(entry.to_string()),
             _ => {}
         }

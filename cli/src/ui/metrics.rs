@@ -1,4 +1,5 @@
-//! The problems of jobs in Prometheus's format. They are known even if every instance is dead.
+//! The problems of jobs in Prometheus's format. They are read from the cluster, so they are
+//! reported even if every instance of the application is dead.
 
 use std::{fmt::Write as _, io, net::SocketAddr, sync::Arc};
 

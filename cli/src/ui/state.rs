@@ -33,7 +33,7 @@ pub(super) struct Latest {
     pub(super) rates: Arc<Vec<Rate>>,
     /// The members whose clients are unknown, each with the reason.
     pub(super) missing_rates: Vec<String>,
-    /// The reason why the last survey has failed.
+    /// The reason why the last survey, which is one reading of all jobs, has failed.
     pub(super) error: Option<String>,
 }
 
@@ -98,7 +98,8 @@ impl State {
         latest.missing_rates = missing.collect();
     }
 
-    /// Measures a subtree. Reloading its page spends at most a tenth of the time on scans.
+    /// Measures a subtree. A recent result is reused, so that reloading its page spends at most a
+    /// tenth of the time on scans.
     pub(super) fn usage(&self, path: &Path) -> Result<Sample<Usage>, Error> {
         let mut last = lock(&self.usage);
         let is_fresh = |last: &&Sample<Usage>| {

@@ -108,7 +108,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Returns the directories whose syncs make the path of `dir` durable.
+/// Returns the directories to sync so that `dir` itself survives a crash: on Unix, its ancestors.
 pub(crate) fn syncs_for_entries(dir: &Path) -> impl Iterator<Item = &Path> {
     dir.ancestors().skip(1)
 }

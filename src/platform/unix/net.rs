@@ -52,8 +52,8 @@ pub(crate) fn descriptor(socket: &TcpStream) -> usize {
 /// Sets the options that [`send`] needs.
 pub(crate) fn prepare(socket: &TcpStream) {
     // Apple's systems suppress SIGPIPE with a socket option, which the standard library does not
-    // set on a pair. The call fails if the peer is gone already, and an accepted socket then relies
-    // on the option of its listener.
+    // set on a pair. An error is ignored: the call fails if the peer is already gone, and an
+    // accepted socket has inherited the option from its listener.
     #[cfg(target_vendor = "apple")]
     let _ = sockopt::set_socket_nosigpipe(socket, true);
     let _ = socket;
@@ -73,7 +73,8 @@ pub(crate) fn send_last(socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
 /// reading until `WouldBlock` (see `epoll(7)`).
 pub(crate) const SHORT_READ_MEANS_EMPTY: bool =
     cfg!(any(target_os = "linux", target_os = "android"));
-/// Whether a socket that has a peer address is connected. Otherwise only an event shows that.
+/// Whether a non-blocking connect is complete once `peer_addr` succeeds. Otherwise only a readiness
+/// event shows that.
 pub(crate) const PEER_MEANS_CONNECTED: bool = true;
 /// The error code for an address family that the machine lacks.
 pub(crate) const NO_ADDRESS_FAMILY: i32 = Errno::AFNOSUPPORT.raw_os_error();

@@ -35,6 +35,7 @@ use super::{
 };
 
 /// Returns a swarm in a harsh world, which adds conditions such as long links to the faults.
+/// `faulty` is the length of the phase with faults.
 fn swarm() -> Swarm {
     let seconds = length::pick(8, 20);
     Swarm {
@@ -52,6 +53,9 @@ fn seed_count() -> u64 {
 
 #[test]
 fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
+    // These are sums over all seeds. `answered` counts operations with a response, `told` the
+    // transactions that watches have delivered, and `acquired` locks and leaderships. Of the
+    // `histories` that were checked for linearizability, the `undecided` had too many orders.
     let (mut faults, mut answered, mut told, mut acquired) = (BTreeMap::new(), 0, 0, 0);
     let (mut others, mut histories, mut undecided) = ([0; 5], 0, 0);
     let run = |plan: &Plan| {
@@ -64,6 +68,9 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
         undecided += report.undecided;
         told += report.told;
         acquired += report.acquired;
+        // In this order: membership changes, moves of a session to another attachment, transactions
+        // over several znodes, reads and events under a restrictive ACL, and progress notifications
+        // of watches.
         let Report { changes, moves, exchanged, shown, marks, .. } = report;
         let counts = [changes, moves, exchanged, shown, marks];
         others.iter_mut().zip(counts).for_each(|(sum, it)| *sum += it);
@@ -79,6 +86,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
         // These floors only show that the workload has not silently stopped doing part of its work.
         assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
         assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
+        // The swarm chooses only among the survivable kinds.
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
             assert!(faults.contains_key(&kind), "no {kind} in {faults:?}");
         }
@@ -133,8 +141,9 @@ fn one_seed_is_one_run_in_every_process() {
     }
 }
 
-/// The next boot has a higher number than the peers have seen, so only the entries acknowledged
-/// since the image reveal the rollback (docs/design/identity.md, "Greetings").
+/// `Rewind` restarts a member on a copy of its disk that may be from its current boot. Its next
+/// boot then has a higher number than the peers have seen, so only the entries that it has
+/// acknowledged since the copy reveal the rollback (docs/design/identity.md, "Greetings").
 #[test]
 #[ignore = "slow"]
 fn a_rollback_within_one_boot_is_detected() {
@@ -147,7 +156,8 @@ fn a_rollback_within_one_boot_is_detected() {
         .unwrap_or_else(|why| panic!("{why}"));
 }
 
-/// The swarm waits until all members have the same state.
+/// A run passes only once all members have the same state, which proves the repair. `recovery` is
+/// `None` if the cluster still needs an operator.
 #[test]
 #[ignore = "slow"]
 fn corrupt_memory_is_repaired_and_a_forged_frame_is_refused() {
@@ -200,7 +210,8 @@ fn a_violation_is_made_small() {
     assert!(run(&"5 crash:1".parse().expect("a plan")).is_ok());
 }
 
-/// A member's first rollback fault takes the image that the second restores, so both are needed.
+/// `Rollback`, unlike `Rewind`, restarts a member on a copy of its disk from an earlier boot. A
+/// member's first such fault only takes the copy that the second restores, so both are needed.
 #[test]
 #[ignore = "slow"]
 fn the_plan_of_a_violation_reproduces_it() {
@@ -223,7 +234,8 @@ fn the_plan_of_a_violation_reproduces_it() {
 
 #[test]
 fn a_plan_that_breaks_nothing_is_not_given() {
-    // The violation needs both faults but lists only `told`. A plan made from that list would pass.
+    // The violation needs both faults but lists only `told`. A plan made from that list would pass,
+    // so `search` must not report that plan.
     let [told, untold] = ["crash:0", "crash:1"].map(|it| it.parse::<FaultId>().expect("a fault"));
     let run = |plan: &Plan| {
         let event = FaultEvent { id: told, at: Duration::ZERO, lasts: Duration::ZERO, draw: 0 };

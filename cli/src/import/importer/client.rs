@@ -53,7 +53,7 @@ impl Client {
     }
 
     /// Returns `true` if the server answers a small request, but closes the connection on one of
-    /// `bytes` bytes. That is all that shows its limit on packets.
+    /// `bytes` bytes. ZooKeeper's protocol has no other way to learn the server's limit on packets.
     pub(crate) fn refuses_size(&self, bytes: usize) -> bool {
         // The first request may still go to a connection that the server has closed.
         if self.sync().or_else(|_| self.sync()).is_err() {

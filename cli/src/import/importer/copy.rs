@@ -44,7 +44,7 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         }
     }
     match written {
-        // The copy itself keeps expiring, which the second pass counts.
+        // The copy of this container or TTL znode keeps expiring. The second pass counts it.
         Err(error) if source.has_expired(error) => {}
         written => ends.tally.count(written?),
     }
@@ -57,8 +57,8 @@ pub(crate) fn distance(from: i32, to: i32) -> Option<usize> {
     (to as u32).checked_sub(from as u32).map(|distance| distance as usize)
 }
 
-/// Creates or updates the copy of `source`. To create it, creates the `ancestors` first, whose
-/// versions are left to the second pass.
+/// Updates the copy of `source`, or creates it together with the missing `ancestors`. The second
+/// pass raises the versions of those ancestors.
 fn write(
     ends: &Endpoints<'_>,
     path: &str,
@@ -122,8 +122,9 @@ pub(crate) fn amend(
     Ok(data_writes > 0 || has_written_acl)
 }
 
-/// Returns the number of writes that raise a version from `from` to `to`. If that takes too many,
-/// only the content is copied, and the second pass reports the version.
+/// Returns the number of writes that raise a version from `from` to `to`. Returns 0 if `from` is
+/// higher or that takes more than `--counters-max`. Only the content is then copied, and the second
+/// pass reports the version.
 fn writes_to_raise(ends: &Endpoints<'_>, from: i32, to: i32) -> usize {
     distance(from, to).filter(|writes| *writes <= ends.counters_max).unwrap_or(0)
 }

@@ -36,8 +36,8 @@ impl Digest {
         Self(self.0.map(|sum| recorded.wrapping_sub(sum)))
     }
 
-    /// Like [`matches`](Self::matches), for a digest that is known to be off by `error`. See
-    /// `files/known_error.rs`.
+    /// Like [`matches`](Self::matches), for a digest that is off by `error` because of a bug in
+    /// ZooKeeper. See `files/known_error.rs`.
     pub(super) fn matches_with_error(self, recorded: u64, error: Self) -> bool {
         self.error_of(recorded).0.iter().zip(&error.0).any(|(found, known)| found == known)
     }

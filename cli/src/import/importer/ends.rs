@@ -83,7 +83,7 @@ impl Endpoints<'_> {
             return Some(error.to_string());
         }
         let bytes = source.data().len();
-        // A server closes the connection on a packet that is too large.
+        // A server rejects data that is too large with `BadArguments`, or closes the connection.
         let is_refused = || {
             error.is(ErrorCode::BadArguments)
                 || (error == Error::Lost && self.to.refuses_size(bytes + OVERHEAD_BYTES))
@@ -103,7 +103,9 @@ impl Source {
         }
     }
 
-    /// Reads a znode. Fails if its ACL is masked, unless `policy` replaces the masked entries.
+    /// Reads a znode. Fails if the server has masked the password hashes in its ACL, unless
+    /// `--map-acl` replaces those entries. The ACL of an ephemeral znode does not matter: it is not
+    /// copied.
     pub(crate) fn node(&self, path: &str, policy: &Policy) -> Result<Option<Node>, Error> {
         let node = match self {
             Self::Server(client) => Node::read(client, path)?,
@@ -127,6 +129,7 @@ impl Source {
             Self::Server(client) => node.children(client, path),
             Self::Files(tree) => {
                 let names = tree.children(path).into_iter();
+                // This leaves out `/zookeeper`, as `Node::children` does.
                 Ok(names.filter(|name| is_copied(path, name)).collect())
             }
         }
@@ -148,7 +151,8 @@ impl Source {
         count
     }
 
-    /// Fails if `path` is an application's znode, but its `destination` belongs to the target.
+    /// Fails if `path` is an application's znode, but its `destination` is in `/zookeeper`, which
+    /// the target maintains itself.
     pub(crate) fn check_destination(&self, path: &str, destination: &str) -> Result<(), Error> {
         let is_system = match self {
             Self::Server(client) => contains(SYSTEM_ROOT, &client.with_chroot(path)),

@@ -65,6 +65,8 @@ pub(crate) struct Options {
     /// Number of znodes to copy concurrently
     #[arg(long, value_name = "N", default_value = "128", value_parser = number)]
     window: usize,
+    // No request can set these counters, so the import repeats a write until the copy's counter
+    // equals the source's.
     /// With --to, the largest version or sequence number to preserve; each step takes one write.
     /// A value below the default implies --accept-loss counters
     #[arg(long, value_name = "N", default_value_t = COUNTERS_MAX, value_parser = number)]
@@ -108,7 +110,7 @@ impl Options {
 
     /// Fails if the subtree to copy does not exist, and warns of the limitations of the source.
     pub(crate) fn check_source(&self, source: &Source) -> Result<(), Failure> {
-        // Any other error is reported with the znode, when it is copied.
+        // A read that fails is reported later, when the znode is copied.
         if let Ok(None) = source.node(&self.below, &self.policy) {
             return Err(format!("{} does not exist in the source", self.below).into());
         }

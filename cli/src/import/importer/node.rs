@@ -58,7 +58,8 @@ impl Node {
         self.znode.data.as_deref().unwrap_or_default()
     }
 
-    /// Returns `true` if `error`, of a write to the copy of this znode, means that it has expired.
+    /// Returns `true` if `error`, from a write to the copy of this znode, means that the copy has
+    /// expired.
     pub(crate) fn has_expired(&self, error: Error) -> bool {
         self.kind.expires() && error.is(ErrorCode::NoNode)
     }
@@ -94,7 +95,8 @@ impl Kind {
     /// Decodes the owner field in ZooKeeper's files. Release 3.5.3 marked a TTL like a container.
     ///
     /// A session id starts with the id of its server and the uptime of its machine, so one of
-    /// server 255 or 128 can look like a TTL. `Tree::kind` knows the sessions.
+    /// server 255 or 128 can look like a TTL. `Tree::kind` corrects that, because it knows the
+    /// sessions.
     pub(crate) fn in_files(owner: i64) -> Self {
         let ms = owner & TTL_MASK;
         if ms > 0 && [Self::TTL_OWNER, Self::CONTAINER_OWNER].contains(&(owner & !TTL_MASK)) {
@@ -121,7 +123,8 @@ impl Kind {
 /// Converts the stat in a response to the form in ZooKeeper's files.
 fn stored(stat: &StatRecord) -> Stat {
     // A response's `cversion` is creations plus deletions, and the number of children is creations
-    // minus deletions. Their sum wraps around before the sequence number does, so it is unsigned.
+    // minus deletions. The sum overflows an `i32` before the number of creations does, so it is
+    // read as unsigned.
     let twice_creations = stat.cversion.wrapping_add(stat.num_children) as u32;
     Stat {
         czxid: stat.czxid,

@@ -28,6 +28,8 @@ pub(crate) struct Policy {
     /// Losses that do not fail the import
     #[arg(long, value_name = "KIND,..", value_delimiter = ',')]
     pub(super) accept_loss: Vec<Loss>,
+    // With this flag, the import assumes that the tree was empty before the first transaction in
+    // the logs.
     /// Read logs that have no snapshot, as ZooKeeper 3.4 may leave them [zoo.cfg:
     /// snapshot.trust.empty]
     #[arg(long)]
@@ -49,6 +51,9 @@ struct UsedRules {
 pub(crate) enum Loss {
     /// Znodes that cannot be copied, with their descendants
     Znodes,
+    // No request can set these counters, so an import with `--to` raises each by repeated writes.
+    // That is impossible if it takes more than `--counters-max`, or if the copy's version is
+    // already higher. An import into a new store sets them directly.
     /// Versions and sequence numbers that cannot be reached in a running cluster
     Counters,
     /// Transactions that are missing or damaged, and a tree that differs from ZooKeeper's digest
@@ -56,7 +61,7 @@ pub(crate) enum Loss {
 }
 
 impl Policy {
-    /// Checks what the parser of the arguments cannot.
+    /// Checks the TO of each `--map-acl`, which clap cannot tell from a FROM.
     pub(crate) fn check(&self) -> Result<(), String> {
         for to in self.map_acl.iter().skip(1).step_by(2).filter(|to| *to != REMOVE) {
             match to.split_once(':') {
@@ -73,7 +78,8 @@ impl Policy {
     pub(crate) fn warn_of_unused_rules(&self) {
         let used = self.used();
         for path in &self.skip {
-            // Nothing is read below a skipped znode.
+            // A rule also counts as used if one for an ancestor has matched, because nothing is
+            // read below a skipped znode.
             if !used.skip.iter().any(|rule| contains(&self.skip[*rule], path)) {
                 console::log(format_args!("warning: --skip {path} matches no znode"));
             }

@@ -17,6 +17,7 @@ pub(crate) enum Outcome {
     Changed,
     /// It was in the target, and needed no write.
     Same,
+    /// It is ephemeral, and so is not copied.
     Ephemeral,
     /// It was deleted from the source after its parent was listed.
     Gone,
@@ -24,6 +25,7 @@ pub(crate) enum Outcome {
     Skipped,
     /// It cannot be copied, and the user accepts that.
     Abandoned,
+    /// It is a descendant of an abandoned znode.
     BelowAbandoned,
     /// It is a container or TTL znode whose copy the target has already deleted.
     Expired,
@@ -35,9 +37,11 @@ pub(crate) enum Outcome {
     LowerSequence,
     /// One side does not report whether it is a container or TTL znode.
     HiddenKind,
+    /// Its copy is missing or differs.
     Differing,
     /// It exists only in the target.
     OnlyInTarget,
+    /// It was not copied because of an error that the user has not accepted.
     Failed,
 }
 

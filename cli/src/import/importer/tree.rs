@@ -25,7 +25,7 @@ pub(crate) struct Tree {
     /// The zxid of the last transaction, if it is known.
     pub(crate) zxid: i64,
     znodes: BTreeMap<Key, Box<Znode>>,
-    /// The znodes of each owner, other than persistent ones and containers.
+    /// The ephemeral and TTL znodes, by the value of their owner field.
     owned: HashMap<i64, BTreeSet<Key>>,
     /// The sessions whose ids look like the marker of a TTL znode. See [`Kind::in_files`].
     ambiguous_sessions: HashSet<i64>,
@@ -106,6 +106,7 @@ impl Tree {
     }
 
     /// Replays the creation of a znode, which raised the counter of its parent to `children_made`.
+    /// That is `None` if the log does not have it.
     pub(crate) fn create(&mut self, path: &str, mut znode: Znode, children_made: Option<i32>) {
         if path == "/" {
             return;
@@ -124,7 +125,8 @@ impl Tree {
                 stat.pzxid = zxid;
             }
         });
-        // A later transaction deletes the parent, or else it is now in `missing`.
+        // Either the snapshot already shows a later deletion of the parent, or a log is missing.
+        // `change` has added the parent to `missing`, and a replayed deletion removes it there.
         if !has_parent {
             return;
         }
@@ -151,7 +153,8 @@ impl Tree {
     pub(crate) fn change(&mut self, path: &str, change: impl FnOnce(&mut Znode)) -> bool {
         let key = Key::of(path);
         let Some(znode) = self.znodes.get_mut(&key) else {
-            // Servers create their own znodes without a transaction.
+            // Servers create `/zookeeper` and its children without a transaction, so their absence
+            // is no evidence of a missing log.
             if !contains(SYSTEM_ROOT, path) {
                 self.missing.insert(key);
             }

@@ -33,7 +33,8 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
     let Some(target) = read_target(ends, path, &source)? else {
         if source.kind.expires() {
             ends.tally.count(Outcome::Expired);
-            // Its descendants are still verified: a persistent one must not be missing.
+            // The target has deleted this container or TTL znode. Its descendants are still
+            // verified: a persistent one must not be missing.
             return Ok(names);
         }
         ends.tally.report(Outcome::Differing, path, "missing in the target");
@@ -54,8 +55,8 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
     Ok(names)
 }
 
-/// Reads the copy of `source`. One that has expired and was created again for a descendant has lost
-/// its versions, so a container or TTL znode is amended first.
+/// Reads the copy of `source`. The copy of a container or TTL znode may have expired and been
+/// created again for a descendant, which resets its versions, so `amend` first raises them again.
 fn read_target(ends: &Endpoints<'_>, path: &str, source: &Node) -> Result<Option<Node>, Error> {
     match Node::read(ends.to, path)? {
         Some(target) if source.kind.expires() => match amend(ends, path, source, &target) {
@@ -134,7 +135,8 @@ fn compare_counters(
     for (outcome, ..) in losses {
         ends.tally.count(outcome);
     }
-    // The caller has ruled out a real difference.
+    // The caller has ruled out a real difference, so one server reports a container or TTL znode as
+    // persistent.
     if source.kind != target.kind {
         ends.tally.count(Outcome::HiddenKind);
     }

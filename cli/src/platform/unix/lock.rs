@@ -118,7 +118,8 @@ impl Lock {
                 signals.raise_interrupt();
                 Ok(exit_code(ExitStatus::from_raw(SIGINT)))
             }
-            // The caller expects this outcome, and cron would mail a message about it.
+            // With `-E 0`, a taken lock is expected. Nothing is printed, because cron would mail
+            // it.
             (Err(_), Some(GaveUp::Taken), Some(0)) => Ok(ExitCode::SUCCESS),
             (Err(failure), Some(GaveUp::Taken), Some(code)) => Err(Failure::not_run(code, failure)),
             (Err(failure), ..) => Err(failure),
@@ -132,16 +133,15 @@ impl Lock {
         client: Client,
         waiter: &mut Waiter<'_>,
     ) -> Result<Exit, Failure> {
-        // With a limit, an outage should end the wait on time. `--wait 0` only asks whether the
-        // lock is taken, so the cluster always gets its time to respond.
+        // With `--wait`, the probe detects a certain outage, which ends the wait on time. `--wait
+        // 0` only asks whether the lock is taken, so the cluster always gets its time to respond.
         let mut outage =
             self.wait.filter(|wait| !wait.is_zero()).map(|_| OutageProbe::new(cluster));
         waiter.check_quorum(&client, || outage.as_mut().is_some_and(OutageProbe::is_certain))?;
         let service = self.run.service(client)?;
         let exit = self.run_in(&service, waiter);
         if let Ok(Exit::Lost) = exit {
-            // The cluster is probably unreachable, so the close is requested but not waited for
-            // here.
+            // The cluster is probably unreachable, so the close is requested but not waited for.
             drop(service.close());
         } else {
             wait_for_close(service.close());
@@ -267,6 +267,7 @@ impl Lead {
         if let Some(error) = error {
             failures.count = failures.count.saturating_add(1);
             let failure = LastFailure::new(client, failures.count, &error);
+            // This stores the failure for `quorate jobs`, until well after the restart.
             failure.publish(service, &self.path, FailedJob::Leader, RETRY_DELAY);
             failures.service = Some(service.clone());
         }
@@ -278,8 +279,9 @@ impl Lead {
 #[derive(Default)]
 struct Failures {
     count: u32,
-    /// The service of the last term, if that has failed. It is kept for the next term, because the
-    /// record of its session may be the only trace of the failure.
+    /// The service of the last term, if that has failed. It is kept for the next term, because its
+    /// session's record, the ephemeral znode that describes it for `quorate jobs`, may be the only
+    /// trace of the failure.
     service: Option<Service>,
 }
 
@@ -327,7 +329,8 @@ impl Run {
     ) -> Result<Exit, Failure> {
         let lease = || Lease::of(&state(), ttl, client);
         // The lock may arrive just after an outage, before the session has been renewed. Wait for
-        // that renewal, because the command would otherwise be terminated at once.
+        // that renewal, because the command would otherwise be terminated at once. `Suspended`
+        // means that the renewal is late, but may still arrive.
         waiter.poll(|| match state() {
             LeaseState::Held { .. } | LeaseState::Suspended => {
                 if lease().must_terminate() {
@@ -388,9 +391,10 @@ impl<'a> Waiter<'a> {
         self.limit.map(|limit| limit.saturating_sub(self.start.elapsed()))
     }
 
-    /// Fails if the cluster is down. A service would wait for it without a timeout.
+    /// Fails if the cluster is down. A `Service` would instead wait for it without a timeout.
     ///
-    /// After the limit, a slow cluster still gets its time to respond, unless `is_down`.
+    /// A slow cluster gets `response_time` even if `--wait` is shorter. If `is_down` confirms an
+    /// outage, the check fails as soon as `--wait` has passed.
     fn check_quorum(
         &mut self,
         client: &Client,
@@ -472,7 +476,8 @@ impl<'a> Waiter<'a> {
             if is_late {
                 return Err(unreachable(self.path));
             }
-            // The first call of `step` starts its own timeout, so this one starts after that.
+            // The first call of `step` starts the lock's own timeout. This timer starts after it,
+            // so that it cannot expire first.
             step_start.get_or_insert_with(Instant::now);
             thread::park_timeout(POLL_INTERVAL);
         }

@@ -53,7 +53,9 @@ impl<'a> LimitUpdater<'a> {
         let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_STEP_TIMEOUT) else {
             return;
         };
-        // The local state may lag behind the log, so only a linearizable read shows the limits.
+        // The member's state may lag behind the log, so the status is taken again after a
+        // linearizable read. A member that has not joined a cluster (`belongs`) has no limits to
+        // update.
         if status.belongs && self.wanted(&status) != status.limits {
             let read = self.client.exists(&quorate::Path::root(), Consistency::Linearizable);
             match { read }.wait_timeout(FIRST_UPDATE_STEP_TIMEOUT) {
@@ -87,8 +89,8 @@ impl<'a> LimitUpdater<'a> {
             // `status` may predate the update.
             return;
         }
-        // A member that lags would compare stale limits. Readiness is the test, because under load
-        // a member with a slow disk has never applied all committed entries.
+        // A member that lags would compare stale limits. The test is readiness, which allows a
+        // small lag, because under load a member with a slow disk may never catch up completely.
         let is_current = status.check_ready().is_ok();
         let wanted = self.wanted(status);
         if is_current && wanted != status.limits {
@@ -122,11 +124,12 @@ impl<'a> LimitUpdater<'a> {
 pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The longest session timeout that the cluster grants.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The highest allowed value. ZooKeeper clients cannot delete a subtree, so this only limits the
-/// size of a subtree on which a quota is set.
+/// The highest value that `Limits::subtree_nodes_max` allows. ZooKeeper clients cannot delete a
+/// subtree, so this only limits the size of a subtree on which a quota is set.
 const SUBTREE_NODES_MAX: usize = 1 << 20;
-/// The ratio of a session's reply window to the packet size. A deletion takes 19 bytes in a packet
-/// and its result counts as 192, so all results of one packet fit in half of the window.
+/// The ratio of a session's window, the bytes of its unacknowledged replies, to the packet size.
+/// The results of one transaction may fill half of the window. That suffices for a packet of
+/// deletions, each of which takes 19 bytes and has a result that counts as 192.
 const WINDOW_PER_PACKET: usize = 32;
 /// The timeout of each step of the first update. Without a quorum, the server must still start.
 const FIRST_UPDATE_STEP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -46,8 +46,8 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns the addresses to publish in `/zookeeper/config`. `recorded` are those that it has
-    /// now.
+    /// Returns the addresses to publish in `/zookeeper/config`. `recorded` are those that the znode
+    /// has now, which stay for servers that are not configured here.
     pub(super) fn published(&self, status: &Status, recorded: &Recorded) -> Recorded {
         numbered::published_addresses(status, &self.configured_addresses(), recorded)
     }

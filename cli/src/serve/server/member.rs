@@ -51,6 +51,8 @@ impl Options {
             voters: self.peers.iter().flatten().map(|(id, _)| *id).collect(),
             observers: self.observers.iter().flatten().map(|(id, _)| *id).collect(),
             join: self.join.as_ref().map(|join| join.keys().copied().collect()),
+            // A removed server exits by default. Only if `--reconfig` or `reconfigEnabled` is set
+            // explicitly does it wait to be added again.
             rejoins_after_removal: self.reconfig == Some(true),
         })
     }
@@ -107,7 +109,8 @@ impl Member {
     }
 }
 
-/// Opens the store, and takes the step with it that the supervisor chooses.
+/// Opens the store, and keeps, discards or sets it aside as the supervisor decides. Also returns
+/// whether the member founds or joins a cluster, and the value for `Member::unimported`.
 fn open_store(
     options: &Options,
     supervisor: &mut Supervisor,
@@ -118,7 +121,8 @@ fn open_store(
         Some(true) => None,
         _ => ZooKeeperData::find(options)?,
     };
-    // With other servers, one of them may have imported the data, so this one waits to join it.
+    // A lone server must not start empty beside ZooKeeper's data. If there are other servers, one
+    // of them may have imported that data, so this one starts and waits to join it.
     let refuse_to_hide_data = || {
         existing::check_no_misplaced_store(data)?;
         match &zookeeper {
@@ -140,7 +144,8 @@ fn open_store(
     if !has_state {
         refuse_to_hide_data()?;
     }
-    // A server that has already taken another id has met a cluster, and never bootstraps.
+    // Whether a bootstrap would hide ZooKeeper's data. A server that has already taken another id
+    // has met a cluster, and never bootstraps.
     let hides_data = zookeeper.is_some() && !has_state && stored_id == server;
     let facts = StoreFacts { hides_data, ..dir.facts(&store, server) };
     // The hash is a random number, from which the supervisor makes a new member id if it needs one.
@@ -183,5 +188,6 @@ fn configure(
     let at_once = options.peer.is_none() || options.found_at_once == Some(true);
     let config = ensemble.member_config(options.cluster(), store.id, role, has_state);
     let config = config.never_found(options.never_found == Some(true)).logger(logger.clone());
+    // The options do not include the size of the watch history, so a new cluster chooses it.
     Ok(config.limits(options.limits()).default_history().found_at_once(at_once).build()?)
 }

@@ -111,7 +111,8 @@ impl Server<'_> {
         let must_reopen = self.serve(&mut member, &listener, &mut limits);
         (self.observe)(None);
         listener.stop();
-        // If the member has ended by itself, the supervisor decides whether another may follow.
+        // `stop` returns a reason only if the member has ended by itself. The supervisor then fails
+        // unless another member may follow.
         let Some(ended) = member.driver.stop() else { return Ok(must_reopen) };
         self.supervisor.member_ended(ended).map_err(|stop| waits::stopped(&stop, options))?;
         Ok(true)
@@ -127,6 +128,7 @@ impl Server<'_> {
     ) -> bool {
         let client = member.driver.client().clone();
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
+        // This runs the supervisor's membership changes, one at a time.
         let mut membership = Controller::new(client.clone());
         let monitor = listener.monitor();
         // The request for a status is kept across turns, so that a member that hangs gets only one,
@@ -148,6 +150,7 @@ impl Server<'_> {
             limits.update(&status);
             // A server without a peer address has no membership to manage.
             let Some(tcp) = &member.transport else { continue };
+            // This updates the addresses in `/zookeeper/config`.
             listener.set_servers(self.options.published(&status, &recorded));
             let connections = transport::connections(tcp);
             let addresses = recorded.into_iter().map(|(id, server)| (id, server.peer)).collect();

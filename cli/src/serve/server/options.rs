@@ -72,6 +72,7 @@ pub(crate) struct Options {
     #[arg(value_parser = Named(values::yes))]
     pub(crate) reconfig: Option<bool>,
 
+    // This is ZooKeeper's `tickTime`. The "ticks" of the next two options are multiples of it.
     /// Unit of the default session timeouts; it does not affect elections [default: 2000]
     #[arg(long, env = "QUORATE_TICK_MS", value_name = "MS", help_heading = LIMITS)]
     #[arg(value_parser = Named(values::duration))]
@@ -105,6 +106,7 @@ pub(crate) struct Options {
     #[arg(value_parser = Named(values::number::<usize>))]
     pub(crate) connections_of_address: Option<usize>,
 
+    // Four-letter words are ZooKeeper's monitoring commands on the client port.
     /// Enabled four-letter words, such as srvr,mntr [default: all]
     #[arg(long, env = "QUORATE_WORDS", value_name = "WORD,..", help_heading = SECURITY)]
     #[arg(value_parser = Named(words))]
@@ -124,6 +126,7 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_CLIENT_SECRET_FILE", value_name = "FILE,..")]
     #[arg(value_parser = Named(files), help_heading = SECURITY)]
     pub(crate) client_secret_file: Option<Files>,
+    // A rolling restart that introduces a secret or TLS needs this, until all servers have it.
     /// Also accept servers without credentials, while a running cluster gets them [default: no]
     #[arg(long, env = "QUORATE_ACCEPT_UNPROVEN", value_name = "yes|no", help_heading = SECURITY)]
     #[arg(value_parser = Named(values::yes))]
@@ -209,7 +212,8 @@ pub(crate) struct SuperDigest {
 
 /// The `HOST:PORT` of each server.
 pub(crate) type Addresses = BTreeMap<NodeId, String>;
-/// A list that is given as one value. clap would take a `Vec` for several values.
+/// A list that is given as one value. The alias hides the `Vec` from clap, which would otherwise
+/// expect the option to be repeated.
 type Files = Vec<PathBuf>;
 
 impl Options {
@@ -229,7 +233,8 @@ impl Options {
         self.data.as_deref().ok_or_else(|| "--data is missing: name a data directory".to_owned())
     }
 
-    /// Returns the voters. A single server with a peer address is listed, so that others can join.
+    /// Returns the voters. Without `--peers` and `--join`, that is this server if it has a peer
+    /// address, so that others can join it.
     pub(crate) fn voters(&self) -> Addresses {
         match (&self.peers, &self.join, self.id.zip(self.peer.as_ref())) {
             (Some(peers), ..) => peers.clone(),

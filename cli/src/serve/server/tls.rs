@@ -33,8 +33,8 @@ impl Options {
                 SecurePort::new(addresses, load(name)?)
             }
             None if !is_unified => return Ok(None),
-            // A failure is only a warning, because earlier releases start with such a file and
-            // serve its plaintext clients.
+            // There is only the unified port. A failure is only a warning, because earlier releases
+            // start with such a zoo.cfg and serve the plaintext clients.
             None => match load("client.portUnification") {
                 Ok(certificates) => SecurePort::new([], certificates),
                 Err(why) => {
@@ -67,15 +67,18 @@ impl Options {
                 .transpose()?);
         };
         let certificates = self.load("sslQuorum", "ssl.quorum.", settings, true)?;
-        // The CA of --authorities may also issue certificates for the same hosts to clients, so a
-        // certificate that has the member name requires it of the peers too.
+        // --certificate serves the client port too, so clients may have certificates from the same
+        // CA for the same hosts. If it has the member name, only that name admits a peer. A key
+        // store in `ssl.quorum.*` is for servers only, and keeps ZooKeeper's rules below.
         let needs_member_name =
             self.certificate.is_some() && certificates.has_member_name(self.cluster_name());
         let members = MemberCertificates::new(certificates, self.cluster_name())?;
-        // Otherwise, as in ZooKeeper, a peer must be one of the hosts of the `server.N` lines,
-        // unless that check is turned off.
+        // Otherwise, as in ZooKeeper, a certificate for a host of the `server.N` lines also admits
+        // a peer. With `ssl.quorum.hostnameVerification=false` (`None`), any from the CA does.
         Ok(Some(match &self.zoo_cfg.verified_hosts {
             _ if needs_member_name => members,
+            // This server's own line has a host such as `0.0.0.0`, so it does not know the name by
+            // which its peers list it, and cannot check its own certificate for that name.
             Some(hosts) if self.zoo_cfg.has_wildcard_host => {
                 members.accept_hosts(hosts).with_unknown_own_name()
             }
@@ -101,7 +104,8 @@ impl Options {
             return load("TLS between servers").map(Some);
         }
         // Release 0.2 uses a key store in PEM format between members, regardless of `sslQuorum`.
-        // That has worked only with the name of members in the certificate.
+        // That has worked only with the member name in the certificate, so such a store still turns
+        // TLS on, and an upgraded server can talk to those of that release.
         let is_pem =
             files.key_store.as_ref().is_some_and(|path| path.extension() == Some("pem".as_ref()));
         if is_pem && (files.trust_store.is_some() || self.authorities.is_some()) {
@@ -116,6 +120,7 @@ impl Options {
             }
             return Ok(is_for_members.then_some(certificates));
         }
+        // No port would use the CAs, and the operator would wrongly rely on TLS.
         if self.authorities.is_some() && self.secure_client.is_none() {
             return Err("--authorities requires --certificate and --key".into());
         }

@@ -52,8 +52,8 @@ impl Options {
     }
 
     /// Returns the local addresses at which the member port accepts unproven clients, or `None` for
-    /// all. Such clients can read and write, so they must not reach this server at an address where
-    /// ZooKeeper clients could not, or without the TLS that those must use.
+    /// all. Such clients can read and write, so they get no more access than plaintext ZooKeeper
+    /// clients: only at the addresses of `--client`, and nowhere if there is no such port.
     fn unproven_clients_at(&self, stop: &AtomicBool) -> Result<Option<Vec<IpAddr>>, String> {
         let refuse = |reason: &str| {
             console::log(format_args!(
@@ -70,7 +70,8 @@ impl Options {
         let allowed = listen(client.parts(), stop, look_up, ips_if_local)?;
         let own = self.peer.as_ref().and_then(|peer| look_up(&peer.value).ok()).unwrap_or_default();
         let own: Vec<IpAddr> = own.iter().map(SocketAddr::ip).collect();
-        // Only this machine reaches such a member port, and it reaches the client port too.
+        // A member port on localhost is reached only from this machine, which reaches the client
+        // port too. A client port on a wildcard address is open everywhere. Neither needs a limit.
         let is_localhost = self.peer.as_ref().is_some_and(|peer| {
             let host = peer.value.rsplit_once(':').map(|(host, _)| host);
             matches!(host, Some("localhost" | "127.0.0.1" | "[::1]"))

@@ -46,6 +46,7 @@ impl<'a> WaitReporter<'a> {
             "as a superuser, run `quorate members add {id}` and `quorate members promote {id}`, or \
              send ZooKeeper's `reconfig`"
         );
+        // `Admission` means that the leader has yet to add this member as a learner.
         match (waiting, &self.unimported) {
             (Waiting::Admission, Some(data)) => {
                 format!(
@@ -79,6 +80,7 @@ impl<'a> WaitReporter<'a> {
                     "{waiting}. To join, restart this server with `--join {others}`; then, {add}"
                 )
             }
+            // There is no quorum without some voters that do not respond.
             (Waiting::Voters(_), _) => format!("{waiting}. {LOST_QUORUM}"),
             (Waiting::RestoredVoters { voters, required }, _) => format!(
                 "this cluster was imported or restored from a backup, and accepts no writes until \
@@ -92,7 +94,8 @@ impl<'a> WaitReporter<'a> {
 
 /// Returns the error message for a server that stops.
 pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
-    // Otherwise the store waits for a cluster, but the server does not listen for peers.
+    // The other case is `Stop::Unreachable`: the store waits to join a cluster, but the server does
+    // not listen for peers.
     let Stop::Ended(why) = stop else {
         return format!(
             "the store in {} waits to join a cluster that it has met: configure that cluster's \
@@ -100,6 +103,8 @@ pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
             options.data.clone().unwrap_or_default().display()
         );
     };
+    // The store was lost, rolled back, removed from the cluster or damaged, so a restart on it
+    // would fail again.
     let is_store_unusable = matches!(
         why,
         Ended::Wiped { .. }

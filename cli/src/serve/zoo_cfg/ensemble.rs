@@ -1,7 +1,8 @@
 //! The id of the server, its ports, and the addresses of the others.
 //!
 //! An *ensemble* is ZooKeeper's word for a cluster. Its `zoo.cfg` has a line `server.N` for each
-//! server, and the file `myid` in `dataDir` says which N this one is.
+//! server, and the file `myid` in `dataDir` says which N this one is. `fill` sets an option only if
+//! no flag has set it.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -37,6 +38,7 @@ impl ZooCfg {
         let on_all_addresses = keys.boolean("quorumListenOnAllIPs")?.unwrap_or(false);
         match own {
             Some(own) => self.set_peers(&servers, own, on_all_addresses, is_standalone)?,
+            // There is no line for this server, but `--peer` opens the member port.
             None if self.options.peer.is_some() => {}
             None => {
                 self.remarks.push(format!("no server.{}: {NO_PEER_PORT}", numbered::server(id)))
@@ -68,7 +70,7 @@ impl ZooCfg {
             // There is neither a `myid` nor a `server.N` line.
             (None, None, _) => Ok(NodeId::new(1).expect("it is not 0")),
             (_, _, Some(id)) => Err(unlisted("--id", id)),
-            // A standalone ZooKeeper does not read the file.
+            // A standalone ZooKeeper does not read `myid`, so the only line is this server's.
             (_, Some(&only), _) if is_standalone => Ok(only),
             (Some(id), ..) => Err(unlisted("myid", id)),
             (None, ..) => {
@@ -151,7 +153,8 @@ impl ZooCfg {
             return Err(format!("at least one server.N{place} must be a participant"));
         }
         let is_wildcard = on_all_addresses || server_line::is_wildcard(&own.host);
-        // A colon marks an IPv6 address, at which the peers must be able to reach this server too.
+        // A host with a colon is an IPv6 address. If any server has one, the wildcard must cover
+        // IPv6.
         let host: &str = if !is_wildcard {
             &own.host
         } else if servers.values().any(|server| server.host.contains(':')) {
@@ -168,8 +171,8 @@ impl ZooCfg {
             Some(list(&|server| server.is_observer.then(|| server.peer_address()))),
         );
         // Clients such as Curator switch to the addresses in `/zookeeper/config`, so those are
-        // published only if all servers have one. That of a standalone server is often `localhost`,
-        // and ZooKeeper does not publish it either.
+        // published only if all servers have one. The address of a standalone server is often
+        // `localhost`, so it is not published, as in ZooKeeper.
         let clients = list(&ServerLine::client_address);
         let is_complete = clients.len() == servers.len() && !is_standalone;
         fill(&mut options.clients, is_complete.then_some(clients));
@@ -200,7 +203,7 @@ pub(crate) fn read_myid(file: &Path) -> Result<Option<NodeId>, String> {
 }
 
 /// Parses the number of a server, and returns its first member id. Raft has no id 0, so server 0
-/// gets the next id that is equal to 0 modulo `MODULUS`, and so belongs to the same server.
+/// gets `MODULUS`: ids that are equal modulo that number belong to one server.
 fn member_id(text: &str) -> Option<NodeId> {
     match text.parse().ok()? {
         0 => NodeId::new(numbered::MODULUS.get()),

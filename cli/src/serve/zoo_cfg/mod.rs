@@ -1,7 +1,8 @@
 //! Reads `zoo.cfg` as Apache ZooKeeper does.
 //!
 //! Invariant: each key is applied, is reported in a remark, or stops the start. A key that
-//! restricts access is never merely reported.
+//! restricts access is only reported if `--ignore-setting` names it, or if the feature that it
+//! restricts is off.
 
 mod ensemble;
 mod keys;
@@ -45,7 +46,8 @@ impl ZooCfg {
         let dynamic_file = keys.text("dynamicConfigFile").map(PathBuf::from);
         if let Some(dynamic_file) = &dynamic_file {
             let lines = properties::read(dynamic_file)?;
-            // Once the files are merged, an error could not name this one.
+            // Check this file's `server.N` lines on their own first, so that an error names this
+            // file.
             let is_read =
                 |(key, _): &&(String, String)| !ignored.iter().any(|other| other.trim() == key);
             let mut alone = Keys::new(lines.iter().filter(is_read).cloned().collect());
@@ -86,7 +88,7 @@ impl ZooCfg {
         for key in &keys.repeated {
             cfg.remarks.push(format!("warning: {key} has several values; only the last counts"));
         }
-        // The keys that were not read get remarks of their own.
+        // `keys` now has only the keys that were not read, which get remarks of their own.
         values.retain(|key, _| !keys.contains(key));
         cfg.warn_of_unused(&values, &overridden);
         cfg.remarks.extend(remarks::about(keys.into_names()));
@@ -169,6 +171,7 @@ impl ZooCfg {
         let class = keys.text("metricsProvider.className");
         let host = keys.text("metricsProvider.httpHost");
         let wants_https = keys.contains("metricsProvider.httpsPort");
+        // A port alone is enough. The class for Prometheus also implies its default port.
         let port = match (class, keys.port(PORT)?) {
             (Some(class), _) if !class.ends_with(".PrometheusMetricsProvider") => {
                 let remark = format!("metricsProvider.className: {class} is ignored; use --http");

@@ -1,4 +1,5 @@
-//! The keys that restrict access. Each is applied, or recorded as a reason not to start.
+//! The keys that restrict access. Each is applied, or recorded as a reason not to start. `fill`
+//! sets an option only if no flag has set it.
 //!
 //! The keys `ssl.*` are for clients, and `ssl.quorum.*` for the connections between servers. *Port
 //! unification* lets one port accept both plaintext and TLS.
@@ -145,8 +146,9 @@ impl ZooCfg {
         if is_required || is_unified && settings.key_store.is_some() {
             options.zoo_cfg.quorum_tls = Some(settings);
             options.zoo_cfg.verified_hosts = verifies_hosts.then_some(hosts);
-            // Port unification admits servers without TLS, as `--accept-unproven` does. But that
-            // would also admit servers without the secret, which the key does not ask for.
+            // Port unification admits servers without TLS, as `--accept-unproven` does. With a
+            // secret, that flag would also admit servers that lack the secret, so it is implied
+            // only if there is none.
             let is_permissive = is_unified && options.secret_file.is_none();
             fill(&mut options.accept_unproven, is_permissive.then_some(true));
         }
@@ -264,7 +266,8 @@ const CHOICES: [(&str, &[&str], &str, Scope); 4] = [
     ("authProvider.x509", &[X509_PROVIDER], NO_CLASSES, Scope::ClientTls),
 ];
 
-/// TLS keys without their prefix that restrict nothing. The type of a store shows in its contents.
+/// TLS keys without their prefix that restrict nothing. The type of a store is not needed, because
+/// stores are always read as PEM.
 pub(super) const HARMLESS_TLS_KEYS: [&str; 8] = [
     "keyStore.type",
     "keyStore.password",

@@ -1,6 +1,7 @@
 //! Warnings about keys that the server reads, but whose values have no effect.
 //!
-//! They never quote a value, which may be a password.
+//! They never quote a value, which may be a password. *Port unification* lets one port accept both
+//! plaintext and TLS: `client.portUnification` for clients, `portUnification` for servers.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ impl ZooCfg {
     pub(super) fn warn_of_unused(&mut self, values: &Values, overridden: &[&str]) {
         let mut keys_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (key, value) in values {
-            // A restriction may still stop the start, so it is reported later.
+            // A restriction of access that cannot be enforced may stop the start, so it is reported
+            // later.
             if self.restrictions.iter().any(|restriction| restriction.key == *key) {
                 continue;
             }
@@ -35,7 +37,8 @@ impl ZooCfg {
             }
         }
         for (reason, keys) in keys_by_reason {
-            // The member port may still use such a store, depending on the certificate in it.
+            // The member port may still use such a key store or trust store, so the warning is
+            // limited to clients.
             let scope = if reason == NO_CLIENT_USE { " for clients" } else { "" };
             self.remarks.push(format!("warning: {}: ignored{scope}; {reason}", keys.join(", ")));
         }
@@ -101,7 +104,8 @@ impl ZooCfg {
             "keyStore.type" | "trustStore.type" if value.eq_ignore_ascii_case("PEM") => {
                 return None;
             }
-            // The remaining keys are applied, except for those that are known to be harmless.
+            // The remaining keys are applied, except for those in this list, which are ignored
+            // because they restrict nothing.
             _ if !HARMLESS_TLS_KEYS.contains(&name) => return None,
             _ if name.contains("Store.") => "stores are read as unencrypted PEM files",
             _ => "only Java's TLS has this setting",

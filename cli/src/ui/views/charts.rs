@@ -68,6 +68,7 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
 
 /// Renders the recent runs, the present and the next due times, on one axis.
 pub(super) fn timeline(job: &Job, schedule: &ScheduleState, now_ms: u64) -> Markup {
+    // The age of the run in progress, which `schedule.runs` does not have yet.
     let running = job.holders.first().and_then(|claim| claim.running);
     let run_started_ms = running.map(|age| now_ms.saturating_sub(format::millis(age)));
     let upcoming: Vec<u64> = schedule.upcoming.iter().copied().take(UPCOMING_SHOWN).collect();

@@ -62,7 +62,8 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
 
 fn row(member: NodeId, statuses: &Statuses) -> Vec<String> {
     let (role, state) = role_and_state(&statuses.asked, member);
-    // The page asks all members, so the one that it is connected to is not singled out.
+    // `asked` marks the member that the command is connected to. The page asks all members, so it
+    // does not single that one out.
     let state = if state == "asked" { "answers" } else { state };
     let address = format::text(statuses.names.address(member).unwrap_or_default(), 64);
     let mut cells = vec![member.to_string(), role.to_owned(), state.to_owned(), address];

@@ -1,4 +1,5 @@
-//! The instances with their claims, and the clients with their load.
+//! The instances with their claims, and the clients with their load. A *record* is the znode in
+//! which a session publishes the name of its instance.
 
 use std::collections::BTreeMap;
 
@@ -97,6 +98,7 @@ fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
 
 fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
     let record = survey.instances.record(session);
+    // A marker is the znode that `quorate drain` creates for an instance.
     let is_drained = |name: &str| survey.markers.iter().any(|marker| marker.name == name);
     html! {
         tr {

@@ -65,7 +65,8 @@ pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
 /// Renders the commands that an operator may need for this job. The page itself changes nothing.
 fn commands(job: &Job) -> Markup {
     let path = job.path.as_str();
-    // Of several holders, a stalled one is the likely target of an eviction.
+    // Of several holders, a stalled one, whose job does not yield, is the likely target of an
+    // eviction.
     let holder = job.holders.iter().find(|claim| claim.stalled.is_some()).or(job.holders.first());
     html! {
         @if let Kind::Schedule(schedule) = &job.kind {
@@ -93,7 +94,7 @@ fn commands(job: &Job) -> Markup {
     }
 }
 
-/// Returns whether the times of `entry` were lost, other than by an operator's choice.
+/// Returns whether the due times of `entry` had no successful run, other than because of a pause.
 fn is_loss(entry: &ScheduleEntry) -> bool {
     !matches!(entry.outcome, ScheduleOutcome::Done | ScheduleOutcome::Paused)
 }

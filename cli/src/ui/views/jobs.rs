@@ -28,7 +28,8 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
     let Some(survey) = survey else { return cluster_problems(&troubles) };
     let mut jobs: Vec<&Job> =
         survey.jobs.iter().filter(|job| matches(job, survey, &query.filter)).collect();
-    // Thousands of locks must not bury the work that runs for long.
+    // Jobs with problems come first, and then leaderships, schedules and partitions (`can_move`),
+    // which thousands of locks must not bury.
     jobs.sort_by_key(|job| (job.problems.is_empty(), !job.can_move()));
     let (rows, links) = paginate(&jobs, View::Jobs, query);
     let charts: Vec<Markup> =
@@ -76,6 +77,7 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
         survey.jobs.iter().flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let mut found: Vec<_> = found.collect();
     found.sort_by_key(|(_, problem)| problem.kind);
+    // Each marker stands for a drained instance.
     let count = troubles.len() + found.len() + survey.markers.len();
     html! {
         @if count > 0 {

@@ -38,6 +38,7 @@ pub(super) struct History<'a> {
     /// The last zxid of the snapshot's epoch. Until then, the snapshot may be ahead of the replay.
     fuzzy_until: i64,
     comparison: Comparison,
+    /// Corrects for a bug by which ZooKeeper logs wrong digests after a write to the root.
     known_error: KnownError,
 }
 
@@ -86,7 +87,8 @@ impl<'a> History<'a> {
         let first = logs.iter().rposition(|(zxid, _)| *zxid <= next).unwrap_or(0);
         for (zxid, path) in &logs[first..] {
             self.replay_log(path)?;
-            // A log is named after its first transaction, even if that was never written.
+            // This log is empty, but is named after the transaction that would have been its first,
+            // so its name can still show a gap.
             if *zxid > self.tree.zxid {
                 self.check_follows(*zxid, path)?;
             }
@@ -142,7 +144,8 @@ impl<'a> History<'a> {
     fn advance(&mut self, zxid: i64, logged: Option<u64>) {
         self.tree.zxid = zxid;
         self.skipped.remove(&zxid);
-        // The snapshot may already lack a znode that a later transaction deletes.
+        // The tree notes each write to a znode that it lacks. While the snapshot may be ahead, that
+        // is no evidence: a later transaction may have deleted the znode.
         if zxid <= self.fuzzy_until {
             self.tree.forget_missing();
         }
@@ -152,6 +155,7 @@ impl<'a> History<'a> {
             self.known_error.restart();
         } else if let Some(digest) = logged {
             let epoch = zxid & !COUNTER_MASK;
+            // The correction is allowed only after a matching digest of the same epoch.
             let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at >= epoch);
             let is_equal = self.known_error.matches(&self.tree, digest, was_equal);
             self.record(is_equal);
@@ -163,7 +167,7 @@ impl<'a> History<'a> {
         let zxid = self.tree.zxid;
         if is_equal {
             self.comparison = Comparison::EqualAt(zxid);
-            // The tree is right, whichever transactions led to it.
+            // The tree is right, so all earlier evidence of missing transactions is void.
             self.tree.forget_missing();
             self.skipped.retain(|skipped, _| *skipped > zxid);
             self.snapshot_end.take_if(|(end, _)| *end <= zxid);
@@ -174,8 +178,8 @@ impl<'a> History<'a> {
 
     fn finish(mut self) -> Result<Tree, String> {
         let last = self.tree.zxid;
-        // The logs have ended before the snapshot did. Its digest shows whether that has lost
-        // anything.
+        // The logs have ended before the snapshot did. The snapshot's digest shows whether the tree
+        // lacks any change.
         if let Some((end, digest)) = self.snapshot_end {
             if self.tree.digest().matches(digest) {
                 self.advance(end.max(last), Some(digest));

@@ -1,9 +1,10 @@
 //! A mistake in the digests that ZooKeeper logs.
 //!
-//! The leader computes the digest of a transaction in advance, from the changes that are in flight.
-//! It tracks the root under one name as a parent, and under another as the target of a write. If
-//! both kinds of change are in flight, it logs a wrong digest for the later one. The following
-//! digests are off by the same amount, until nothing is in flight. Those in snapshots are right.
+//! A digest is a checksum of the tree after a transaction. The leader computes it in advance, from
+//! the changes that are in flight. It tracks the root under one name as a parent, and under another
+//! as the target of a write. If both kinds of change are in flight, it logs a wrong digest for the
+//! later one. The following digests are off by the same amount, until nothing is in flight. Those
+//! in snapshots are right.
 
 use super::super::{
     digest::Digest,
@@ -25,7 +26,7 @@ impl KnownError {
     /// Starts with the tree of a snapshot that began after `zxid`.
     pub(super) fn new(tree: &Tree, zxid: i64) -> Self {
         let root = tree.root();
-        // A root that was ever written may have been so just before the snapshot.
+        // If the root was ever written, the last write may have come just before the snapshot.
         let root_written = (versions(root) != (0, 0)).then_some(zxid);
         Self { amount: Digest::default(), root, root_written, may_change: false }
     }

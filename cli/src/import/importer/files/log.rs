@@ -41,7 +41,7 @@ impl<R: BufRead> Log<R> {
     pub(super) fn next(&mut self) -> io::Result<Option<&[u8]>> {
         self.record.clear();
         (&mut self.from).take(PREFIX_BYTES as u64).read_to_end(&mut self.record)?;
-        // The end of the file then reads like padding.
+        // Zeros fill a short prefix, so that the end of the file reads like padding.
         self.record.resize(PREFIX_BYTES, 0);
         let Some((checksum, length)) = parse_prefix(&self.record) else {
             return Err(self.damaged("the checksum or the length of a transaction is not valid"));
@@ -56,7 +56,8 @@ impl<R: BufRead> Log<R> {
             self.offset += self.record.len();
             return Ok(Some(&self.record[PREFIX_BYTES..end]));
         }
-        // This is padding or a torn write, unless there is evidence that the record was complete.
+        // This is padding or a torn write, unless there is evidence of damage: a wrong marker, a
+        // transaction shorter than its length, an intact record in the body, or data after it.
         let body = &self.record[PREFIX_BYTES..];
         if marker != 0 || ends_early(body, checksum) || hides_record(body) || !self.is_padding()? {
             return Err(self.damaged("the length or the end marker of a transaction is wrong"));

@@ -47,8 +47,8 @@ pub(crate) fn read(data: &Path, log: Option<&Path>, policy: &Policy) -> Result<T
     read_server(data, log.unwrap_or(data), policy)
 }
 
-/// Reads the tree from the `dataDir` and `dataLogDir` of a server. It has no log if there has been
-/// no transaction since it received a snapshot.
+/// Reads the tree from the `dataDir` and `dataLogDir` of a server. A server has no log if there has
+/// been no transaction since it received a snapshot from its leader.
 pub(crate) fn read_server(data: &Path, log: &Path, policy: &Policy) -> Result<Tree, String> {
     let logs = list_by_zxid(log, "log.")?;
     // ZooKeeper creates this directory at its first start.
@@ -84,8 +84,8 @@ fn find_misplaced(
         return Ok(None);
     }
     for (first, file) in list_by_zxid(data, "log.")?.into_iter().rev() {
-        // The replay has read a file of the same name up to `end`. Of any other, it has only the
-        // transactions that the snapshot includes.
+        // If `logs` has a file of the same name, the replay has covered this one up to `end`.
+        // Otherwise only the snapshot covers it, up to `start`.
         let is_copy = logs.iter().any(|(zxid, _)| *zxid == first);
         let covered = if is_copy { end } else { start };
         let has_more = has_transaction_after(&file, covered);
@@ -130,7 +130,8 @@ fn open_history<'a>(
         // The log starts with the very first zxid of a standalone server or of an ensemble.
         Some(1 | FIRST_ENSEMBLE_ZXID) => {}
         Some(_) if policy.trust_empty_snapshot => {}
-        // The logs begin with a later epoch. Nothing shows whether earlier ones had transactions.
+        // The logs begin with the first transaction of a later epoch, the upper half of a zxid.
+        // Nothing shows whether earlier epochs had transactions.
         Some(zxid) if zxid & COUNTER_MASK == 1 => {
             return Err(format!(
                 "{problem}: if the logs have every transaction, as with a ZooKeeper 3.4 that has \
@@ -147,7 +148,8 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
     let mut snapshot =
         snapshot::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let start = zxid_in_name(file, "snapshot.").unwrap_or(0);
-    // The digest is that of the tree at the snapshot's end. If it matches, nothing is missing.
+    // The digest is ZooKeeper's checksum of its tree at the snapshot's `end`. If it matches,
+    // nothing is missing.
     let is_fuzzy =
         |(end, digest): &mut (i64, u64)| *end > start && !snapshot.tree.digest().matches(*digest);
     if let Some((end, _)) = snapshot.digest.take_if(is_fuzzy) {

@@ -41,6 +41,7 @@ impl<'a> Txn<'a> {
 
     /// Applies the transaction. Returns the digest of the resulting tree, if the server logged one.
     pub(super) fn apply(self, tree: &mut Tree, acls: &mut AclTable) -> io::Result<Option<u64>> {
+        // Some session ids look like the marker of a TTL znode, so the tree must know them.
         tree.note_session(self.session);
         let from = &mut Records(self.body);
         match self.kind {
@@ -141,8 +142,8 @@ impl<'a> Txn<'a> {
     /// fuzzy snapshot may show a later znode at such a path.
     fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
         // The rest is a list of paths, a digest, both or neither. A digest starts with its version,
-        // and a list with its length. A list of two or more paths would not fit in the size of a
-        // digest.
+        // and a list with its length. If the size is that of a digest, a first number of 2 or more
+        // is a version, because a list of that many paths would not fit.
         let is_digest = from.0.len() == DIGEST_BYTES && Records(from.0).int()? >= digest::VERSION;
         if !from.0.is_empty() && !is_digest {
             for _ in 0..from.int()? {

@@ -80,6 +80,7 @@ fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
     }
     check_seal(from)?;
     let mut tree = Tree::from_znodes(znodes).map_err(io::Error::other)?;
+    // Some session ids look like the marker of a TTL znode, so the tree must know them.
     for session in sessions {
         tree.note_session(session);
     }

@@ -23,7 +23,8 @@ impl Lease {
     /// Returns the deadlines for a lock in `state`, whose session has the timeout `ttl`.
     pub(crate) fn of(state: &LeaseState, ttl: Duration, client: &Client) -> Self {
         let LeaseState::Held { until } = state else { return Self::LOST };
-        // In this order, a delay between the two readings can only shorten the lease.
+        // `until` is on the client's clock. The shared clock is read first, so that a delay between
+        // the two readings can only shorten the lease.
         let start = now();
         Self::ending_at(start + until.saturating_sub(client.now()), ttl)
     }

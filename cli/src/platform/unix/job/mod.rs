@@ -65,7 +65,8 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Starts `command`. `grace` is the time for which its descendants may outlive it.
+    /// Starts `command` with the fencing `token` in its environment. `grace` is the time for which
+    /// its descendants may outlive it.
     pub(crate) fn start(
         command: &[OsString],
         token: u64,
@@ -106,7 +107,8 @@ impl Job {
                 return self.outcome(status);
             }
             let lease = lease();
-            // The supervisor may be stopped. Returning drops the job, which kills its processes.
+            // The supervisor may be stopped, and then cannot kill the job. Returning drops the job,
+            // which kills its processes.
             if lease.must_kill() {
                 return Ok(Exit::Lost);
             }
@@ -153,7 +155,7 @@ impl Drop for Job {
             None => {
                 // This makes a running supervisor kill the job.
                 let _ = self.channel.send(Message::Lease(Lease::LOST));
-                // The supervisor may have been stopped or killed.
+                // A supervisor that was stopped or killed cannot, so kill the group from here too.
                 let has_ended = self.receive().is_some();
                 if !has_ended {
                     if let Some(group) = self.group {
@@ -167,6 +169,7 @@ impl Drop for Job {
                 let _ = self.supervisor.wait();
             }
         }
+        // The job's process group may still be in the foreground of the terminal.
         terminal::reclaim();
     }
 }
@@ -176,8 +179,9 @@ fn internal_command(name: &str) -> io::Result<Command> {
     let mut command = match own_executable()? {
         Some(program) => {
             let mut command = Command::new(program);
-            // The name hides the supervisor from `pkill quorate`. It takes a signal that both it
-            // and the holder get for one to all processes, and would not forward it.
+            // The name hides the supervisor from `pkill quorate`. If both it and the holder got
+            // that signal, the supervisor would assume that the job has it too, and would not
+            // forward it.
             command.arg0("job-supervisor");
             command
         }

@@ -45,6 +45,8 @@ impl Processes {
         processes.keep_sentinel();
         if is_interactive {
             if let Some(terminal) = &mut processes.terminal {
+                // Put the job in the foreground now, if the holder runs as a shell's simple
+                // command. Some programs fail if they start in the background.
                 terminal.lend_if_unshared();
             }
         }
@@ -73,10 +75,12 @@ impl Processes {
                 Ok(None) | Err(_) => break true,
             }
         };
-        // Prefer a signal from the terminal, which says why the job has stopped. Some programs
-        // catch that signal and then stop themselves with SIGSTOP.
+        // Prefer any signal to SIGSTOP, because one from the terminal says why the job has stopped.
+        // Some programs catch that signal and then stop themselves with SIGSTOP.
         let stop = stops.into_iter().min_by_key(|signal| *signal == Signal::STOP);
         if let (Some(signal), Some(terminal)) = (stop, &mut self.terminal) {
+            // `job_stopped` returns whether the job must continue, as after it was lent the
+            // terminal.
             if self.status.is_none() && terminal.job_stopped(signal) {
                 self.signal_group(Signal::CONT);
             }
@@ -150,7 +154,8 @@ impl Processes {
     pub(super) fn resume(&mut self, has_holder_stopped: bool) {
         let terminal = self.terminal.as_mut();
         if terminal.is_some_and(|terminal| !terminal.holder_resumes(has_holder_stopped)) {
-            // The kernel sends the same signals to a stopped job that has lost its shell.
+            // The job needs the terminal, and no shell will ever provide it. The kernel too sends
+            // SIGHUP and SIGCONT to a stopped job that has lost its shell.
             self.signal_group(Signal::HUP);
         }
         self.signal_group(Signal::CONT);

@@ -35,9 +35,11 @@ pub(crate) struct Signals {
 
 impl Handlers {
     pub(super) fn install() -> io::Result<Self> {
-        // If SIGCHLD is inherited as ignored, the exit status of a child is discarded.
+        // This handler does nothing. Without it, SIGCHLD may be inherited as ignored, and the
+        // kernel then discards the exit status of a child.
         signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default())?;
-        // A handler would undo `nohup`: the job inherits only ignored signals.
+        // A signal that is ignored, as under `nohup`, gets no handler. `exec` resets a handled
+        // signal to its default action, so the job would no longer ignore it.
         let ignored = ignored_by_proc().unwrap_or_else(ignored_by_shell);
         let forwarded = FORWARDED.into_iter().map(|(signal, _)| signal);
         let handled = forwarded.filter(|signal| !ignored.contains(signal)).map(Signal::as_raw);

@@ -140,6 +140,8 @@ impl Supervisor {
         while let Some(message) = channel.receive()? {
             match message {
                 Message::Lease(lease) => self.lease = lease,
+                // The job has already had this signal from the keyboard, and this process has
+                // passed it to the holder, which now reports it back.
                 Message::Signal(signal) if self.processes.take_echo(signal) => {
                     self.interrupted = true
                 }
@@ -158,6 +160,8 @@ impl Supervisor {
         for signal in self.signals.take() {
             self.relay.supervisor_received(signal, now);
         }
+        // `Forward` means that only the holder has received the signal. `Broadcast` means that this
+        // process has too, so it was probably sent to all processes, including the job.
         while let Some(decision) = self.relay.decide(now) {
             match decision {
                 Decision::Forward(signal) if is_stop_request(signal) => self.stop(signal),
@@ -167,7 +171,7 @@ impl Supervisor {
                     // A stopped process handles the signal only when it continues.
                     self.processes.signal_all(&[Signal::CONT]);
                     // A tool such as `killall` can reach both of our processes without the job.
-                    // systemd does not, and has its own timeout.
+                    // systemd does signal the job, and kills it after a timeout of its own.
                     if !self.is_under_systemd {
                         self.withheld.get_or_insert((signal, now));
                     }
@@ -182,9 +186,9 @@ impl Supervisor {
     fn enforce_deadlines(&mut self) {
         let has_passed = |start: Duration, time| now().saturating_sub(start) >= time;
         let has_grace_lasted = |time| self.grace_start.is_some_and(|start| has_passed(start, time));
-        // The time after which the processes that outlive the command get SIGTERM. After SIGINT, or
+        // The time from `grace_start` until the remaining processes get SIGTERM. After SIGINT, or
         // while a request to stop awaits its decision, they get half the grace period, because
-        // SIGTERM could abort their cleanup. It is still needed, because a shell makes its
+        // SIGTERM could abort their cleanup. SIGTERM is still needed, because a shell makes its
         // background jobs ignore SIGINT. Otherwise there is only a short delay, because the command
         // may have exited on a signal to all processes that has yet to reach this one.
         let terminate_after = if self.interrupted || self.relay.is_stop_pending() {

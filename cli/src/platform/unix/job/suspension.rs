@@ -53,7 +53,8 @@ impl Suspension {
     /// Stops the job and this process, and continues the job afterwards. The handler of SIGCONT
     /// sets `continued`.
     fn handle(&self, signal: Signal, continued: &AtomicBool) {
-        // Another process of the holder's group has touched the terminal, which the job may have.
+        // SIGTTIN or SIGTTOU: a process of the holder's group has used the terminal from the
+        // background. The job may have borrowed it, so the supervisor returns it instead of a stop.
         if signal != Signal::SIGTSTP && self.send(Message::TerminalWanted) {
             return;
         }
